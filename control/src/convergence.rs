@@ -296,7 +296,7 @@ pub fn trouble(task: &Task) -> Trouble {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{spec, testbed};
+    use crate::testing::{Testbed, spec, testbed};
 
     #[test]
     fn a_program_that_ends_by_itself_keeps_its_service_from_settling() {
@@ -312,12 +312,6 @@ mod tests {
         assert_eq!(trouble.task, task);
         assert!(trouble.words.contains("needs a program that goes on"), "{}", trouble.words);
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::testing::{Testbed, spec, testbed};
 
     #[test]
     fn tasks_on_a_lost_node_do_not_count_as_running() {
