@@ -136,7 +136,7 @@ impl Figure {
     }
 }
 
-/// What [`Figure::new`] takes, and the target, which is empty where nothing is promised.
+/// The arguments of [`Figure::new`], and the target, which is empty where nothing is promised.
 pub type Row<'s> = (&'static str, &'static str, Of, &'s Samples, &'static str, &'static str);
 
 /// The figures of these rows, without those that have no samples.

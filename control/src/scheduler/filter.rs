@@ -258,7 +258,7 @@ const LACKS: [(&str, &str); 14] = [
     (" not ready", "node"),
 ];
 
-/// What a task lacks, in one word for metrics, from the note that says why it waits.
+/// The thing that a task lacks, in one word for metrics, from the note that says why it waits.
 pub fn lack(note: &str) -> &'static str {
     LACKS.iter().find(|(part, _)| note.contains(part)).map_or("other", |(_, word)| *word)
 }
