@@ -167,7 +167,15 @@ fn every_kind_of_end_is_recorded_and_explained(bench: &mut Bench) {
             None,
             "user \"ghost\" is not in the image's /etc/passwd",
         ),
-        ("shim", &["hang"], no_change, shim, 255, None, rswarm_containers::executor::LOST),
+        (
+            "shim",
+            &["hang"],
+            no_change,
+            shim,
+            255,
+            None,
+            "the process that watched the container is gone, so it is not known how it ended",
+        ),
         ("cgroup", &["hang"], no_change, cgroup, 137, Some(9), "ended by signal 9 (SIGKILL)"),
         (
             "lease",

@@ -144,7 +144,7 @@ fn a_self_signed_certificate_may_be_among_those_of_the_machine() {
     {
         fs::write(&path, pem.unwrap()).unwrap();
         let client = Command::new(std::env::current_exe().unwrap())
-            .args(["a_self_signed_certificate_may_be_among_those_of_the_machine", "--exact", "-q"])
+            .args(["habits::a_self_signed_certificate_may_be_among_those_of_the_machine", "--exact", "-q"])
             .env(HOST, registry.address.to_string())
             .env("SSL_CERT_FILE", &path)
             .env_remove("SSL_CERT_DIR")

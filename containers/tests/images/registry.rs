@@ -128,7 +128,7 @@ fn credential_helpers_are_asked() {
             fs::write(&config, settings.to_string()).unwrap();
             let path = format!("{}:{}", directory.path().display(), std::env::var("PATH").unwrap());
             let status = Command::new(std::env::current_exe().unwrap())
-                .args(["credential_helpers_are_asked", "--exact", "-q"])
+                .args(["registry::credential_helpers_are_asked", "--exact", "-q"])
                 .env("RSWARM_TEST_HELPER", format!("{host} {}", config.display()))
                 .env("PATH", path)
                 .stdout(Stdio::null())

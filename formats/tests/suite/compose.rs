@@ -381,7 +381,7 @@ fn refusals_say_what_to_do() {
         ("logging: {driver: syslog}", "there are local"),
         ("privileged: true", "`cap_add` and `devices`"),
         ("x-api: root", "possible is viewer or admin or node"),
-        ("x-http: https://a.test", "leave out the scheme"),
+        ("x-http: ftp://a.test", "leave out the scheme"),
         ("x-api: admin\n    deploy: {labels: {rswarm.api: viewer}}", "gives another role"),
     ] {
         let declared = with(line);
