@@ -96,9 +96,14 @@ mod tests {
 
     /// Starts a name server that gives every question the same answer.
     async fn server(code: ResponseCode) -> SocketAddr {
-        let udp = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        let address = udp.local_addr().unwrap();
-        let tcp = TcpListener::bind(address).await.unwrap();
+        // Another program may have the TCP port with the number of a free UDP port.
+        let (udp, tcp, address) = loop {
+            let udp = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+            let address = udp.local_addr().unwrap();
+            if let Ok(tcp) = TcpListener::bind(address).await {
+                break (udp, tcp, address);
+            }
+        };
         let reply = move |question: &[u8]| {
             let mut reply = names::failure(question).unwrap();
             reply[3] = (reply[3] & 0xf0) | code.low();
