@@ -5,6 +5,7 @@ mod flow;
 mod loss;
 mod memory;
 mod place;
+mod poor;
 mod speed;
 mod steady;
 mod wire;

@@ -4,6 +4,7 @@
 
 use super::flow::{Conditions, Ends};
 use super::place::{self, Authority, Machine, Node, Pins};
+use super::poor::PoorWire;
 use super::steady::{self, Pinned, Stream};
 use super::wire;
 use super::wireguard::{self, Tunnel};
@@ -13,6 +14,7 @@ use anyhow::{Context, Result};
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike;
 use nix::unistd::Pid;
+use rswarm_chaos::lab::Link;
 use rswarm_chaos::process;
 use rswarm_netoverlay::device::netns::Netns;
 use std::net::Ipv4Addr;
@@ -94,9 +96,8 @@ struct Site {
     /// The data threads without and with trunks.
     data_threads: [[Pid; 2]; 2],
     tunnel: Option<Tunnel>,
-    // In this order: the overlays must end before the directory of their pins is removed.
     nodes: [[Node; 2]; 2],
-    _pins: Pins,
+    _poor_wires: [Option<PoorWire>; 2],
 }
 
 fn wire_address(machine: usize) -> Ipv4Addr {
@@ -104,26 +105,24 @@ fn wire_address(machine: usize) -> Ipv4Addr {
 }
 
 impl Site {
-    fn build() -> Result<Self> {
-        let machines = [Machine::new()?, Machine::new()?];
-        let [one, two] = &machines;
-        join_machines(one, two)?;
+    /// A site whose wires have the faults of `link`. It has to end before the directory of its `pins`.
+    fn build(link: Link, pins: &Pins) -> Result<Self> {
+        let (machines, first_wire) = joined_machines(link)?;
         let route = by_route(&machines).context("plain route")?;
         let vxlan = by_vxlan(&machines).context("VXLAN")?;
-        let tunnel = wireguard::is_installed().then(|| Tunnel::build(&machines, wire_address));
+        let has_tunnel = link.is_whole() && wireguard::is_installed();
+        let tunnel = has_tunnel.then(|| Tunnel::build(&machines, wire_address));
         let (tunnel, by_tunnel) = tunnel.transpose().context("wireguard-go")?.unzip();
 
-        let pins = Pins::new()?;
-        let plain = Overlay::start(machines, None, &pins).context("the overlay")?;
-        let machines = [Machine::new()?, Machine::new()?];
-        join_machines(&machines[0], &machines[1])?;
-        let trunk = Overlay::start(machines, Some(TRUNK), &pins).context("the overlay with trunks")?;
+        let plain = Overlay::start(machines, None, pins).context("the overlay")?;
+        let (machines, second_wire) = joined_machines(link)?;
+        let trunk = Overlay::start(machines, Some(TRUNK), pins).context("the overlay with trunks")?;
         Ok(Self {
             ends: [route, vxlan, plain.ends, trunk.ends].into_iter().chain(by_tunnel).collect(),
             data_threads: [plain.data_threads, trunk.data_threads],
             tunnel,
             nodes: [plain.nodes, trunk.nodes],
-            _pins: pins,
+            _poor_wires: [first_wire, second_wire],
         })
     }
 
@@ -163,10 +162,18 @@ impl Site {
     }
 }
 
-fn join_machines(one: &Machine, two: &Machine) -> Result<()> {
+/// Two machines, and the wire between them if the kernel alone cannot be that.
+fn joined_machines(link: Link) -> Result<([Machine; 2], Option<PoorWire>)> {
+    let machines = [Machine::new()?, Machine::new()?];
+    if !link.is_whole() {
+        let wire = PoorWire::lay(&machines, [0, 1].map(wire_address), link)?;
+        return Ok((machines, Some(wire)));
+    }
+    let [one, two] = &machines;
     let at = |number| Some((wire_address(number), 24));
     place::join(one, (&one.netns, "w0", at(0)), (&two.netns, "w0", at(1)), place::WIRE_MTU)?;
-    [one, two].into_iter().try_for_each(|machine| wire::make_plain(&machine.netns, "w0"))
+    machines.iter().try_for_each(|machine| wire::make_plain(&machine.netns, "w0"))?;
+    Ok((machines, None))
 }
 
 /// A container behind each machine, which routes its packets.
@@ -207,9 +214,13 @@ fn by_vxlan(machines: &[Machine; 2]) -> Result<Ends> {
 
 /// Measures each network `rounds` times, in turn.
 pub fn run(rounds: usize, interrupted: &AtomicBool) -> Result<Vec<Figure>> {
-    let site = Site::build().context("cannot lay out two machines")?;
+    let pins = Pins::new()?;
+    let build = |link| Site::build(link, &pins).context("cannot lay out two machines");
+    let site = build(Link::default())?;
     let mut seen = [(); Way::ALL.len()].map(|()| Seen::default());
     let mut rows = steady::rows()?;
+    let own_sites = rows.iter().map(|row| (!row.link.is_whole()).then(|| build(row.link)).transpose());
+    let own_sites = own_sites.collect::<Result<Vec<_>>>()?;
     let ways = site.ends.len();
     for round in 0..rounds {
         for turn in 0..ways {
@@ -228,7 +239,8 @@ pub fn run(rounds: usize, interrupted: &AtomicBool) -> Result<Vec<Figure>> {
             seen.cpu_s_per_gb.push(cpu_s_per_gb);
             seen.p50_us.push(p50_us);
         }
-        for row in &mut rows {
+        for (row, own_site) in rows.iter_mut().zip(&own_sites) {
+            let site = own_site.as_ref().unwrap_or(&site);
             anyhow::ensure!(!interrupted.load(Ordering::Relaxed), "interrupted");
             let measure = |way: Way| {
                 let stream = site.stream(way, &row.conditions);
@@ -290,13 +302,15 @@ fn figures([route, vxlan, overlay, trunk, tunnel]: &[Seen; 5]) -> Vec<Figure> {
             .map(|figure| figure.target("<=1.7")),
         median("overlay.rr.added_p50_us", "question and answer, more than by VXLAN", &added, "us")
             .map(|figure| figure.target("<=60")),
-        median("overlay.trunk.tcp1.vs_vxlan", "one TCP stream by a trunk / VXLAN", &trunk_against_vxlan, "x"),
+        median("overlay.trunk.tcp1.vs_vxlan", "one TCP stream by a trunk / VXLAN", &trunk_against_vxlan, "x")
+            .map(|figure| figure.target(">=0.8")),
         median(
             "overlay.trunk.cpu.vs_vxlan",
             "processor time for a GB by a trunk / VXLAN's",
             &trunk_price,
             "x",
-        ),
+        )
+        .map(|figure| figure.target("<=1.4")),
         median("overlay.tcp1_mbit", "one TCP stream by the overlay", &overlay.mbit, "Mbit/s"),
         median("overlay.vxlan.tcp1_mbit", "by VXLAN", &vxlan.mbit, "Mbit/s"),
         median("overlay.route.tcp1_mbit", "by a plain route", &route.mbit, "Mbit/s"),

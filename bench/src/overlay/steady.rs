@@ -1,7 +1,7 @@
 //! Streams by the overlay beside the same by VXLAN, under conditions that are chosen instead of found: with every
-//! thread on a given processor, with the congestion control of most distributions, and with several at once. The
-//! kernel's choice of processors changes the speed of one and the same program by half, so a small improvement
-//! shows in these rows first.
+//! thread on a given processor, with the congestion control of most distributions, with several at once, and on
+//! wires that lose or delay packets. The kernel's choice of processors changes the speed of one and the same
+//! program by half, so a small improvement shows in the first of these rows.
 
 use super::flow::Conditions;
 use crate::figure::{Figure, Of, Samples};
@@ -9,6 +9,7 @@ use crate::note;
 use anyhow::{Context, Result, ensure};
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::unistd::Pid;
+use rswarm_chaos::lab::Link;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -31,12 +32,18 @@ pub struct Row {
     /// A description for people.
     pub name: &'static str,
     pub conditions: Conditions,
+    /// The faults of the wire, in each direction.
+    pub link: Link,
     /// The name and the description of each figure: speed and price without trunks, then with them.
     figures: [(&'static str, &'static str); 4],
     samples: [Samples; 4],
 }
 
 impl Row {
+    fn new(name: &'static str, conditions: Conditions, figures: [(&'static str, &'static str); 4]) -> Self {
+        Self { name, conditions, link: Link::default(), figures, samples: Default::default() }
+    }
+
     /// Adds measurements of the overlay without and with trunks, and one of VXLAN from the same round.
     pub fn push(&mut self, overlay: Stream, trunk: Stream, vxlan: Stream) {
         let beside = |stream: Stream| [stream.mbit / vxlan.mbit, stream.cpu_s_per_gb / vxlan.cpu_s_per_gb];
@@ -54,46 +61,55 @@ impl Row {
 pub fn rows() -> Result<Vec<Row>> {
     let mut rows = Vec::new();
     match two_processors()? {
-        Some(processors) => rows.push(Row {
-            name: "pinned",
-            conditions: Conditions { processors: Some(processors), ..Conditions::default() },
-            figures: [
+        Some(processors) => rows.push(Row::new(
+            "pinned",
+            Conditions { processors: Some(processors), ..Conditions::default() },
+            [
                 ("overlay.pinned.tcp1.vs_vxlan", "one TCP stream / VXLAN's, neighbours on two processors"),
                 ("overlay.pinned.cpu.vs_vxlan", "processor time for a GB / VXLAN's, likewise"),
                 ("overlay.pinned.trunk.tcp1.vs_vxlan", "the stream by a trunk, likewise"),
                 ("overlay.pinned.trunk.cpu.vs_vxlan", "its processor time, likewise"),
             ],
-            samples: Default::default(),
-        }),
+        )),
         None => note("overlay: not measured with pinned threads (there is one processor)"),
     }
-    let conditions = Conditions { congestion_control: Some("cubic"), ..Conditions::default() };
-    if conditions.are_possible() {
-        rows.push(Row {
-            name: "cubic",
-            conditions,
-            figures: [
-                ("overlay.cubic.tcp1.vs_vxlan", "one TCP stream / VXLAN's, containers use cubic"),
-                ("overlay.cubic.cpu.vs_vxlan", "processor time for a GB / VXLAN's, likewise"),
-                ("overlay.cubic.trunk.tcp1.vs_vxlan", "the stream by a trunk, likewise"),
-                ("overlay.cubic.trunk.cpu.vs_vxlan", "its processor time, likewise"),
-            ],
-            samples: Default::default(),
-        });
+    let cubic = Conditions { congestion_control: Some("cubic"), ..Conditions::default() };
+    let has_cubic = cubic.are_possible();
+    if has_cubic {
+        let figures = [
+            ("overlay.cubic.tcp1.vs_vxlan", "one TCP stream / VXLAN's, containers use cubic"),
+            ("overlay.cubic.cpu.vs_vxlan", "processor time for a GB / VXLAN's, likewise"),
+            ("overlay.cubic.trunk.tcp1.vs_vxlan", "the stream by a trunk, likewise"),
+            ("overlay.cubic.trunk.cpu.vs_vxlan", "its processor time, likewise"),
+        ];
+        rows.push(Row::new("cubic", cubic, figures));
     } else {
         note("overlay: not measured with cubic (this kernel lacks it)");
     }
-    rows.push(Row {
-        name: "four streams",
-        conditions: Conditions { more_streams: 3, ..Conditions::default() },
-        figures: [
-            ("overlay.tcp4.vs_vxlan", "four TCP streams at once / VXLAN's"),
-            ("overlay.tcp4.cpu.vs_vxlan", "processor time for a GB / VXLAN's, likewise"),
-            ("overlay.tcp4.trunk.vs_vxlan", "the streams by trunks, likewise"),
-            ("overlay.tcp4.trunk.cpu.vs_vxlan", "their processor time, likewise"),
-        ],
-        samples: Default::default(),
-    });
+    let figures = [
+        ("overlay.tcp4.vs_vxlan", "four TCP streams at once / VXLAN's"),
+        ("overlay.tcp4.cpu.vs_vxlan", "processor time for a GB / VXLAN's, likewise"),
+        ("overlay.tcp4.trunk.vs_vxlan", "the streams by trunks, likewise"),
+        ("overlay.tcp4.trunk.cpu.vs_vxlan", "their processor time, likewise"),
+    ];
+    rows.push(Row::new("four streams", Conditions { more_streams: 3, ..Conditions::default() }, figures));
+
+    let usual = if has_cubic { cubic } else { Conditions::default() };
+    let figures = [
+        ("overlay.loss.tcp1.vs_vxlan", "one TCP stream / VXLAN's, the wire loses 1 % of the packets"),
+        ("overlay.loss.cpu.vs_vxlan", "processor time for a GB / VXLAN's, with that of the wire"),
+        ("overlay.loss.trunk.tcp1.vs_vxlan", "the stream by a trunk, likewise"),
+        ("overlay.loss.trunk.cpu.vs_vxlan", "its processor time, likewise"),
+    ];
+    rows.push(Row { link: Link { loss: 100, ..Link::default() }, ..Row::new("1 % lost", usual, figures) });
+    let figures = [
+        ("overlay.delay.tcp1.vs_vxlan", "one TCP stream / VXLAN's, the wire takes 20 ms each way"),
+        ("overlay.delay.cpu.vs_vxlan", "processor time for a GB / VXLAN's, with that of the wire"),
+        ("overlay.delay.trunk.tcp1.vs_vxlan", "the stream between nodes that may open trunks, likewise"),
+        ("overlay.delay.trunk.cpu.vs_vxlan", "its processor time, likewise"),
+    ];
+    let link = Link { delay_us: 20_000, ..Link::default() };
+    rows.push(Row { link, ..Row::new("20 ms late", usual, figures) });
     Ok(rows)
 }
 

@@ -116,7 +116,7 @@ pub(super) fn carried(table: &str) -> Carried {
 }
 
 /// Decides when packets are forwarded.
-struct Shaper {
+pub struct Shaper {
     links: BTreeMap<(Ipv4Addr, Ipv4Addr), Link>,
     /// The time at which each link with a rate will have sent its packets.
     free: BTreeMap<(Ipv4Addr, Ipv4Addr), Instant>,
@@ -124,12 +124,13 @@ struct Shaper {
 }
 
 impl Shaper {
-    fn new(links: BTreeMap<(Ipv4Addr, Ipv4Addr), Link>) -> Self {
+    /// For these links, each from one address to another. Other packets are forwarded at once.
+    pub fn new(links: BTreeMap<(Ipv4Addr, Ipv4Addr), Link>) -> Self {
         Self { links, free: BTreeMap::new(), chance: Rng::new(1) }
     }
 
     /// The times at which a packet that has come `now` is forwarded: none, one, or two.
-    fn take(&mut self, packet: &[u8], now: Instant) -> Vec<Instant> {
+    pub fn take(&mut self, packet: &[u8], now: Instant) -> Vec<Instant> {
         let ends = ends_of(packet);
         let Some((ends, link)) = ends.and_then(|ends| Some((ends, *self.links.get(&ends)?))) else {
             return vec![now];

@@ -1,0 +1,102 @@
+//! A wire that loses or delays packets. Many kernels lack netem, so the wire is a thread between two TUN devices,
+//! which decides as the faulty links of a lab do. It carries packets one by one, and is slower than a veth.
+
+use super::place::{Machine, WIRE_MTU};
+use anyhow::{Context, Result};
+use rswarm_chaos::lab::{Link, Shaper};
+use rswarm_netoverlay::device::tun::{self, VNET_HEADER_LEN};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::Errno;
+use std::collections::VecDeque;
+use std::io::{PipeReader, PipeWriter};
+use std::net::Ipv4Addr;
+use std::os::fd::OwnedFd;
+use std::time::Instant;
+
+const DEVICE: &str = "w0";
+/// The most packets that are read from one end in a turn.
+const READS: usize = 64;
+
+/// A wire, which carries packets until this value is dropped.
+pub struct PoorWire {
+    _alive: PipeWriter,
+}
+
+impl PoorWire {
+    /// Joins two machines, which get these addresses. Both directions have the faults of `link`, but for jitter.
+    pub fn lay(machines: &[Machine; 2], [one, two]: [Ipv4Addr; 2], link: Link) -> Result<Self> {
+        let ends = [plug(&machines[0], one)?, plug(&machines[1], two)?];
+        let shaper = Shaper::new([((one, two), link), ((two, one), link)].into());
+        let (dropped, _alive) = std::io::pipe().context("cannot make a pipe")?;
+        std::thread::spawn(move || {
+            if let Err(error) = carry(&ends, shaper, &dropped) {
+                tracing::warn!(%error, "a wire of the benchmark is broken");
+            }
+        });
+        Ok(Self { _alive })
+    }
+}
+
+fn plug(machine: &Machine, address: Ipv4Addr) -> Result<OwnedFd> {
+    let options = tun::Options { persist: false, offload: false, ..tun::Options::default() };
+    let end = tun::open(&machine.netns, DEVICE, options)?.pop().context("a device has a queue")?;
+    machine.with_links(async move |links| {
+        links.ensure_mtu(DEVICE, WIRE_MTU).await?;
+        links.ensure_address(DEVICE, address.into(), 24).await?;
+        Ok(links.set_up(DEVICE).await?)
+    })?;
+    Ok(end)
+}
+
+fn carry(ends: &[OwnedFd; 2], mut shaper: Shaper, dropped: &PipeReader) -> rustix::io::Result<()> {
+    // All packets take equally long, so they are due in the order in which they came.
+    let mut waiting = VecDeque::<(Instant, &OwnedFd, Vec<u8>)>::new();
+    let mut buffer = [0; VNET_HEADER_LEN + WIRE_MTU as usize];
+    loop {
+        let now = Instant::now();
+        while let Some((_, to, packet)) = waiting.pop_front_if(|(due, ..)| *due <= now) {
+            // A packet that the kernel does not take is lost, as on any wire.
+            let _ = rustix::io::write(to, &packet);
+        }
+        let pause = waiting.front().map(|(due, ..)| due.saturating_duration_since(Instant::now()));
+        let pause = pause.and_then(|pause| Timespec::try_from(pause).ok());
+        let [one, two] = ends.each_ref().map(|end| PollFd::new(end, PollFlags::IN));
+        let mut ready = [one, two, PollFd::new(dropped, PollFlags::IN)];
+        match poll(&mut ready, pause.as_ref()) {
+            Ok(_) | Err(Errno::INTR) => {}
+            Err(error) => return Err(error),
+        }
+        if !ready[2].revents().is_empty() {
+            return Ok(());
+        }
+        for (from, to) in [(&ends[0], &ends[1]), (&ends[1], &ends[0])] {
+            for _ in 0..READS {
+                let Ok(length) = rustix::io::read(from, &mut buffer) else { break };
+                let packet = &buffer[..length];
+                let times = shaper.take(packet.get(VNET_HEADER_LEN..).unwrap_or_default(), Instant::now());
+                waiting.extend(times.into_iter().map(|due| (due, to, packet.to_vec())));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::flow::Ends;
+    use super::*;
+    use std::time::Duration;
+
+    #[test]
+    fn a_question_and_its_answer_are_each_delayed() {
+        let (Ok(one), Ok(two)) = (Machine::new(), Machine::new()) else {
+            return eprintln!("skipped: no network namespaces");
+        };
+        let addresses = [1, 2].map(|last| Ipv4Addr::new(172, 30, 0, last));
+        let ends = Ends { from: one.netns.clone(), to: two.netns.clone(), address: addresses[1] };
+        let link = Link { delay_us: 5_000, ..Link::default() };
+        let machines = [one, two];
+        let _wire = PoorWire::lay(&machines, addresses, link).unwrap();
+        let trips = ends.round_trips(Duration::from_millis(50)).unwrap();
+        assert!(!trips.is_empty() && trips.iter().all(|us| *us >= 10_000.0), "{trips:?}");
+    }
+}
