@@ -16,6 +16,9 @@ const OF_CONNECTION: [&str; 7] = [
 
 /// Removes fields that are only for the connection on which they came. Trailers are passed on, so the wish for them is, too.
 pub(crate) fn strip(headers: &mut HeaderMap) {
+    if !headers.keys().any(|name| name == TE || OF_CONNECTION.contains(&name.as_str())) {
+        return;
+    }
     let named: Vec<HeaderName> = headers
         .get_all(CONNECTION)
         .iter()

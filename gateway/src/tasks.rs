@@ -20,8 +20,8 @@ const SAFE: Duration = Duration::from_secs(2);
 /// How long a connection that passes through the daemon gets new requests. It ends with the daemon, and the next may be one
 /// that does not.
 const THROUGH_DAEMON: Duration = Duration::from_secs(10);
-/// Idle connections to one place.
-const IDLE_MAX: usize = 64;
+/// Idle connections to one place. A single client of HTTP/2 may need 128 at once, and again a moment later.
+const IDLE_MAX: usize = 256;
 /// How often a task that speaks HTTP/2 is asked whether it is still there.
 const PING_EVERY: Duration = Duration::from_secs(30);
 
@@ -163,12 +163,16 @@ impl Connection {
             Sender::Many(mut sender) => sender.try_send_request(request).await.map_err(Box::new),
             Sender::One(mut sender) => {
                 let response = sender.try_send_request(request).await.map_err(Box::new)?;
-                // The connection is free again once the answer has been read.
-                tokio::spawn(async move {
-                    if sender.ready().await.is_ok() {
-                        idle.put(goal, Open { sender: Sender::One(sender), until });
-                    }
-                });
+                // The connection is free again once the answer has been read, as a short one is by now.
+                if sender.is_ready() {
+                    idle.put(goal, Open { sender: Sender::One(sender), until });
+                } else {
+                    tokio::spawn(async move {
+                        if sender.ready().await.is_ok() {
+                            idle.put(goal, Open { sender: Sender::One(sender), until });
+                        }
+                    });
+                }
                 Ok(response)
             }
         }

@@ -105,10 +105,13 @@ impl Service {
     /// The task for a request: of two that `number` chooses, the one with fewer requests. Those that were tried before
     /// are left out.
     pub(crate) fn choose(&self, number: u64, tried: &[table::Task]) -> Option<&Task> {
-        let free: Vec<&Task> = self.tasks.iter().filter(|task| !tried.contains(&task.place)).collect();
-        let count = u64::try_from(free.len()).ok().filter(|count| *count != 0)?;
-        let at = |number: u64| free[(number % count) as usize];
-        let (one, other) = (at(number), at((number >> 32) + 1));
+        let free = self.tasks.iter().filter(|task| !tried.contains(&task.place));
+        let count = if tried.is_empty() { self.tasks.len() } else { free.clone().count() };
+        let at = |number: u64| {
+            let at = number.checked_rem(count as u64)? as usize;
+            if tried.is_empty() { self.tasks.get(at) } else { free.clone().nth(at) }
+        };
+        let (one, other) = (at(number)?, at((number >> 32) + 1)?);
         Some(if other.requests() < one.requests() { other } else { one })
     }
 }
