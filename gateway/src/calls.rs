@@ -15,6 +15,8 @@ pub const SOCKETS_MAX: usize = 32;
 pub const REACHED: u8 = 1;
 /// The answer of a daemon that could not.
 pub const REFUSED: u8 = 0;
+/// The answer of a daemon that has no way to the task at present.
+pub const NO_WAY: u8 = 2;
 
 /// The request for a connection: one line of JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -167,8 +167,12 @@ impl<'a> Exchange<'a> {
                 return Err(early);
             }
         }
-        let query = self.request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
-        let rest = format!("{}{query}", self.path).parse::<PathAndQuery>();
+        let uri = self.request.uri();
+        let rest = match (uri.path_and_query(), uri.query()) {
+            (Some(rest), _) if rest.as_str().starts_with('/') && rest.path() == self.path => Ok(rest.clone()),
+            (_, Some(query)) => format!("{}?{query}", self.path).parse::<PathAndQuery>(),
+            (_, None) => self.path.parse(),
+        };
         let rest = rest.map_err(|_| Box::new(reply(StatusCode::BAD_REQUEST, "the path is not valid")))?;
         forward::address(&mut self.request, route.target, self.origin.host, rest);
         if let Some(upgrade) = &upgrade {
@@ -198,11 +202,11 @@ impl<'a> Exchange<'a> {
         } else {
             passed_on(response, load)
         };
-        response.extensions_mut().insert(task.tally.clone());
         if let Some(name) = route.cookie.as_ref().filter(|_| token.is_none_or(|token| token != task.token()))
         {
             headers::give_cookie(response.headers_mut(), name, &task.token(), self.origin.is_tls);
         }
+        response.extensions_mut().insert(task.tally);
         self.answers.iter().for_each(|changes| headers::change(response.headers_mut(), &changes.response));
         Ok(if self.is_compressed { compress::compress(response, &gateway.encoders) } else { response })
     }

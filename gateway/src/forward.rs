@@ -4,20 +4,26 @@
 use crate::body::{Body, empty};
 use crate::gateway::Gateway;
 use crate::view::{Load, Service, Task};
-use crate::ways::Goal;
+use crate::ways::{Goal, is_no_way};
 use http::header::{HOST, HeaderValue};
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{Method, Request, Response, StatusCode, Uri, Version};
 use hyper::body::{Body as _, Incoming};
 use rswarm_routes::{Protocol, Target};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
-/// How many times a request is tried.
+/// How many tasks may refuse a request, or end without an answer.
 const TRIES: usize = 3;
+/// How long a request goes on looking for a way to a task, after the first attempt without one.
+const WAY_WITHIN: Duration = Duration::from_secs(5);
+/// The pause once all tasks have been tried and there was no way to the last.
+const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
 /// The head of an answer, and the task that gives it.
-pub(crate) struct Answered<'a> {
+pub(crate) struct Answered {
     pub(crate) response: Response<Incoming>,
-    pub(crate) task: &'a Task,
+    pub(crate) task: Task,
     pub(crate) load: Load,
 }
 
@@ -42,39 +48,51 @@ impl Failure {
 impl Gateway {
     /// Sends a request to a task of the service, first to the `usual` one. The request counts as the task's load until the
     /// result is dropped.
-    pub(crate) async fn forward<'a>(
+    pub(crate) async fn forward(
         &self,
-        service: &'a Service,
+        service: &Service,
         target: Target,
-        usual: Option<&'a Task>,
+        mut usual: Option<&Task>,
         mut request: Request<Body>,
-    ) -> Result<Answered<'a>, Failure> {
+    ) -> Result<Answered, Failure> {
         let is_repeatable = request.body().is_end_stream() && can_be_seen_twice(request.method());
-        let mut tried = Vec::new();
+        let (mut tried, mut failures, mut no_way_since) = (Vec::new(), 0, None);
         self.count();
-        for _ in 0..TRIES {
+        while failures < TRIES {
+            // Tasks may have been replaced while the request waited.
+            let newest = (!tried.is_empty()).then(|| self.view());
+            let service = newest.as_ref().map_or(Some(service), |view| view.named(&service.name));
+            let service = service.ok_or(Failure::NoTask)?;
             let number = self.number();
+            let untried = usual.take().or_else(|| service.choose(number, &tried));
             // With a single task, only another connection is left to try.
-            let task = usual.filter(|task| !tried.contains(&task.place));
-            let task = task.or_else(|| service.choose(number, &tried));
-            let task = task.or_else(|| service.choose(number, &[]));
-            let task = task.ok_or(Failure::NoTask)?;
-            tried.push(task.place);
+            let task = untried.or_else(|| service.choose(number, &[])).ok_or(Failure::NoTask)?;
+            if untried.is_some() {
+                tried.push(task.place);
+            }
             let goal = Goal::new(task.place, target);
             let connection = match self.idle.connect(&self.ways, goal, is_repeatable).await {
                 Ok(connection) => connection,
                 Err(error) => {
                     tracing::debug!(service = service.name, address = %task.place.address, %error, "no connection");
+                    if !is_no_way(&error) {
+                        failures += 1;
+                    } else if no_way_since.get_or_insert_with(Instant::now).elapsed() >= WAY_WITHIN {
+                        break;
+                    } else if untried.is_none() {
+                        sleep(LOOK_AGAIN).await;
+                    }
                     continue;
                 }
             };
             let load = task.begin();
             let spare = is_repeatable.then(|| copy(&request));
             let mut error = match connection.send(request).await {
-                Ok(response) => return Ok(Answered { response, task, load }),
+                Ok(response) => return Ok(Answered { response, task: task.clone(), load }),
                 Err(error) => error,
             };
             tracing::debug!(service = service.name, address = %task.place.address, error = %error.error(), "no answer");
+            failures += 1;
             request = match error.take_message() {
                 Some(unsent) => unsent,
                 None => spare.filter(|_| self.may_repeat()).ok_or(Failure::NoAnswer)?,

@@ -31,7 +31,7 @@ mod upgrade;
 mod view;
 mod ways;
 
-pub use calls::{Call, REACHED, REFUSED, Request, SOCKETS_MAX, Supply};
+pub use calls::{Call, NO_WAY, REACHED, REFUSED, Request, SOCKETS_MAX, Supply};
 pub use certificates::certificate_names;
 pub use counts::{Count, LATENCIES_MS};
 pub use gateway::Gateway;

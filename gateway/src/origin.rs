@@ -1,13 +1,15 @@
 //! Where a request comes from, and the address that its client has asked for. The word of trusted proxies counts; anybody
 //! else could write anything.
 
-use crate::headers::{self, set};
-use http::header::{FORWARDED, HeaderMap, HeaderValue};
+use crate::headers;
+use http::header::{FORWARDED, HeaderMap, HeaderName, HeaderValue};
 use rswarm_routes::GatewaySettings;
 use std::net::{IpAddr, SocketAddr};
 
 /// The addresses on the way of a request, the client's first.
 const FOR: &str = "x-forwarded-for";
+/// The client's address.
+const CLIENT: &str = "x-real-ip";
 /// `http` or `https`.
 const SCHEME: &str = "x-forwarded-proto";
 /// The host that the client has asked for.
@@ -68,9 +70,14 @@ impl<'a> Origin<'a> {
                     head.append(FORWARDED, peer);
                 }
             }
+            let absent: Vec<&str> =
+                [SCHEME, HOST, PORT].into_iter().filter(|name| !head.contains_key(*name)).collect();
+            headers::remove(head, |name| name == FOR || name == CLIENT || absent.contains(&name));
         } else {
             // Tasks may also believe others than the gateway's own, such as a prefix or a user.
-            headers::remove(head, |name| name == FORWARDED.as_str() || name.starts_with("x-forwarded-"));
+            headers::remove(head, |name| {
+                name == CLIENT || name == FORWARDED.as_str() || name.starts_with("x-forwarded-")
+            });
         }
         way.push_str(&peer.to_string());
         let port = match self.is_tls {
@@ -78,12 +85,16 @@ impl<'a> Origin<'a> {
             true => 443,
             false => 80,
         };
-        let port = port.to_string();
-        set(head, FOR, &way);
-        set(head, "x-real-ip", &self.client.to_string());
-        for (name, value) in [(SCHEME, self.scheme()), (HOST, self.host), (PORT, port.as_str())] {
-            if !head.contains_key(name) {
-                set(head, name, value);
+        let fields = [
+            (const { HeaderName::from_static(FOR) }, HeaderValue::try_from(way)),
+            (const { HeaderName::from_static(CLIENT) }, HeaderValue::try_from(self.client.to_string())),
+            (const { HeaderName::from_static(SCHEME) }, Ok(HeaderValue::from_static(self.scheme()))),
+            (const { HeaderName::from_static(HOST) }, HeaderValue::from_str(self.host)),
+            (const { HeaderName::from_static(PORT) }, Ok(HeaderValue::from(port))),
+        ];
+        for (name, value) in fields {
+            if let Ok(value) = value {
+                head.entry(name).or_insert(value);
             }
         }
     }

@@ -91,8 +91,11 @@ impl View {
     pub(crate) fn near(&self, other: &Service, name: &str) -> Option<&Service> {
         let stack = other.name.split_once('_').map_or("", |(stack, _)| stack);
         let of_stack = format!("{stack}_{name}");
-        let named = |name: &str| self.services.iter().find(|service| service.name == name);
-        named(&of_stack).or_else(|| named(name))
+        self.named(&of_stack).or_else(|| self.named(name))
+    }
+
+    pub(crate) fn named(&self, name: &str) -> Option<&Service> {
+        self.services.iter().find(|service| service.name == name)
     }
 }
 

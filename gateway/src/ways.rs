@@ -3,7 +3,7 @@
 //! another node, the stream itself leads to the task, through the daemon. While no daemon runs, the gateway connects by
 //! itself, with sockets from its [`Stock`].
 
-use crate::calls::{Call, REACHED, answer, ask};
+use crate::calls::{Call, NO_WAY, REACHED, answer, ask};
 use crate::stock::Stock;
 use crate::table::{Table, Task};
 use rswarm_routes::Protocol;
@@ -138,8 +138,7 @@ impl Daemon {
     async fn connect(&self, call: Call) -> io::Result<Way> {
         loop {
             let error = match timeout(CONNECT_WITHIN, reach(&self.socket, call)).await? {
-                Ok(Some(way)) => return Ok(way),
-                Ok(None) => return Err(io::ErrorKind::ConnectionRefused.into()),
+                Ok(reached) => return reached.map_err(io::Error::from),
                 Err(error) => error,
             };
             tracing::debug!(%error, "the daemon is away");
@@ -156,23 +155,32 @@ impl Daemon {
     }
 }
 
-/// Connects with the daemon's help; `None` if it cannot reach the task.
+/// Whether a connection has failed for want of a way, which may be there in a moment: a daemon on the way is being
+/// replaced, or the table is about to change. A task that refuses has given an answer.
+pub(crate) fn is_no_way(error: &io::Error) -> bool {
+    use io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
+    matches!(error.kind(), TimedOut | HostUnreachable | NetworkUnreachable)
+}
+
+/// Connects with the daemon's help, which may say that it cannot reach the task.
 ///
 /// # Errors
 /// If the daemon does not answer.
-async fn reach(socket: &Path, call: Call) -> io::Result<Option<Way>> {
+async fn reach(socket: &Path, call: Call) -> io::Result<Result<Way, io::ErrorKind>> {
     let mut stream = UnixStream::connect(socket).await?;
     ask(&mut stream, &call).await?;
     let (byte, mut sockets) = answer(&stream).await?;
-    if byte != REACHED {
-        return Ok(None);
+    match byte {
+        REACHED => {}
+        NO_WAY => return Ok(Err(io::ErrorKind::HostUnreachable)),
+        _ => return Ok(Err(io::ErrorKind::ConnectionRefused)),
     }
     let Some(socket) = sockets.pop() else {
-        return Ok(Some(Way { stream: Box::new(stream), passes_daemon: true }));
+        return Ok(Ok(Way { stream: Box::new(stream), passes_daemon: true }));
     };
     let socket = std::net::TcpStream::from(socket);
     socket.set_nonblocking(true)?;
-    Way::of(TcpStream::from_std(socket)?).map(Some)
+    Way::of(TcpStream::from_std(socket)?).map(Ok)
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! A gateway between clients and tasks, all on the loopback device.
 
 use rswarm_gateway::table::{Answer, Certificate, Service, Table, Task};
-use rswarm_gateway::{Gateway, Patience, Ways};
+use rswarm_gateway::{Call, Daemon, Gateway, NO_WAY, Patience, REACHED, Ways};
 use rswarm_routes::{BasicAuth, Middleware, Route};
 use rustls::RootCertStore;
 use rustls::pki_types::ServerName;
@@ -9,8 +9,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
@@ -32,7 +32,10 @@ impl Drop for Door {
 }
 
 async fn door(table: &Table, is_tls: bool, patience: Patience) -> Door {
-    let gateway = Gateway::new(Ways::Direct, patience);
+    door_of(Gateway::new(Ways::Direct, patience), table, is_tls).await
+}
+
+async fn door_of(gateway: Arc<Gateway>, table: &Table, is_tls: bool) -> Door {
     gateway.apply(table);
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let port = listener.local_addr().expect("it has an address");
@@ -193,6 +196,39 @@ async fn only_requests_that_tasks_may_see_twice_are_repeated() {
         failed += usize::from(answer.starts_with("HTTP/1.1 502 "));
     }
     assert_eq!((died() - before.0, seen[1].load(Ordering::SeqCst) - before.1), (failed, 20 - failed));
+}
+
+#[tokio::test]
+async fn a_request_without_a_way_to_its_task_goes_to_the_task_of_the_next_table() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let socket = directory.path().join("tasks.sock");
+    let daemon = UnixListener::bind(&socket).expect("a socket");
+    let mut table =
+        Table { services: vec![service("web", vec![route("a.test", 80)], 1)], ..Table::default() };
+    let gateway = Gateway::new(Ways::Daemon(Daemon::at(socket)), Patience::default());
+    let door = door_of(gateway, &table, false).await;
+    let next = Task { network: 1, address: Ipv4Addr::new(127, 0, 0, 2) };
+    let serve = async {
+        for call in 1.. {
+            let mut stream = BufReader::new(daemon.accept().await.expect("a call").0);
+            let mut line = String::new();
+            stream.read_line(&mut line).await.expect("a line");
+            if serde_json::from_str::<Call>(&line).expect("a call").task == next {
+                stream.write_u8(REACHED).await.expect("it listens");
+                head(&mut stream).await.expect("a request");
+                stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.expect("it listens");
+                return;
+            }
+            // More often than a request is tried at tasks that refuse it.
+            if call == 5 {
+                table.services[0].tasks = vec![next];
+                door.gateway.apply(&table);
+            }
+            stream.write_u8(NO_WAY).await.expect("it listens");
+        }
+    };
+    let (answer, served) = tokio::join!(ask(&door, "POST /", "a.test"), timeout(SOON, serve));
+    assert!(answer.starts_with("HTTP/1.1 204 ") && served.is_ok(), "{answer}");
 }
 
 #[tokio::test]

@@ -21,7 +21,7 @@ use super::{
     tcp::{Unreachable, download, upload},
 };
 use crate::{
-    peer::Stream,
+    peer::{OpenError, Stream},
     table::{NetworkId, NodeId, Protocol, RoutedPort, Table},
 };
 
@@ -52,9 +52,23 @@ pub enum Unreached {
     /// The task does not accept.
     #[error(transparent)]
     Here(#[from] io::Error),
-    /// The task's node cannot be reached, or its task does not accept.
-    #[error("{0}")]
-    There(String),
+    /// The task's node cannot be reached.
+    #[error(transparent)]
+    Cut(#[from] OpenError),
+    /// The task on another node does not accept.
+    #[error("refused")]
+    There,
+}
+
+impl Unreached {
+    /// Whether the task has refused the connection. Otherwise there is no way to it at present.
+    pub fn is_refusal(&self) -> bool {
+        match self {
+            Self::Here(error) => error.kind() == io::ErrorKind::ConnectionRefused,
+            Self::There => true,
+            Self::Unknown | Self::Silent | Self::Cut(_) => false,
+        }
+    }
 }
 
 /// Whether gateways may reach a task of `node`.
@@ -113,7 +127,10 @@ impl Ingress {
         }
         let request = Request { protocol: Protocol::Tcp, network, target: task, client };
         let asked = timeout(GIVE_UP, self.ask(&node, request)).await.map_err(|_| Unreached::Silent)?;
-        let stream = asked.map_err(|error: Unreachable| Unreached::There(error.to_string()))?;
+        let stream = asked.map_err(|error| match error {
+            Unreachable::Open(error) => Unreached::Cut(error),
+            Unreachable::Reset(_) | Unreachable::Refused => Unreached::There,
+        })?;
         Ok(Reached::There(Distant(stream)))
     }
 }

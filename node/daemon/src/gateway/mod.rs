@@ -171,6 +171,8 @@ impl Keeper {
         certificates: Vec<Certificate>,
         settings: GatewaySettings,
     ) -> Result<()> {
+        let (answers, checks) = checks::split(&wanted.answers);
+        let table = Table { services: wanted.services.clone(), certificates, answers, checks, settings };
         if self.running.is_none() {
             self.running = self.find().await;
         }
@@ -180,6 +182,13 @@ impl Keeper {
             running.hello == Hello::new(open.clone()) && open.is_subset(&wanted.ports) && new.is_empty()
         };
         if !self.running.as_ref().is_some_and(is_current) || wanted.ports.is_empty() {
+            // Requests that wait in the former gateway need today's tasks. One of another version may not understand.
+            if let Some(former) = &mut self.running
+                && former.tell(&table).await.is_err()
+            {
+                self.running = None;
+                self.running = self.find().await;
+            }
             let mut ports = match self.running.take() {
                 Some(former) => former.end().await.context("the former gateway keeps its ports")?,
                 None => Ports::new(),
@@ -192,9 +201,7 @@ impl Keeper {
             self.running = Some(self.start(&ports).await?);
         }
         let Some(running) = &mut self.running else { return Ok(()) };
-        let (answers, checks) = checks::split(&wanted.answers);
-        let services = wanted.services.clone();
-        running.tell(&Table { services, certificates, answers, checks, settings }).await
+        running.tell(&table).await
     }
 
     /// Opens ports. Those that another program holds are left out, and tried again later.

@@ -5,9 +5,9 @@ use super::confine::never_dial;
 use super::process::{TASKS, user};
 use crate::handover;
 use anyhow::{Context as _, Result};
-use rswarm_gateway::{Call, REACHED, REFUSED, Request, SOCKETS_MAX, Supply};
+use rswarm_gateway::{Call, NO_WAY, REACHED, REFUSED, Request, SOCKETS_MAX, Supply};
 use rswarm_netoverlay::Overlay;
-use rswarm_netoverlay::ingress::Reached;
+use rswarm_netoverlay::ingress::{Reached, Unreached};
 use rswarm_netoverlay::table::NetworkId;
 use std::net::{SocketAddrV4, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -74,7 +74,8 @@ async fn answer(mut stream: UnixStream, overlay: &Overlay) -> Result<()> {
             distant.join(stream).await;
         }
         Err(error) => {
-            stream.write_u8(REFUSED).await?;
+            let is_no_way = error.downcast_ref::<Unreached>().is_some_and(|why| !why.is_refusal());
+            stream.write_u8(if is_no_way { NO_WAY } else { REFUSED }).await?;
             return Err(error);
         }
     }
