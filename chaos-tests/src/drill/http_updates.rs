@@ -1,6 +1,7 @@
 //! Updates behind the gateways: each node answers for the service's route, while tasks are replaced, the leader's daemon is
 //! killed, and all daemons and gateways are replaced by those of another build. Not one request may fail.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -35,7 +36,9 @@ const SLOWEST_MS: f64 = 250.0;
 /// Twenty updates, in both orders by turns.
 pub fn updates(scene: &mut Scene<'_>) -> Result<()> {
     let since = scene.now();
+    let mut harmed = Vec::new();
     for (number, order) in (0..UPDATES).zip(ORDERS.into_iter().cycle()) {
+        let begun = scene.now();
         begin(scene, order)?;
         match number {
             LEADER_KILLED => {
@@ -55,13 +58,16 @@ pub fn updates(scene: &mut Scene<'_>) -> Result<()> {
             _ => {}
         }
         complete(scene, order)?;
+        if [LEADER_KILLED, NODES_UPGRADED].contains(&number) {
+            harmed.push(begun..scene.now());
+        }
     }
-    account(scene, since);
+    account(scene, since, &harmed);
     Ok(())
 }
 
-/// Records the results of the requests.
-fn account(scene: &mut Scene<'_>, since: Duration) {
+/// Records the results of the requests. Those in the `harmed` updates may wait for a daemon.
+fn account(scene: &mut Scene<'_>, since: Duration, harmed: &[Range<Duration>]) {
     let until = scene.now();
     scene.settle();
     let sent = |shot: &Shot| (since..=until).contains(&shot.at);
@@ -76,7 +82,11 @@ fn account(scene: &mut Scene<'_>, since: Duration) {
         scene.note(&format!("a request that was sent at {at:.3} s failed after {took:.0} ms"));
     }
     scene.measure("failed_requests", failed.len() as f64, "count", Some(0.0), Some(0.0));
-    let slowest = shots.iter().map(|shot| shot.took).max().unwrap_or_default();
+    let slowest = |is_harmed: bool| {
+        let of_kind = |shot: &&Shot| harmed.iter().any(|time| time.contains(&shot.at)) == is_harmed;
+        shots.iter().filter(of_kind).map(|shot| shot.took).max().unwrap_or_default().as_secs_f64() * 1e3
+    };
     let target = SLOWEST_MS * f64::from(scene.site.pace);
-    scene.measure("slowest", slowest.as_secs_f64() * 1e3, "ms", Some(target), None);
+    scene.measure("slowest", slowest(false), "ms", Some(target), None);
+    scene.measure("slowest_without_daemon", slowest(true), "ms", None, None);
 }
