@@ -128,6 +128,10 @@ impl Closure<'_> {
         anyhow::ensure!(size <= MODULE_BYTES_MAX, "{} is too large for a module", path.display());
         let bytes = fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
         depends(&bytes).iter().try_for_each(|name| self.add(name))?;
+        // It asks for this algorithm when it is loaded, and the machine has no modprobe that would answer.
+        if name == "libcrc32c" && self.index.contains_key("crc32c_generic") {
+            self.add("crc32c_generic")?;
+        }
         self.order.push(path);
         Ok(())
     }
@@ -197,7 +201,8 @@ mod tests {
 
     #[test]
     fn a_module_comes_after_its_dependencies_and_only_once() {
-        let modules = [("a-top", "b,c-one"), ("b", "c_one"), ("c-one", "")];
+        let modules =
+            [("a-top", "b,c-one"), ("b", "c_one"), ("c-one", ""), ("libcrc32c", ""), ("crc32c_generic", "")];
         let root = package(&["6.1"], &modules);
         let kernel = Kernel::below(root.path()).expect("there is one");
         let names = |wanted: &[&str]| -> Result<Vec<String>> {
@@ -205,6 +210,7 @@ mod tests {
             Ok(files.iter().filter_map(|path| module_name(path)).collect())
         };
         assert_eq!(names(&["a_top", "b", "ext4"]).expect("all are there"), ["c_one", "b", "a_top"]);
+        assert_eq!(names(&["libcrc32c"]).expect("it is there"), ["crc32c_generic", "libcrc32c"]);
         assert!(names(&["missing"]).is_err());
     }
 }
