@@ -27,9 +27,10 @@ use tokio::runtime::Runtime;
 
 /// How long each load lasts.
 const COUNTED: Duration = Duration::from_secs(3);
-/// The number of idle web sockets, and of files that this process needs for them.
-const SOCKETS: usize = 10_000;
-const FILES: u64 = 2 * SOCKETS as u64 + 1_000;
+/// The number of idle web sockets; each takes two files of a process.
+const SOCKETS: u64 = 10_000;
+/// The files that a process needs for other things.
+const OTHER_FILES: u64 = 200;
 /// The shares of the peers' speed that the gateway should reach: nginx, Traefik, Caddy.
 const TARGETS: [&str; 3] = [">=0.8", ">=2.5", ">=1.5"];
 
@@ -142,21 +143,27 @@ impl Bench {
         Ok(speeds)
     }
 
-    /// The memory of a gateway with many idle web sockets. `None` if this process may not open as many files.
+    /// The memory of a gateway with many idle web sockets. `None` if this process may open far too few files.
     fn sockets(&self) -> Result<Option<Figure>> {
         let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
-        if most < FILES {
-            note(&format!(
-                "web sockets: not measured (they need {FILES} open files, and {most} are allowed)"
-            ));
+        let count = (most.saturating_sub(OTHER_FILES) / 2).min(SOCKETS);
+        if count < SOCKETS * 9 / 10 {
+            note(&format!("web sockets: not measured ({most} open files are allowed, and each takes two)"));
             return Ok(None);
+        }
+        if count < SOCKETS {
+            note(&format!(
+                "web sockets: {most} open files allow {count}; their memory is scaled to {SOCKETS}"
+            ));
         }
         // The gateway inherits it.
         setrlimit(Resource::RLIMIT_NOFILE, most, most)?;
         let proxy = Proxy::start(Make::Rswarm, &self.site, &self.processors)?;
-        let sockets =
-            self.runtime.block_on(self.clients.sockets(proxy.ports, SOCKETS)).context("web sockets")?;
-        let memory: Samples = [proxy.memory_mb()?].into_iter().collect();
+        let sockets = self
+            .runtime
+            .block_on(self.clients.sockets(proxy.ports, count as usize))
+            .context("web sockets")?;
+        let memory: Samples = [proxy.memory_mb()? * SOCKETS as f64 / count as f64].into_iter().collect();
         drop(sockets);
         let what = "memory of a gateway with 10,000 idle web sockets";
         let figure = Figure::new("gateway.sockets_mb", what, Of::Max, &memory, "MB");

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::ffi::OsStr;
 use std::fs::{self, File};
+use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
@@ -20,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 /// The command of a process that is a gateway and nothing else.
 const COMMAND: &str = "bench-gateway";
-/// How long a proxy may take until it listens.
+/// How long a proxy may take until it answers.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// Open connections to the program behind the proxy that are kept.
 const KEPT: u32 = 256;
@@ -119,7 +120,7 @@ impl Make {
 }
 
 impl Proxy {
-    /// Starts a proxy on the processor for it, and waits until it listens.
+    /// Starts a proxy on the processor for it, and waits until it passes requests on.
     pub fn start(make: Make, site: &Site, processors: &Processors) -> Result<Self> {
         let ports = Ports { plain: free()?, tls: free()? };
         let log = site.directory.join(format!("{}.log", make.name()));
@@ -134,12 +135,12 @@ impl Proxy {
         let mut proxy =
             Self { child: child.with_context(|| format!("cannot start {}", make.name()))?, ports };
         let deadline = Instant::now() + PATIENCE;
-        while [ports.plain, ports.tls].iter().any(|port| TcpStream::connect(port).is_err()) {
+        while TcpStream::connect(ports.tls).is_err() || !passes_on(ports.plain).unwrap_or(false) {
             let has_ended = proxy.child.try_wait()?.is_some();
             if has_ended || Instant::now() > deadline {
                 let said = fs::read_to_string(&log).unwrap_or_default();
                 let last = said.lines().last().unwrap_or("nothing").to_owned();
-                return Err(anyhow!("{} does not listen; the last it said: {last}", make.name()));
+                return Err(anyhow!("{} does not answer; the last it said: {last}", make.name()));
             }
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -168,6 +169,16 @@ impl Drop for Proxy {
             tracing::warn!(%error, "cannot stop a proxy");
         }
     }
+}
+
+/// Whether a request gets the answer of the program behind the proxy. Traefik listens before it has read its routes.
+fn passes_on(port: SocketAddr) -> io::Result<bool> {
+    let mut stream = TcpStream::connect(port)?;
+    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.write_all(format!("GET / HTTP/1.1\r\nhost: {HOST}\r\n\r\n").as_bytes())?;
+    let mut start = [0; 12];
+    stream.read_exact(&mut start)?;
+    Ok(start.ends_with(b" 200"))
 }
 
 /// An address of the loopback device at which nobody listens.
