@@ -1,7 +1,8 @@
 //! The cost of metrics, and of the history of processors and memory, on a node with a hundred running tasks.
 //!
-//! The cost of a measurement is the daemon's processor time during many of them, less its time without them. The shares
-//! of a processor follow from it, for one scrape in 15 s and for one entry of the history in 10 s.
+//! The cost of a measurement is the daemon's processor time in a second with one, less its time in a second without.
+//! Both are medians, since the daemon has other work in some seconds, such as the check of its networks. The shares of a
+//! processor follow from it, for one scrape in 15 s and for one entry of the history in 10 s.
 
 use super::api::Docker;
 use super::figure::{Figure, Of, Samples};
@@ -9,7 +10,6 @@ use super::{demo_service, note, site::Site};
 use anyhow::{Context, Result, ensure};
 use flate2::{Compression, write::GzEncoder};
 use http_body_util::BodyExt as _;
-use rswarm_chaos::process::{TICKS_PER_SECOND, usage};
 use rswarm_proto::v1 as pb;
 use std::io::Write as _;
 use std::time::{Duration, Instant};
@@ -32,43 +32,40 @@ pub async fn run(site: &Site, trials: usize) -> Result<Vec<Figure>> {
     site.create(&node, &demo_service(SERVICE, TASKS)).await?;
     site.runs(&node, SERVICE, TASKS).await?;
     tokio::time::sleep(SETTLE).await;
-    let alone = Spent::now(site, &node)?;
-    tokio::time::sleep(PAUSE * u32::try_from(trials).context("too many trials")?).await;
-    let alone = alone.share(site, &node)?;
+    let mut alone = Samples::default();
+    for _ in 0..trials {
+        let begun = Spent::now(site, &node)?;
+        tokio::time::sleep(PAUSE).await;
+        alone.push(begun.share(site, &node)?);
+    }
+    let alone = alone.median().context("there are no trials")?;
     note(&format!("the daemon uses {:.2} % of a processor alone", alone * 100.0));
 
     let mut docker = Docker::connect(site, &node).await?;
-    let (mut took, mut sizes) = (Samples::default(), Samples::default());
-    let begun = Spent::now(site, &node)?;
+    let [mut took, mut sizes, mut scrapes, mut entries] = [(); 4].map(|()| Samples::default());
     for _ in 0..trials {
-        tokio::time::sleep(PAUSE).await;
-        let asked = Instant::now();
+        let (begun, asked) = (Spent::now(site, &node)?, Instant::now());
         let text = docker.get("/metrics").await?.collect().await.context("the metrics break off")?.to_bytes();
         took.push(asked.elapsed().as_secs_f64() * 1e3);
+        tokio::time::sleep(PAUSE).await;
+        scrapes.push(begun.cost_ms(site, &node, alone)? / SCRAPE_EVERY_MS * 100.0);
         sizes.push(check(&text)?);
     }
-    let scrape_ms = begun.cost_ms(site, &node, alone)? / trials as f64;
 
     let mut client = site.client(&node).await?;
     let ask = pb::UseRequest { tasks: true, ..Default::default() };
-    let begun = Spent::now(site, &node)?;
     for _ in 0..trials {
+        let begun = Spent::now(site, &node)?;
         let request = pb::UsageRequest { nodes: vec![site.id(&node)?.to_owned()], ask: Some(ask) };
         let answer = client.insight.usage(request).await.context("cannot measure the tasks")?.into_inner();
         let measured =
             answer.nodes.first().and_then(|node| node.r#use.as_ref()).map_or(0, |all| all.each.len());
         ensure!(measured >= TASKS as usize, "only {measured} tasks are measured");
+        // Each answer needs two measurements.
+        entries.push(begun.cost_ms(site, &node, alone)? / 2.0 / HISTORY_EVERY_MS * 100.0);
     }
-    // Each answer needs two measurements.
-    let entry_ms = begun.cost_ms(site, &node, alone)? / trials as f64 / 2.0;
-    note(&format!(
-        "processor time: {scrape_ms:.1} ms for a scrape, {entry_ms:.1} ms for an entry of the history"
-    ));
     site.remove(&node, SERVICE).await?;
 
-    let one = |value: f64| [value].into_iter().collect::<Samples>();
-    let (scrapes, entries) =
-        (one(scrape_ms / SCRAPE_EVERY_MS * 100.0), one(entry_ms / HISTORY_EVERY_MS * 100.0));
     let figures = [
         Figure::new("observe.scrape_ms", "the metrics of 100 tasks", Of::Median, &took, "ms")
             .map(|figure| figure.target("<=20")),
@@ -78,13 +75,19 @@ pub async fn run(site: &Site, trials: usize) -> Result<Vec<Figure>> {
         Figure::new(
             "observe.scrape_percent",
             "of one processor, at a scrape in 15 s",
-            Of::Max,
+            Of::Median,
             &scrapes,
             "%",
         )
         .map(|figure| figure.target("<=0.1")),
-        Figure::new("observe.history_percent", "of one processor, for the history", Of::Max, &entries, "%")
-            .map(|figure| figure.target("<=0.1")),
+        Figure::new(
+            "observe.history_percent",
+            "of one processor, for the history",
+            Of::Median,
+            &entries,
+            "%",
+        )
+        .map(|figure| figure.target("<=0.1")),
     ];
     Ok(figures.into_iter().flatten().collect())
 }
@@ -103,18 +106,18 @@ fn check(text: &[u8]) -> Result<f64> {
 /// The processor time that a daemon had used at one moment.
 pub(super) struct Spent {
     at: Instant,
-    ticks: u64,
+    used: Duration,
 }
 
 impl Spent {
     pub(super) fn now(site: &Site, node: &str) -> Result<Self> {
-        Ok(Self { at: Instant::now(), ticks: usage(site.daemon(node)?)?.ticks })
+        Ok(Self { at: Instant::now(), used: processor_time(site.daemon(node)?)? })
     }
 
     /// The share of a processor since then.
     pub(super) fn share(&self, site: &Site, node: &str) -> Result<f64> {
         let now = Self::now(site, node)?;
-        Ok((now.ticks - self.ticks) as f64 / TICKS_PER_SECOND / (now.at - self.at).as_secs_f64())
+        Ok(now.used.saturating_sub(self.used).div_duration_f64(now.at - self.at))
     }
 
     /// The milliseconds since then, beyond those of a daemon that uses this share of a processor.
@@ -122,4 +125,15 @@ impl Spent {
         let share = self.share(site, node)?;
         Ok((share - alone).max(0.0) * self.at.elapsed().as_secs_f64() * 1e3)
     }
+}
+
+/// The processor time of a process, more exactly than in the ticks of `/proc`.
+fn processor_time(pid: i32) -> Result<Duration> {
+    let (mut clock, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
+    // SAFETY: each call only writes the variable that it is given.
+    let is_read = unsafe {
+        libc::clock_getcpuclockid(pid, &raw mut clock) == 0 && libc::clock_gettime(clock, &raw mut time) == 0
+    };
+    ensure!(is_read, "cannot read the processor time of process {pid}");
+    Ok(Duration::new(time.tv_sec.try_into()?, time.tv_nsec.try_into()?))
 }
