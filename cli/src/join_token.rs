@@ -38,7 +38,7 @@ impl JoinToken {
             writeln!(cx.out, "{token}")?;
             return Ok(());
         }
-        let addr = client.status().await?.addr;
+        let addr = client.brief_status().await?.addr;
         cx.print(&render(self.role, self.rotate, &token, &addr))
     }
 }

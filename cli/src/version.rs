@@ -16,7 +16,7 @@ impl Version {
     /// It is no error if the daemon does not answer.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let daemon = match cx.client().await {
-            Ok(mut client) => client.status().await.ok().map(|status| status.version),
+            Ok(mut client) => client.brief_status().await.ok().map(|status| status.version),
             Err(_) => None,
         };
         cx.print(&render(daemon.as_deref(), self.format.as_deref())?)

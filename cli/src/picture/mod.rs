@@ -57,7 +57,8 @@ impl Answers {
     /// Asks the daemon. `ages` are those with which the client was made, so that it answers without a leader too.
     async fn ask(client: &mut Client, ages: &Ages) -> rswarm_client::Result<Self> {
         *ages.lock().unwrap_or_else(PoisonError::into_inner) = None;
-        let status = client.status().await?;
+        // The headroom is not shown, and takes seconds on a thousand nodes.
+        let status = client.status_without_headroom().await?;
         if status.state() != pb::status_response::State::Active {
             return Ok(Self { status, ..Self::default() });
         }
