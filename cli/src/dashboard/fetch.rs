@@ -2,7 +2,7 @@
 
 use super::charts::charts;
 use crate::output::units::now_ms;
-use crate::picture::{Events, Picture, Task, history};
+use crate::picture::{Events, KnownTasks, Picture, Task, history};
 use crate::{pb, refused, why};
 use futures_util::StreamExt as _;
 use rswarm_client::{Ages, Client};
@@ -24,10 +24,10 @@ pub(super) async fn pictures(mut client: Client, ages: Ages, sender: watch::Send
     let events = Arc::new(Events::default());
     let (followed, reader) = (events.clone(), client.clone());
     tokio::spawn(async move { followed.follow(reader).await });
-    let mut picture = Picture::default();
+    let (mut picture, mut known) = (Picture::default(), KnownTasks::default());
     loop {
         let began = Instant::now();
-        picture.renew(&mut client, &ages, &events).await;
+        picture.renew(&mut client, &ages, &events, &mut known).await;
         sender.send_if_modified(|shown| {
             let has_changed = *shown != picture;
             if has_changed {

@@ -1,5 +1,6 @@
 //! The last events of the cluster.
 
+use super::known::News;
 use super::pace::{EVENTS_AGAIN, until_next_look};
 use crate::output::units::now_ms;
 use rswarm_client::Client;
@@ -55,6 +56,8 @@ struct Last {
     events: BTreeMap<Place, Event>,
     /// The place of the event that was read last.
     at: Place,
+    /// The subjects of the events since the last look.
+    news: News,
 }
 
 impl Events {
@@ -85,6 +88,11 @@ impl Events {
         self.lock().events.clone()
     }
 
+    /// The subjects of the events since the last call.
+    pub(super) fn take_news(&self) -> News {
+        std::mem::take(&mut self.lock().news)
+    }
+
     fn lock(&self) -> MutexGuard<'_, Last> {
         self.last.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -94,6 +102,12 @@ impl Last {
     /// Adds events in the order of the log.
     fn add(&mut self, events: Vec<pb::Event>) {
         for event in events {
+            match event.r#type.as_str() {
+                "node" => self.news.is_about_all = true,
+                "service" => self.news.add(&event.id),
+                _ if !event.service.is_empty() => self.news.add(&event.service),
+                _ => {}
+            }
             let (index, place) = self.at;
             self.at = (event.index, if event.index == index { place + 1 } else { 0 });
             self.events.insert(self.at, event.into());
@@ -139,6 +153,23 @@ mod tests {
         last.add(all[1..].to_vec());
         let actions = last.events.iter().map(|(place, event)| (*place, event.action.as_str()));
         assert_eq!(actions.collect::<Vec<_>>(), [((3, 0), "create"), ((3, 1), "start"), ((4, 0), "die")]);
+    }
+
+    #[test]
+    fn events_name_the_services_whose_tasks_have_changed() {
+        let events = Events::default();
+        let of = |kind: &str| pb::Event { r#type: kind.into(), id: "db".into(), ..Default::default() };
+        events.lock().add(vec![
+            pb::Event { service: "web".into(), ..event(1, "die") },
+            of("service"),
+            of("network"),
+        ]);
+        assert_eq!(
+            events.take_news(),
+            News { services: ["db".into(), "web".into()].into(), is_about_all: false }
+        );
+        events.lock().add(vec![of("node")]);
+        assert_eq!(events.take_news(), News { is_about_all: true, ..News::default() });
     }
 
     #[test]

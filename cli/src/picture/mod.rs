@@ -4,6 +4,7 @@
 
 mod events;
 mod history;
+mod known;
 mod node;
 mod pace;
 mod service;
@@ -11,11 +12,13 @@ mod task;
 
 pub use events::{Event, Events, Place};
 pub use history::{Used, history};
+pub use known::KnownTasks;
 pub use node::Node;
 pub use service::{Service, Update};
 pub use task::Task;
 
 use crate::{Failure, pb};
+use known::News;
 use rswarm_client::{Ages, Client, checked, one};
 use rswarm_control::model;
 use rswarm_proto::convert::Tasks;
@@ -55,17 +58,22 @@ impl Answers {
     }
 
     /// Asks the daemon. `ages` are those with which the client was made, so that it answers without a leader too.
-    async fn ask(client: &mut Client, ages: &Ages) -> rswarm_client::Result<Self> {
+    async fn ask(
+        client: &mut Client,
+        ages: &Ages,
+        known: &mut KnownTasks,
+        news: News,
+    ) -> rswarm_client::Result<Self> {
         *ages.lock().unwrap_or_else(PoisonError::into_inner) = None;
         // The headroom is not shown, and takes seconds on a thousand nodes.
         let status = client.status_without_headroom().await?;
         if status.state() != pb::status_response::State::Active {
+            *known = KnownTasks::default();
             return Ok(Self { status, ..Self::default() });
         }
         let brief = pb::ListServicesRequest { previous_max: Some(0), ..Default::default() };
         let services = client.control.list_services(brief).await?.into_inner();
-        let brief = pb::ListTasksRequest { brief: true, ..Default::default() };
-        let tasks = client.tasks(brief).await?;
+        let tasks = known.renew(client, news).await?;
         let age = *ages.lock().unwrap_or_else(PoisonError::into_inner);
         let unconfirmed = age.and_then(|age| age.unheard).unwrap_or_default();
         Ok(Self { status, services, tasks, unconfirmed })
@@ -193,10 +201,16 @@ impl Picture {
 
     /// Looks at the cluster again. Without an answer, the picture stays, because it is better than none, and names the
     /// reason.
-    pub async fn renew(&mut self, client: &mut Client, ages: &Ages, events: &Events) {
-        match Answers::ask(client, ages).await.and_then(Self::new) {
+    pub async fn renew(&mut self, client: &mut Client, ages: &Ages, events: &Events, known: &mut KnownTasks) {
+        let mut news = events.take_news();
+        let unsettled = self.tasks.values().filter(|task| !matches!(task.mood, Mood::Good | Mood::Ended));
+        unsettled.for_each(|task| news.add(&task.service));
+        match Answers::ask(client, ages, known, news).await.and_then(Self::new) {
             Ok(picture) => *self = picture,
-            Err(error) => self.cluster.trouble = error.what,
+            Err(error) => {
+                *known = KnownTasks::default();
+                self.cluster.trouble = error.what;
+            }
         }
         self.events = events.last();
     }

@@ -4,7 +4,7 @@
 
 use super::board::{Board, Cursor, Objects};
 use super::to_json;
-use crate::picture::{Events, Picture, Place};
+use crate::picture::{Events, KnownTasks, Picture, Place};
 use rswarm_client::{Ages, Client};
 use rswarm_proto::secret::random;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -49,13 +49,13 @@ impl Live {
 
     /// Looks at the cluster again and again, while a page is open.
     pub(super) async fn follow(&self, mut client: Client, ages: Ages) {
-        let mut picture = Picture::default();
+        let (mut picture, mut known) = (Picture::default(), KnownTasks::default());
         loop {
             while self.changed.receiver_count() == 0 {
                 self.opened.notified().await;
             }
             let began = Instant::now();
-            picture.renew(&mut client, &ages, &self.events).await;
+            picture.renew(&mut client, &ages, &self.events, &mut known).await;
             self.show(&picture);
             self.events.until_next_look(began.elapsed()).await;
         }
