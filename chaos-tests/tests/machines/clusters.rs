@@ -729,7 +729,10 @@ fn on_three_machines_by_hand() {
             stop_daemon(cluster, node)?;
             cluster.lab.node(node).exec(&["rm", "-r", state])?.ok()?;
             let (before, after) = (before?, traces(cluster, node)?);
-            ensure!(before == after, "{node} was clean before:\n{before}\nand now:\n{after}");
+            // Mounts of other programs, which the machine has got with its namespace, may have ended meanwhile.
+            let new: Vec<&str> =
+                after.lines().filter(|line| !before.lines().any(|old| old == *line)).collect();
+            ensure!(new.is_empty(), "{node} keeps {new:#?}");
         }
         for task in &tasks {
             ensure!(container(&task.id).is_err(), "{} has ended", task.name);
