@@ -21,6 +21,7 @@
 //!
 //! Formats from before the first release do not count. Since then, every addition to the log, including a
 //! field that `apply` uses, raises [`LATEST`] and is written only from that level on ([`Change::level`](crate::Change::level)).
+//! The functions here name every field of a spec, so that the compiler asks for the level of a new one.
 
 use crate::model::{
     Bounds, ContainerSpec, Description, EndpointMode, EndpointSpec, Mount, Node, OWN_NODE, Propagation,
@@ -87,24 +88,40 @@ pub const NODE_IN_HOSTS: u32 = 6;
 /// The level from which a daemon supports everything in a task's spec. An older one would silently ignore
 /// some of it.
 pub fn of_task(spec: &TaskSpec) -> u32 {
-    let of_profiles = spec.containers.iter().map(|container| container.profile.level()).max().unwrap_or(0);
-    let of_mount = |mount: &Mount| match mount {
+    let TaskSpec { containers, resources, restart: _, placement: _, networks: _, force: _, on_node_loss: _ } =
+        spec;
+    containers.iter().map(of_container).fold(of_bounds(&resources.bounds), u32::max)
+}
+
+fn of_container(container: &ContainerSpec) -> u32 {
+    #[rustfmt::skip]
+    let ContainerSpec {
+        mounts, profile, name: _, image: _, image_digest: _, command: _, args: _, env: _, labels: _, hostname: _,
+        user: _, workdir: _, stop_signal: _, stop_grace: _, read_only: _, init: _, tty: _, health: _, readiness: _,
+    } = container;
+    let of_hosts = since(NODE_IN_HOSTS, profile.hosts.iter().any(|(_, at)| *at == OWN_NODE));
+    mounts.iter().map(of_mount).fold(of_hosts.max(profile.level()), u32::max)
+}
+
+fn of_mount(mount: &Mount) -> u32 {
+    match mount {
         Mount::Volume { source, .. } if source.is_empty() => ANONYMOUS_VOLUMES,
-        Mount::Volume { spec, .. } if *spec != VolumeSpec::default() => VOLUMES,
-        Mount::Bind { propagation, .. } if *propagation != Propagation::default() => PROPAGATION,
-        Mount::Tmpfs { exec: true, .. } => PROGRAMS_IN_MEMORY,
-        Mount::Volume { .. } | Mount::Bind { .. } | Mount::Tmpfs { .. } => OLDEST,
-    };
-    let mounts = spec.containers.iter().flat_map(|container| &container.mounts);
-    let of_mounts = mounts.map(of_mount).max().unwrap_or(OLDEST);
-    let bounds = &spec.resources.bounds;
-    let of_pages = if bounds.huge_pages.is_empty() { OLDEST } else { HUGE_PAGES };
-    let of_layers = if bounds.layer_bytes.is_none() { OLDEST } else { LAYERS };
-    let names_node =
-        |container: &ContainerSpec| container.profile.hosts.iter().any(|(_, at)| *at == OWN_NODE);
-    let of_hosts = if spec.containers.iter().any(names_node) { NODE_IN_HOSTS } else { OLDEST };
-    let of_bounds = if *bounds == Bounds::default() { OLDEST } else { PROFILES };
-    of_bounds.max(of_pages).max(of_layers).max(of_mounts).max(of_hosts).max(of_profiles)
+        Mount::Volume { spec, .. } => since(VOLUMES, *spec != VolumeSpec::default()),
+        Mount::Bind { propagation, .. } => since(PROPAGATION, *propagation != Propagation::default()),
+        Mount::Tmpfs { exec, .. } => since(PROGRAMS_IN_MEMORY, *exec),
+    }
+}
+
+fn of_bounds(bounds: &Bounds) -> u32 {
+    let Bounds { huge_pages, layer_bytes, pids: _, swap: _, io_weight: _, io: _ } = bounds;
+    since(PROFILES, *bounds != Bounds::default())
+        .max(since(HUGE_PAGES, !huge_pages.is_empty()))
+        .max(since(LAYERS, layer_bytes.is_some()))
+}
+
+/// The level of an option if it is used, or else the oldest.
+fn since(level: u32, is_used: bool) -> u32 {
+    if is_used { level } else { OLDEST }
 }
 
 /// Whether a node supports everything in a task's spec.
@@ -115,21 +132,20 @@ pub(crate) fn knows(node: &Node, spec: &TaskSpec) -> bool {
 
 /// The level from which managers can store the whole spec.
 pub fn of_spec(spec: &ServiceSpec) -> u32 {
-    let endpoint = match spec.endpoint.aliases.is_empty() {
-        false => ALIASES,
-        true if is_reached_otherwise(&spec.endpoint) => POLICY,
-        true => OLDEST,
-    };
-    let dependencies = if spec.depends_on.is_empty() { OLDEST } else { DEPENDENCIES };
-    let routes = if spec.endpoint.http.is_empty() { OLDEST } else { HTTP_ROUTES };
-    endpoint.max(dependencies).max(routes).max(of_task(&spec.task))
+    let ServiceSpec { task, endpoint, depends_on, name: _, labels: _, mode: _, update: _, rollback: _ } =
+        spec;
+    since(DEPENDENCIES, !depends_on.is_empty()).max(of_endpoint(endpoint)).max(of_task(task))
 }
 
-fn is_reached_otherwise(endpoint: &EndpointSpec) -> bool {
-    endpoint.mode != EndpointMode::Vip
-        || endpoint.client_affinity
-        || !endpoint.allow.is_empty()
-        || endpoint.ports.iter().any(|port| port.proxy_protocol)
+fn of_endpoint(endpoint: &EndpointSpec) -> u32 {
+    let EndpointSpec { mode, ports, allow, client_affinity, aliases, http } = endpoint;
+    let is_reached_otherwise = *mode != EndpointMode::Vip
+        || *client_affinity
+        || !allow.is_empty()
+        || ports.iter().any(|port| port.proxy_protocol);
+    since(POLICY, is_reached_otherwise)
+        .max(since(ALIASES, !aliases.is_empty()))
+        .max(since(HTTP_ROUTES, !http.is_empty()))
 }
 
 /// The level that a daemon reports in its description; the oldest if it reports none.
