@@ -21,7 +21,8 @@
 //!
 //! Formats from before the first release do not count. Since then, every addition to the log, including a
 //! field that `apply` uses, raises [`LATEST`] and is written only from that level on ([`Change::level`](crate::Change::level)).
-//! The functions here name every field of a spec, so that the compiler asks for the level of a new one.
+//! The functions here name every field of services, endpoints, tasks, containers and bounds, so that the compiler
+//! asks for the level of a new one.
 
 use crate::model::{
     Bounds, ContainerSpec, Description, EndpointMode, EndpointSpec, Mount, Node, OWN_NODE, Propagation,
