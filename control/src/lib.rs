@@ -26,6 +26,10 @@
 #![forbid(unsafe_code)]
 
 #[macro_use]
+mod declare;
+#[macro_use]
+mod field;
+#[macro_use]
 mod words;
 
 pub mod admission;

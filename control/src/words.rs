@@ -7,6 +7,14 @@ macro_rules! words {
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum $name { $($(#[$doc])* $variant,)* }
 
+        with_words! { $name { $($variant = $word,)* } }
+    };
+}
+
+/// Gives an enum its words, if it has some.
+macro_rules! with_words {
+    ($name:ident {}) => {};
+    ($name:ident { $($variant:ident = $word:literal,)* }) => {
         impl $name {
             /// All values.
             pub const ALL: &[Self] = &[$(Self::$variant,)*];

@@ -2,6 +2,7 @@
 
 mod forms;
 mod hostile;
+mod levels;
 mod strategies;
 
 use proptest::prelude::*;

@@ -497,22 +497,13 @@ fn brief(change: &Change) -> String {
     match change {
         Change::Init(_) => "init".into(),
         Change::SetTokens { .. } => "tokens".into(),
-        Change::SetLevel { level, .. } => format!("level {level}"),
-        Change::SetClockBack => "clock set back".into(),
         Change::BeginRotation { rotation, .. } => format!("next root {}", rotation.digest),
-        Change::TurnRotation { .. } => "the next root signs".into(),
-        Change::EndRotation { .. } => "the next root is the root".into(),
-        Change::NotePapers { node, trusts, moved, .. } => format!("papers of {node}: {trusts} {moved}"),
-        Change::NoteVolumes { node, gained, lost } => format!("volumes of {node}: +{gained:?} -{lost:?}"),
         Change::Once { request, .. } => format!("once {request}"),
         Change::SetSettings { .. } => "settings".into(),
         Change::CreateNode(node) => format!("node {} ({})", node.hostname, node.id),
         Change::UpdateNode { node, role, availability, .. } => format!("node {node} {role} {availability:?}"),
         Change::OpenSession { node, epoch, .. } => format!("session {node}/{epoch}"),
         Change::SetNodeStatus { node, was, status, .. } => format!("node {node} {was:?}→{status:?}"),
-        Change::RemoveNode { node, .. } => format!("node {node} removed"),
-        Change::StartAnew { incarnation, node, .. } => format!("{node} starts anew ({incarnation})"),
-        Change::Reseat { node, .. } => format!("node {node} gets another seat"),
         Change::CreateService(service) => {
             let image = &service.spec.task.containers[0].image;
             format!("service {} ×{} {image}", service.spec.name, size(&service.spec.mode))
@@ -524,36 +515,26 @@ fn brief(change: &Change) -> String {
             Some(Rebalance { moving, .. }) => format!("rebalance {service}, {} tasks", moving.len()),
             None => format!("{service} is balanced"),
         },
-        Change::StartService { service } => format!("service {service} starts"),
-        Change::ExpireJob { service, .. } => format!("job {service} is over time"),
         Change::SetUpdateStatus { service, status, .. } => format!("update of {service} {:?}", status.state),
-        Change::RemoveService { service, .. } => format!("service {service} removed"),
-        Change::ShortenStop { service, stop_grace } => format!("{service} stops within {stop_grace:?}"),
         Change::CreateNetwork(network) => format!("network {} {}", network.name, network.subnet),
-        Change::UpdateNetwork { network, isolated, .. } => format!("network {network} isolated: {isolated}"),
-        Change::RemoveNetwork { network } => format!("network {network} removed"),
         Change::SetGateway { node, network, address } => {
             format!("gateway of {node} has {address:?} on {network}")
         }
         Change::AddPayload(payload) => format!("payload {}", payload.id),
         Change::CreateContent(content) => format!("{} {}", content.kind, content.name),
         Change::UpdateContent { content, payload, .. } => format!("content {content} has {payload:?}"),
-        Change::RemoveContent { content, .. } => format!("content {content} removed"),
-        Change::DropPayloads => "payloads dropped".into(),
         Change::SetCertificate { host, .. } => format!("certificate of {host}"),
         Change::Declare { object, declaration } => format!("{object:?} belongs to {}", declaration.owner),
-        Change::LabelNetwork { network, labels } => format!("network {network} has the labels {labels:?}"),
         Change::AddRelease(release) => format!("release {} of {}", release.number, release.set.owner),
-        Change::DropReleases { owner } => format!("releases of {owner} dropped"),
         Change::CreateTask(new) => format!("task {} {}.{} {}", new.id, new.service, new.slot, new.desired),
         Change::Allocate { task, .. } => format!("allocate {task}"),
         Change::Assign { task, node, .. } => format!("{task}→{node}"),
         Change::Note { task, note } => format!("{task} waits: {note}"),
         Change::SetDesired { task, desired } => format!("{task} wanted {desired}"),
-        Change::Retune { task, .. } => format!("{task} retuned"),
         Change::Report(report) => format!("{} is {}", report.task, report.observed),
         Change::EndTask { task, observed, .. } => format!("{task} ends {observed}"),
         Change::RemoveTask { task } => format!("{task} forgotten"),
+        short => format!("{short:?}"),
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::output::{Struct, Value};
 use crate::usage::Usages;
 use rswarm_control::model::Node;
-use rswarm_formats::docker::{node as shown, resources};
+use rswarm_formats::docker::{Keys as _, node as shown};
 use rswarm_formats::named::Named as _;
 use rswarm_proto::v1 as pb;
 
@@ -18,7 +18,7 @@ pub fn node(
     usages: Option<&Usages>,
 ) -> Value {
     shown::node(node, manager, node.status.name(), "")
-        .maybe("Reserved", usages.map(|usages| resources(&usages.reserved(node))))
+        .maybe("Reserved", usages.map(|usages| usages.reserved(node).keys()))
         .maybe("Usage", usages.and_then(|usages| usages.view(node)))
         .maybe("Remaining", remaining.iter().map(left).collect::<Vec<_>>())
         .into()

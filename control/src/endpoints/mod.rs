@@ -290,7 +290,8 @@ mod tests {
     fn a_task_that_is_to_end_is_drained_but_still_routed_to() {
         let (mut testbed, service, _) = published(PortMode::Ingress);
         let task = testbed.tasks(service)[0].clone();
-        let change = crate::Change::SetDesired { task: task.id, desired: crate::model::Desired::Shutdown };
+        let change =
+            crate::state::Change::SetDesired { task: task.id, desired: crate::model::Desired::Shutdown };
         testbed.commit(vec![change]).expect("in time");
         let table = of(&testbed.state, task.node.expect("it has a node"));
         assert_eq!(table.ports[0].backends.len(), 1);
@@ -306,8 +307,9 @@ mod tests {
         let network = one.addresses[0].0;
         let mut told = |health, ready| {
             let before = testbed.state.clone();
-            let report = crate::Report { health, ready, ..testbed.report_of(one.id, Observed::Running) };
-            testbed.commit(vec![crate::Change::Report(report)]).expect("reports are never stale");
+            let report =
+                crate::state::Report { health, ready, ..testbed.report_of(one.id, Observed::Running) };
+            testbed.commit(vec![crate::state::Change::Report(report)]).expect("reports are never stale");
             let tables = |state: &State| nodes.iter().map(|node| of(state, *node)).collect::<Vec<_>>();
             assert_eq!(
                 tables(&before) != tables(&testbed.state),
@@ -452,7 +454,7 @@ mod tests {
         let task = testbed.tasks(service)[0].id;
         let mut report = testbed.report_of(task, Observed::Running);
         report.message = "still well".into();
-        testbed.commit(vec![crate::Change::Report(report)]).expect("reports are never stale");
+        testbed.commit(vec![crate::state::Change::Report(report)]).expect("reports are never stale");
         let after: Vec<Table> = nodes.iter().map(|node| of(&testbed.state, *node)).collect();
         assert_eq!(before, after);
     }

@@ -5,13 +5,15 @@ use crate::spelling::shown;
 use std::fmt;
 use std::str::FromStr;
 
-/// An entry of a service's allow list: `web`, `web:5432`, `web:53/udp`.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Allow {
-    /// The name of the service whose tasks may connect. It need not exist yet.
-    pub from: String,
-    /// The only port of the containers that is allowed; `None` allows all ports and protocols.
-    pub port: Option<(u16, Protocol)>,
+declare! {
+    /// An entry of a service's allow list: `web`, `web:5432`, `web:53/udp`.
+    #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+    pub struct Allow [level 4] [wire Allow] {
+        /// The name of the service whose tasks may connect. It need not exist yet.
+        pub from: String,
+        /// The only port of the containers that is allowed; `None` allows all ports and protocols.
+        pub port: Option<(u16, Protocol)> [wire protocol, port],
+    }
 }
 
 /// The error for a text that is not an entry of an allow list.

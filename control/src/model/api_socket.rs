@@ -9,16 +9,18 @@ pub const API_LABEL: &str = "rswarm.api";
 /// The places of the socket of a node's own Docker.
 const DOCKER_SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
 
-/// The socket that a container gets where it mounts Docker's.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ApiSocket {
-    /// That of the node's own Docker, if one runs there.
-    #[default]
-    Node,
-    /// A socket of its own, at which it may only look.
-    Viewer,
-    /// A socket of its own, at which it may do everything.
-    Admin,
+declare! {
+    /// The socket that a container gets where it mounts Docker's.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub enum ApiSocket [level 6] {
+        /// That of the node's own Docker, if one runs there.
+        #[default]
+        Node [level 0],
+        /// A socket of its own, at which it may only look.
+        Viewer,
+        /// A socket of its own, at which it may do everything.
+        Admin,
+    }
 }
 
 impl ApiSocket {

@@ -7,13 +7,15 @@ use std::time::Duration;
 /// The label of a secret with a certificate that the cluster has ordered. Its value is the host.
 pub const ORDERED_LABEL: &str = "rswarm.acme";
 
-/// The authority from which the cluster orders certificates.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Acme {
-    /// The address to which the authority writes.
-    pub email: String,
-    /// The URL of the authority's directory.
-    pub server: String,
+declare! {
+    /// The authority from which the cluster orders certificates.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct Acme [level 6] [wire Acme] {
+        /// The address to which the authority writes.
+        pub email: String,
+        /// The URL of the authority's directory.
+        pub server: String,
+    }
 }
 
 impl Acme {
@@ -21,68 +23,76 @@ impl Acme {
     pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 }
 
-/// The certificate of a host, with its order while there is one.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct HostCertificate {
-    /// The host.
-    pub host: String,
-    /// The index of the log entry that last changed this.
-    pub version: u64,
-    /// The secret that holds the certificate, once there is one.
-    pub secret: Option<ContentId>,
-    /// When the certificate was issued; zero without one.
-    pub issued_at: Timestamp,
-    /// When it expires; zero without one.
-    pub expires_at: Timestamp,
-    /// When it is renewed; zero without one.
-    pub renew_at: Timestamp,
-    /// The times of the orders of the last day, oldest first.
-    pub ordered: Vec<Timestamp>,
-    /// The order in progress.
-    pub order: Option<CertificateOrder>,
-    /// The last failure, if no certificate has been issued since.
-    pub failure: Option<OrderFailure>,
+declare! {
+    /// The certificate of a host, with its order while there is one.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct HostCertificate [level 6] [wire store::HostCertificate] {
+        /// The host.
+        pub host: String,
+        /// The index of the log entry that last changed this.
+        pub version: u64,
+        /// The secret that holds the certificate, once there is one.
+        pub secret: Option<ContentId>,
+        /// When the certificate was issued; zero without one.
+        pub issued_at: Timestamp [wire issued_at_ms],
+        /// When it expires; zero without one.
+        pub expires_at: Timestamp [wire expires_at_ms],
+        /// When it is renewed; zero without one.
+        pub renew_at: Timestamp [wire renew_at_ms],
+        /// The times of the orders of the last day, oldest first.
+        pub ordered: Vec<Timestamp> [wire ordered_ms],
+        /// The order in progress.
+        pub order: Option<CertificateOrder>,
+        /// The last failure, if no certificate has been issued since.
+        pub failure: Option<OrderFailure>,
+    }
 }
 
-/// An order in progress.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct CertificateOrder {
-    /// The order's URL; empty until the authority has given it one.
-    pub url: String,
-    /// The private key of the new certificate.
-    pub key: PayloadId,
-    /// The answers that the authority looks for.
-    pub answers: Vec<ChallengeAnswer>,
+declare! {
+    /// An order in progress.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct CertificateOrder [level 6] [wire store::CertificateOrder] {
+        /// The order's URL; empty until the authority has given it one.
+        pub url: String,
+        /// The private key of the new certificate.
+        pub key: PayloadId,
+        /// The answers that the authority looks for.
+        pub answers: Vec<ChallengeAnswer>,
+    }
 }
 
-/// The answer by which the cluster proves to an authority that a host leads here. It is no secret.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ChallengeAnswer {
-    /// The host.
-    pub host: String,
-    /// The name under which the authority asks.
-    pub token: String,
-    /// The answer.
-    pub text: String,
-    /// Whether the authority asks in a TLS handshake (TLS-ALPN-01), and not over HTTP (HTTP-01).
-    pub by_tls: bool,
+declare! {
+    /// The answer by which the cluster proves to an authority that a host leads here. It is no secret.
+    #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+    pub struct ChallengeAnswer [level 6] [wire ChallengeAnswer] {
+        /// The host.
+        pub host: String,
+        /// The name under which the authority asks.
+        pub token: String,
+        /// The answer.
+        pub text: String,
+        /// Whether the authority asks in a TLS handshake (TLS-ALPN-01), and not over HTTP (HTTP-01).
+        pub by_tls: bool,
+    }
 }
 
-/// Failures of a host's orders.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct OrderFailure {
-    /// The time of the first failure since the last certificate was issued.
-    pub since: Timestamp,
-    /// The time of the last failure.
-    pub at: Timestamp,
-    /// Number of failures since the last certificate was issued.
-    pub count: u32,
-    /// The reason for the last one, for people.
-    pub words: String,
-    /// No attempt is made before this time. The next one may be [later](Self::next_at).
-    pub retry_at: Timestamp,
-    /// Whether the authority wants no orders for any host before that time.
-    pub for_all: bool,
+declare! {
+    /// Failures of a host's orders.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct OrderFailure [level 6] [wire store::OrderFailure] {
+        /// The time of the first failure since the last certificate was issued.
+        pub since: Timestamp [wire since_ms],
+        /// The time of the last failure.
+        pub at: Timestamp [wire at_ms],
+        /// Number of failures since the last certificate was issued.
+        pub count: u32,
+        /// The reason for the last one, for people.
+        pub words: String,
+        /// No attempt is made before this time. The next one may be [later](Self::next_at).
+        pub retry_at: Timestamp [wire retry_at_ms],
+        /// Whether the authority wants no orders for any host before that time.
+        pub for_all: bool,
+    }
 }
 
 impl OrderFailure {

@@ -9,94 +9,102 @@ use std::fmt;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-/// The objects of which a cluster has exactly one.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Cluster {
-    /// The cluster's id, derived from the seed like every other id.
-    pub id: ClusterId,
-    /// Version and age.
-    pub meta: Meta,
-    /// The cluster's name, for people; never used for lookups.
-    pub name: String,
-    /// The random seed from `init` that makes the ids of two clusters differ.
-    pub id_seed: u64,
-    /// The root certificate that every node trusts and join tokens name.
-    pub ca_cert_pem: String,
-    /// The key of the root certificate. It signs nodes' certificates until a rotation hands that over to the
-    /// next root. Only on managers.
-    pub ca_key_pem: Secret,
-    /// The tokens that let machines join.
-    pub tokens: JoinTokens,
-    /// Settings that administrators may change.
-    pub settings: Settings,
-    /// The network of services that name none.
-    pub default_network: NetworkId,
-    /// Counts the cluster's incarnations. Raised when the cluster is rebuilt from a backup or from one
-    /// manager, so that nodes notice.
-    pub incarnation: u64,
-    /// The level that all managers understand. See [`crate::level`].
-    pub level: u32,
-    /// The rotation to the next root certificate, while it is in progress. See [`crate::authority`].
-    pub rotation: Option<Box<Rotation>>,
+declare! {
+    /// The objects of which a cluster has exactly one.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct Cluster [level 1] {
+        /// The cluster's id, derived from the seed like every other id.
+        pub id: ClusterId,
+        /// Version and age.
+        pub meta: Meta,
+        /// The cluster's name, for people; never used for lookups.
+        pub name: String,
+        /// The random seed from `init` that makes the ids of two clusters differ.
+        pub id_seed: u64,
+        /// The root certificate that every node trusts and join tokens name.
+        pub ca_cert_pem: String,
+        /// The key of the root certificate. It signs nodes' certificates until a rotation hands that over to the
+        /// next root. Only on managers.
+        pub ca_key_pem: Secret,
+        /// The tokens that let machines join.
+        pub tokens: JoinTokens,
+        /// Settings that administrators may change.
+        pub settings: Settings,
+        /// The network of services that name none.
+        pub default_network: NetworkId,
+        /// Counts the cluster's incarnations. Raised when the cluster is rebuilt from a backup or from one
+        /// manager, so that nodes notice.
+        pub incarnation: u64,
+        /// The level that all managers understand. See [`crate::level`].
+        pub level: u32,
+        /// The rotation to the next root certificate, while it is in progress. See [`crate::authority`].
+        pub rotation: Option<Box<Rotation>> [level 5],
+    }
 }
 
-/// A rotation: the replacement of the cluster's root certificate by the next one.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rotation {
-    /// When the rotation was requested.
-    pub began_at: Timestamp,
-    /// The next root.
-    pub cert_pem: String,
-    /// The next root's key. Only on managers.
-    pub key_pem: Secret,
-    /// The digest of the next root's certificate, by which nodes identify it.
-    pub digest: String,
-    /// The next root's key and name, certified by the current root, so that nodes that only know the current
-    /// one trust it.
-    pub cross_pem: String,
-    /// The join tokens that take effect when the rotation ends.
-    pub tokens: JoinTokens,
-    /// The roots of rotations that this one overtook: some nodes may still have certificates of them.
-    pub former: Vec<String>,
-    /// Whether the next root signs certificates. It does once the nodes trust it.
-    pub signs: bool,
-    /// The nodes that have confirmed that they trust the next root.
-    pub trusted_by: BTreeSet<NodeId>,
-    /// The nodes that have confirmed a certificate of the next root.
-    pub moved: BTreeSet<NodeId>,
+declare! {
+    /// A rotation: the replacement of the cluster's root certificate by the next one.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct Rotation [level 5] [wire store::Rotation] {
+        /// When the rotation was requested.
+        pub began_at: Timestamp [wire began_at_ms],
+        /// The next root.
+        pub cert_pem: String,
+        /// The next root's key. Only on managers.
+        pub key_pem: Secret,
+        /// The digest of the next root's certificate, by which nodes identify it.
+        pub digest: String,
+        /// The next root's key and name, certified by the current root, so that nodes that only know the current
+        /// one trust it.
+        pub cross_pem: String,
+        /// The join tokens that take effect when the rotation ends.
+        pub tokens: JoinTokens,
+        /// The roots of rotations that this one overtook: some nodes may still have certificates of them.
+        pub former: Vec<String>,
+        /// Whether the next root signs certificates. It does once the nodes trust it.
+        pub signs: bool,
+        /// The nodes that have confirmed that they trust the next root.
+        pub trusted_by: BTreeSet<NodeId>,
+        /// The nodes that have confirmed a certificate of the next root.
+        pub moved: BTreeSet<NodeId>,
+    }
 }
 
-/// The secret parts of the two join tokens.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct JoinTokens {
-    /// The secret for joining as a worker.
-    pub worker: Secret,
-    /// The secret for joining as a manager.
-    pub manager: Secret,
+declare! {
+    /// The secret parts of the two join tokens.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct JoinTokens [level 1] [wire store::JoinTokens] {
+        /// The secret for joining as a worker.
+        pub worker: Secret,
+        /// The secret for joining as a manager.
+        pub manager: Secret,
+    }
 }
 
-/// Cluster-wide settings.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Settings {
-    /// Number of ended tasks kept for each slot.
-    pub task_history_limit: u32,
-    /// Validity of a node's certificate.
-    pub cert_expiry: Duration,
-    /// Pools from which networks get their subnets, unless a user chooses one.
-    pub address_pools: Vec<Subnet>,
-    /// Prefix length of the subnets cut from the pools.
-    pub address_pool_prefix: u8,
-    /// How nodes are filled with tasks of services that do not specify it.
-    pub placement: Filling,
-    /// `None` if services are not rebalanced automatically. Otherwise they are when a node returns after this
-    /// time; earlier returns have been dealt with.
-    pub rebalance_since: Option<Timestamp>,
-    /// Whether Traefik's labels of services are [routes](crate::http).
-    pub http_labels: bool,
-    /// The authority from which hosts of routes get certificates; `None` if the cluster orders none.
-    pub acme: Option<Acme>,
-    /// The settings of all gateways.
-    pub gateways: GatewaySettings,
+declare! {
+    /// Cluster-wide settings.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct Settings [level 1] [wire store::Settings] {
+        /// Number of ended tasks kept for each slot.
+        pub task_history_limit: u32,
+        /// Validity of a node's certificate.
+        pub cert_expiry: Duration [wire cert_expiry_ns],
+        /// Pools from which networks get their subnets, unless a user chooses one.
+        pub address_pools: Vec<Subnet>,
+        /// Prefix length of the subnets cut from the pools.
+        pub address_pool_prefix: u8 [max 32],
+        /// How nodes are filled with tasks of services that do not specify it.
+        pub placement: Filling,
+        /// `None` if services are not rebalanced automatically. Otherwise they are when a node returns after this
+        /// time; earlier returns have been dealt with.
+        pub rebalance_since: Option<Timestamp> [level 3] [wire rebalance_since_ms],
+        /// Whether Traefik's labels of services are [routes](crate::http).
+        pub http_labels: bool [level 6],
+        /// The authority from which hosts of routes get certificates; `None` if the cluster orders none.
+        pub acme: Option<Acme> [level 6],
+        /// The settings of all gateways.
+        pub gateways: GatewaySettings [level 6],
+    }
 }
 
 impl Default for Settings {

@@ -5,36 +5,41 @@ use crate::ids::{NetworkId, PayloadId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The spec of a task. A running task is out of date when any of this changes.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TaskSpec {
-    /// The containers, in the order in which they start; exactly one for now.
-    pub containers: Vec<ContainerSpec>,
-    /// The resources of the task as a whole.
-    pub resources: TaskResources,
-    /// Whether and when an ended task is replaced.
-    pub restart: RestartPolicy,
-    /// The nodes that may run the task.
-    pub placement: Placement,
-    /// The networks that the task joins. Admission adds the default network if the user named none, unless the
-    /// task [uses its node's own](TaskSpec::is_on_host).
-    pub networks: Vec<NetworkId>,
-    /// A counter that is raised to replace all tasks although nothing else has changed.
-    pub force: u64,
-    /// The treatment of the task's slot when its node is lost; for `None`, [`TaskSpec::node_loss`] decides.
-    pub on_node_loss: Option<OnNodeLoss>,
+declare! {
+    /// The spec of a task. A running task is out of date when any of this changes.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct TaskSpec [level 1] [wire TaskSpec] [json "TaskSpec"] {
+        /// The containers, in the order in which they start; exactly one for now.
+        pub containers: Vec<ContainerSpec>
+            [json always "ContainerSpec" by main_container, "Sidecars" by sidecars],
+        /// The resources of the task as a whole.
+        pub resources: TaskResources [json "Resources"],
+        /// Whether and when an ended task is replaced.
+        pub restart: RestartPolicy [json always "RestartPolicy"],
+        /// The nodes that may run the task.
+        pub placement: Placement [json "Placement"],
+        /// The networks that the task joins. Admission adds the default network if the user named none, unless the
+        /// task [uses its node's own](TaskSpec::is_on_host).
+        pub networks: Vec<NetworkId> [json "Networks" from networks],
+        /// A counter that is raised to replace all tasks although nothing else has changed.
+        pub force: u64 [json always "ForceUpdate"],
+        /// The treatment of the task's slot when its node is lost; for `None`, [`TaskSpec::node_loss`] decides.
+        pub on_node_loss: Option<OnNodeLoss> [json "OnNodeLoss"],
+    }
 }
 
-/// The treatment of a task's slot when the task's node is lost.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum OnNodeLoss {
-    /// The slot gets another task at once. If the node was only cut off, both tasks run for a while.
-    Replace,
-    /// The slot gets another task once the first has certainly stopped: a node that cannot reach the managers
-    /// stops such tasks by itself, and the managers wait for as long as that can take.
-    Fence,
-    /// The slot waits until the node is back or removed.
-    Wait,
+declare! {
+    /// The treatment of a task's slot when the task's node is lost.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum OnNodeLoss [level 1] [wire OnNodeLoss] {
+        /// The slot gets another task at once. If the node was only cut off, both tasks run for a while.
+        Replace,
+        /// The slot gets another task once the first has certainly stopped: a node that cannot reach the managers
+        /// stops such tasks by itself, and the managers wait for as long as that can take.
+        Fence,
+        /// The slot waits until the node is back or removed.
+        Wait,
+    }
 }
 
 impl TaskSpec {
@@ -98,47 +103,49 @@ impl TaskSpec {
     }
 }
 
-/// One container.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ContainerSpec {
-    /// The container's name, unique within the task.
-    pub name: String,
-    /// The image as the user wrote it.
-    pub image: String,
-    /// The image's digest, `sha256:…`, once resolved.
-    pub image_digest: Option<String>,
-    /// Replaces the image's entrypoint, unless empty.
-    pub command: Vec<String>,
-    /// Replaces the image's arguments, unless empty.
-    pub args: Vec<String>,
-    /// Variables added to those of the image, in this order.
-    pub env: Vec<EnvVar>,
-    /// Labels of the container, as opposed to those of the service.
-    pub labels: Labels,
-    /// Host name inside the container; by default the task's id.
-    pub hostname: Option<String>,
-    /// `user[:group]`, by name or number; by default the image's.
-    pub user: Option<String>,
-    /// Working directory, absolute; by default the image's.
-    pub workdir: Option<String>,
-    /// Volumes, directories and other file systems mounted into the container.
-    pub mounts: Vec<Mount>,
-    /// Signal that stops the container: `SIGTERM`, `15`, …; by default the image's, else SIGTERM.
-    pub stop_signal: Option<String>,
-    /// Time between that signal and the killing of the container.
-    pub stop_grace: Duration,
-    /// Whether the root file system is mounted read-only.
-    pub read_only: bool,
-    /// Whether a small init process runs as the container's process 1.
-    pub init: bool,
-    /// Whether the container gets a terminal.
-    pub tty: bool,
-    /// The health check; an unhealthy container is replaced.
-    pub health: HealthSpec,
-    /// The readiness probe, which decides whether the container gets connections.
-    pub readiness: Option<Readiness>,
-    /// All further options.
-    pub profile: Profile,
+declare! {
+    /// One container.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct ContainerSpec [level 1] [wire ContainerSpec] [json "ContainerSpec"] {
+        /// The container's name, unique within the task.
+        pub name: String [json elsewhere],
+        /// The image as the user wrote it.
+        pub image: String [json always "Image" from pinned_image],
+        /// The image's digest, `sha256:…`, once resolved.
+        pub image_digest: Option<String> [json elsewhere],
+        /// Labels of the container, as opposed to those of the service.
+        pub labels: Labels [json "Labels"],
+        /// Replaces the image's entrypoint, unless empty.
+        pub command: Vec<String> [json "Command"],
+        /// Replaces the image's arguments, unless empty.
+        pub args: Vec<String> [json "Args"],
+        /// Host name inside the container; by default the task's id.
+        pub hostname: Option<String> [json "Hostname"],
+        /// Variables added to those of the image, in this order.
+        pub env: Vec<EnvVar> [json "Env"],
+        /// Working directory, absolute; by default the image's.
+        pub workdir: Option<String> [json "Dir"],
+        /// `user[:group]`, by name or number; by default the image's.
+        pub user: Option<String> [json "User"],
+        /// Whether a small init process runs as the container's process 1.
+        pub init: bool [json "Init"],
+        /// Signal that stops the container: `SIGTERM`, `15`, …; by default the image's, else SIGTERM.
+        pub stop_signal: Option<String> [json "StopSignal"],
+        /// Whether the container gets a terminal.
+        pub tty: bool [json "TTY"],
+        /// Whether the root file system is mounted read-only.
+        pub read_only: bool [json "ReadOnly"],
+        /// Volumes, directories and other file systems mounted into the container.
+        pub mounts: Vec<Mount> [json "Mounts"],
+        /// Time between the stop signal and the killing of the container.
+        pub stop_grace: Duration [wire stop_grace_ns] [json always "StopGracePeriod"],
+        /// The health check; an unhealthy container is replaced.
+        pub health: HealthSpec [json "Healthcheck"],
+        /// The readiness probe, which decides whether the container gets connections.
+        pub readiness: Option<Readiness> [json "Readiness" by readiness],
+        /// All further options.
+        pub profile: Profile [json flat],
+    }
 }
 
 impl ContainerSpec {
@@ -176,61 +183,67 @@ impl ContainerSpec {
     }
 }
 
-/// One environment variable.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct EnvVar {
-    /// The variable's name: not empty, without `=`.
-    pub name: String,
-    /// The value: any text without NUL.
-    pub value: String,
+declare! {
+    /// One environment variable.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct EnvVar [level 1] [wire EnvVar] {
+        /// The variable's name: not empty, without `=`.
+        pub name: String,
+        /// The value: any text without NUL.
+        pub value: String,
+    }
 }
 
-/// A mount in a container, at the absolute path `target`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names and types say it")]
-pub enum Mount {
-    /// A directory or file of the node.
-    Bind {
-        /// Absolute path on the node.
-        source: String,
-        target: String,
-        read_only: bool,
-        /// Whether file systems that are mounted there later appear on the other side.
-        propagation: Propagation,
-    },
-    /// A volume of the node, created on first use.
-    Volume {
-        /// The volume's name; may be a template. Empty: an anonymous volume, which is removed with the task.
-        source: String,
-        target: String,
-        read_only: bool,
-        /// Whether a new volume stays empty, instead of being filled with the image's files at the target.
-        no_copy: bool,
-        /// The properties of a new volume.
-        spec: VolumeSpec,
-    },
-    /// A file system in memory.
-    Tmpfs {
-        target: String,
-        /// Maximum size; half of the node's memory by default.
-        size_bytes: Option<u64>,
-        /// Permission bits of the root directory; 0o1777 by default.
-        mode: Option<u32>,
-        /// Whether programs in it can be executed.
-        exec: bool,
-    },
+declare! {
+    /// A mount in a container, at the absolute path `target`.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    #[allow(missing_docs, reason = "the names and types say it")]
+    pub enum Mount [level 1, and Self::level_of_source] [wire Mount, kind: mount::Kind] {
+        /// A directory or file of the node.
+        Bind {
+            /// Absolute path on the node.
+            source: String,
+            target: String,
+            read_only: bool,
+            /// Whether file systems that are mounted there later appear on the other side.
+            propagation: Propagation [level 6],
+        },
+        /// A volume of the node, created on first use.
+        Volume {
+            /// The volume's name; may be a template. Empty: an anonymous volume, which is removed with the task.
+            source: String,
+            target: String,
+            read_only: bool,
+            /// Whether a new volume stays empty, instead of being filled with the image's files at the target.
+            no_copy: bool,
+            /// The properties of a new volume.
+            spec: VolumeSpec [level 5] [wire labels, options],
+        },
+        /// A file system in memory.
+        Tmpfs {
+            target: String,
+            /// Maximum size; half of the node's memory by default.
+            size_bytes: Option<u64>,
+            /// Permission bits of the root directory; 0o1777 by default.
+            mode: Option<u32>,
+            /// Whether programs in it can be executed.
+            exec: bool [level 6],
+        },
+    }
 }
 
-/// How far a mount or unmount beneath a bind mount spreads while the container runs.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Propagation {
-    /// Not at all.
-    #[default]
-    Private,
-    /// From the node into the container.
-    Slave,
-    /// From either side to the other.
-    Shared,
+declare! {
+    /// How far a mount or unmount beneath a bind mount spreads while the container runs.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub enum Propagation [level 6] {
+        /// Not at all.
+        #[default]
+        Private [level 0],
+        /// From the node into the container.
+        Slave,
+        /// From either side to the other.
+        Shared,
+    }
 }
 
 impl Propagation {
@@ -272,28 +285,37 @@ impl Mount {
             Self::Bind { target, .. } | Self::Volume { target, .. } | Self::Tmpfs { target, .. } => target,
         }
     }
+
+    /// Volumes without a name came later than others.
+    fn level_of_source(&self) -> u32 {
+        if matches!(self, Self::Volume { source, .. } if source.is_empty()) { 6 } else { 0 }
+    }
 }
 
-/// An amount of a node's basic resources.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Resources {
-    /// Billionths of a processor.
-    pub nano_cpus: u64,
-    /// Bytes of memory.
-    pub memory_bytes: u64,
+declare! {
+    /// An amount of a node's basic resources.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+    pub struct Resources [level 1] [json "Resources"] {
+        /// Billionths of a processor.
+        pub nano_cpus: u64 [json "NanoCPUs"],
+        /// Bytes of memory.
+        pub memory_bytes: u64 [json "MemoryBytes"],
+    }
 }
 
-/// The limits and reservations of a task. Zero means no limit, or no reservation.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TaskResources {
-    /// The most that the task may use.
-    pub limits: Resources,
-    /// The amount that the scheduler reserves for the task.
-    pub reservations: Resources,
-    /// Generic resources that the task needs, by kind, with their number.
-    pub generic: BTreeMap<String, u64>,
-    /// Further limits.
-    pub bounds: Bounds,
+declare! {
+    /// The limits and reservations of a task. Zero means no limit, or no reservation.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct TaskResources [level 1] [wire TaskResources, or default] [json "ResourceRequirements"] {
+        /// The most that the task may use.
+        pub limits: Resources [json "Limits" from limits],
+        /// The amount that the scheduler reserves for the task.
+        pub reservations: Resources [json "Reservations" from reservations],
+        /// Generic resources that the task needs, by kind, with their number.
+        pub generic: BTreeMap<String, u64> [json elsewhere],
+        /// Further limits.
+        pub bounds: Bounds [level 3] [json elsewhere],
+    }
 }
 
 impl TaskResources {
@@ -304,59 +326,67 @@ impl TaskResources {
     }
 }
 
-/// Limits of a task for which nothing is reserved.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Bounds {
-    /// Maximum number of processes and threads; zero means unlimited, `None` means 1024.
-    pub pids: Option<u64>,
-    /// Swap space that the task may use in addition to its memory limit.
-    pub swap: Swap,
-    /// Share of a contended disk, from 10 to 1000; the default of other tasks is 100. Zero leaves it unset.
-    pub io_weight: u16,
-    /// Limits of reading and writing speed, by device.
-    pub io: Vec<IoBound>,
-    /// Limits of memory in huge pages, in bytes, by page size in bytes. Sizes that are not listed have no
-    /// limit.
-    pub huge_pages: BTreeMap<u64, u64>,
-    /// Maximum number of bytes that a container may write into its own layer, excluding mounts; `None` means
-    /// as much as there is room for. It cannot be changed while a task runs.
-    pub layer_bytes: Option<u64>,
+declare! {
+    /// Limits of a task for which nothing is reserved.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct Bounds [level 3] [wire Bounds, unless default] [json "Bounds"] {
+        /// Maximum number of processes and threads; zero means unlimited, `None` means 1024.
+        pub pids: Option<u64> [json "Pids" by pids],
+        /// Swap space that the task may use in addition to its memory limit.
+        pub swap: Swap [wire swap_bytes] [json "SwapBytes"],
+        /// Share of a contended disk, from 10 to 1000; the default of other tasks is 100. Zero leaves it unset.
+        pub io_weight: u16 [max 1000] [json "BlkioWeight"],
+        /// Limits of reading and writing speed, by device.
+        pub io: Vec<IoBound> [json "BlkioDevices"],
+        /// Limits of memory in huge pages, in bytes, by page size in bytes. Sizes that are not listed have no
+        /// limit.
+        pub huge_pages: BTreeMap<u64, u64> [level 5] [json "HugepageLimits" by huge_page_limits],
+        /// Maximum number of bytes that a container may write into its own layer, excluding mounts; `None` means
+        /// as much as there is room for. It cannot be changed while a task runs.
+        pub layer_bytes: Option<u64> [level 5] [json "StorageBytes"],
+    }
 }
 
-/// The swap space that a task with a memory limit may use. A task without one may use any amount.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Swap {
-    /// None.
-    #[default]
-    None,
-    /// As much as the node has.
-    Unlimited,
-    /// This number of bytes.
-    Bytes(u64),
+declare! {
+    /// The swap space that a task with a memory limit may use. A task without one may use any amount.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub enum Swap [level 3] {
+        /// None.
+        #[default]
+        None [level 0],
+        /// As much as the node has.
+        Unlimited,
+        /// This number of bytes.
+        Bytes(bytes: u64),
+    }
 }
 
-/// Limits of a task's reading and writing speed on a device of its node; zero means no limit.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct IoBound {
-    /// Absolute path of the device on the node.
-    pub device: String,
-    /// Bytes read per second.
-    pub read_bps: u64,
-    /// Bytes written per second.
-    pub write_bps: u64,
+declare! {
+    /// Limits of a task's reading and writing speed on a device of its node; zero means no limit.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct IoBound [level 3] [wire IoBound] [json "ThrottleDevice"] {
+        /// Absolute path of the device on the node.
+        pub device: String [json always "Path"],
+        /// Bytes read per second.
+        pub read_bps: u64 [json "ReadBps"],
+        /// Bytes written per second.
+        pub write_bps: u64 [json "WriteBps"],
+    }
 }
 
-/// Whether and when an ended task is replaced. A task lost with its node is always replaced, at once.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RestartPolicy {
-    /// The kinds of ending after which a task is replaced.
-    pub condition: RestartCondition,
-    /// Delay before the first restart; doubles up to five minutes while the task keeps failing.
-    pub delay: Duration,
-    /// Number of restarts after which a slot is given up; `None` never gives up.
-    pub max_attempts: Option<u32>,
-    /// Period in which restarts are counted; zero counts all that are remembered.
-    pub window: Duration,
+declare! {
+    /// Whether and when an ended task is replaced. A task lost with its node is always replaced, at once.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct RestartPolicy [level 1] [wire RestartPolicy, or default] [json "RestartPolicy"] {
+        /// The kinds of ending after which a task is replaced.
+        pub condition: RestartCondition [json always "Condition"],
+        /// Delay before the first restart; doubles up to five minutes while the task keeps failing.
+        pub delay: Duration [wire delay_ns] [json always "Delay"],
+        /// Number of restarts after which a slot is given up; `None` never gives up.
+        pub max_attempts: Option<u32> [json always "MaxAttempts" by or_zero],
+        /// Period in which restarts are counted; zero counts all that are remembered.
+        pub window: Duration [wire window_ns] [json "Window"],
+    }
 }
 
 impl Default for RestartPolicy {
@@ -366,15 +396,17 @@ impl Default for RestartPolicy {
     }
 }
 
-/// The kinds of ending after which a task is replaced.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RestartCondition {
-    /// Every ending.
-    Any,
-    /// Every ending except exit code 0.
-    OnFailure,
-    /// No ending.
-    None,
+declare! {
+    /// The kinds of ending after which a task is replaced.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub enum RestartCondition [level 1] [wire RestartCondition] {
+        /// Every ending.
+        Any,
+        /// Every ending except exit code 0.
+        OnFailure,
+        /// No ending.
+        None,
+    }
 }
 
 #[cfg(test)]
@@ -390,8 +422,8 @@ mod tests {
         let directory = VolumeSpec { options, ..VolumeSpec::default() };
         for (source, volume, expected, needed) in [
             ("db", VolumeSpec::default(), Some("db"), level::OLDEST),
-            ("", VolumeSpec::default(), None, level::ANONYMOUS_VOLUMES),
-            ("", directory, Some("/srv"), level::ANONYMOUS_VOLUMES),
+            ("", VolumeSpec::default(), None, 6),
+            ("", directory, Some("/srv"), 6),
         ] {
             let (source, target) = (source.to_owned(), "/data".to_owned());
             let mount = Mount::Volume { source, target, read_only: false, no_copy: false, spec: volume };

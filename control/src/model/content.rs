@@ -11,10 +11,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-words! {
+declare! {
     /// The kind of a content. Names are unique within a kind.
-    #[derive(Default)]
-    ContentKind {
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum ContentKind [level 6] [wire ContentKind] {
         /// Clients may read it.
         #[default]
         Config = "config",
@@ -38,23 +38,25 @@ impl ContentKind {
 /// The label of a secret that is a certificate with its key. Gateways answer with it for the hosts that it names.
 pub const CERTIFICATE_LABEL: &str = "rswarm.certificate";
 
-/// A secret, a config or a credential.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names and types say it")]
-pub struct Content {
-    /// The content's id; never reused.
-    pub id: ContentId,
-    /// Version and age.
-    pub meta: Meta,
-    pub kind: ContentKind,
-    pub name: String,
-    pub labels: Labels,
-    /// Whether nodes fill in the placeholders in the bytes, such as `{{.Node.Hostname}}`, for each task.
-    pub template: bool,
-    /// The versions that are kept, by number from 1. There is at least one; the last is the current.
-    pub versions: BTreeMap<u64, ContentVersion>,
-    /// The set to which the content belongs, if it belongs to one.
-    pub declaration: Option<Declaration>,
+declare! {
+    /// A secret, a config or a credential.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    #[allow(missing_docs, reason = "the names and types say it")]
+    pub struct Content [level 6] [wire Content] {
+        /// The content's id; never reused.
+        pub id: ContentId,
+        /// Version and age.
+        pub meta: Meta,
+        pub kind: ContentKind,
+        pub name: String,
+        pub labels: Labels,
+        /// Whether nodes fill in the placeholders in the bytes, such as `{{.Node.Hostname}}`, for each task.
+        pub template: bool,
+        /// The versions that are kept, by number from 1. There is at least one; the last is the current.
+        pub versions: BTreeMap<u64, ContentVersion>,
+        /// The set to which the content belongs, if it belongs to one.
+        pub declaration: Option<Declaration>,
+    }
 }
 
 impl Content {
@@ -70,28 +72,32 @@ impl Content {
     }
 }
 
-/// The bytes of a content during some time.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ContentVersion {
-    /// The bytes.
-    pub payload: PayloadId,
-    /// Number of bytes.
-    pub size: u64,
-    /// When the version was made.
-    pub created_at: Timestamp,
+declare! {
+    /// The bytes of a content during some time.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub struct ContentVersion [level 6] [wire ContentVersion] [json "ContentVersion"] {
+        /// The bytes.
+        pub payload: PayloadId [json elsewhere],
+        /// Number of bytes.
+        pub size: u64 [json always "Size"],
+        /// When the version was made.
+        pub created_at: Timestamp [wire created_at_ms] [json always "CreatedAt"],
+    }
 }
 
-/// Bytes that contents refer to.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Payload {
-    /// The payload's id; never reused.
-    pub id: PayloadId,
-    /// The object number from which the id is derived.
-    pub number: u64,
-    /// When the payload was added.
-    pub added_at: Timestamp,
-    /// The bytes.
-    pub bytes: Opaque,
+declare! {
+    /// Bytes that contents refer to.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct Payload [level 6] [wire Payload] {
+        /// The payload's id; never reused.
+        pub id: PayloadId,
+        /// The object number from which the id is derived.
+        pub number: u64,
+        /// When the payload was added.
+        pub added_at: Timestamp [wire added_at_ms],
+        /// The bytes.
+        pub bytes: Opaque,
+    }
 }
 
 /// Bytes that are never printed.
@@ -104,40 +110,44 @@ impl fmt::Debug for Opaque {
     }
 }
 
-/// A secret or a config as a file in a container.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names and types say it")]
-pub struct ContentFile {
-    /// The content. In a request, zero finds it by its name.
-    pub content: ContentId,
-    /// The content's name.
-    pub name: String,
-    /// The version's number. In a request, zero is the current one.
-    pub version: u64,
-    /// The version's bytes. In a request, zero.
-    pub payload: PayloadId,
-    /// Path in the container: absolute, or a name in the [usual directory](ContentFile::path) of the kind. Empty:
-    /// the content's name.
-    pub target: String,
-    pub uid: u32,
-    pub gid: u32,
-    pub mode: u32,
-    /// Whether the node fills in placeholders, see [`Content::template`].
-    pub template: bool,
-    /// The effect of a new version on a running task.
-    pub on_change: OnChange,
+declare! {
+    /// A secret or a config as a file in a container.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    #[allow(missing_docs, reason = "the names and types say it")]
+    pub struct ContentFile [level 6] [wire ContentFile] {
+        /// The content. In a request, zero finds it by its name.
+        pub content: ContentId,
+        /// The content's name.
+        pub name: String,
+        /// The version's number. In a request, zero is the current one.
+        pub version: u64,
+        /// The version's bytes. In a request, zero.
+        pub payload: PayloadId,
+        /// Path in the container: absolute, or a name in the [usual directory](ContentFile::path) of the kind. Empty:
+        /// the content's name.
+        pub target: String,
+        pub uid: u32,
+        pub gid: u32,
+        pub mode: u32,
+        /// Whether the node fills in placeholders, see [`Content::template`].
+        pub template: bool,
+        /// The effect of a new version on a running task.
+        pub on_change: OnChange [wire signal_on_change],
+    }
 }
 
-/// The effect of a new version of a file on a running task.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum OnChange {
-    /// The task is replaced, as in any update.
-    #[default]
-    Restart,
-    /// The file is replaced in the running container, and its process gets this signal.
-    Signal(String),
-    /// The file is replaced in the running container.
-    Nothing,
+declare! {
+    /// The effect of a new version of a file on a running task.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub enum OnChange [level 6] {
+        /// The task is replaced, as in any update.
+        #[default]
+        Restart,
+        /// The file is replaced in the running container, and its process gets this signal.
+        Signal(signal: String),
+        /// The file is replaced in the running container.
+        Nothing,
+    }
 }
 
 impl ContentFile {

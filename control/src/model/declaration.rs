@@ -5,17 +5,19 @@ use std::collections::BTreeSet;
 /// The label with the stack's name by which Docker's tools know the objects of a stack.
 pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 
-/// The set through which an object was last declared. An object belongs to one owner at most.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Declaration {
-    /// The name under which the set's objects belong together, such as that of a stack.
-    pub owner: String,
-    /// The source of the object's current form, for people: a file or a commit.
-    pub origin: String,
-    /// The fields of a service that the set declares. All others belong to nobody, and stay as users set them.
-    pub fields: BTreeSet<String>,
-    /// Whether the set no longer names the object, which is removed as soon as nothing uses it.
-    pub abandoned: bool,
+declare! {
+    /// The set through which an object was last declared. An object belongs to one owner at most.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct Declaration [level 6] [wire Declaration] {
+        /// The name under which the set's objects belong together, such as that of a stack.
+        pub owner: String,
+        /// The source of the object's current form, for people: a file or a commit.
+        pub origin: String,
+        /// The fields of a service that the set declares. All others belong to nobody, and stay as users set them.
+        pub fields: BTreeSet<String>,
+        /// Whether the set no longer names the object, which is removed as soon as nothing uses it.
+        pub abandoned: bool,
+    }
 }
 
 impl Declaration {

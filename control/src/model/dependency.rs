@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, VecDeque};
 /// The services for which a service waits when it is new, by name, with the condition for each.
 pub type Dependencies = BTreeMap<String, Condition>;
 
-words! {
+declare! {
     /// The state of a service that another one waits for.
-    #[derive(Default)]
-    Condition {
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum Condition [level 6] [wire dependency::Condition] {
         /// All its tasks run.
         #[default]
         Started = "service_started",

@@ -4,26 +4,30 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// A way to check a container.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Probe {
-    /// Succeeds if this program, run in the container, exits with 0.
-    Command(Vec<String>),
-    /// Succeeds if this line, run in the container by the image's shell, exits with 0.
-    Shell(String),
-    /// Succeeds if a GET request is answered in time with a status from 200 to 399.
-    Http(HttpProbe),
-    /// Succeeds if the container accepts connections on this port of its loopback device.
-    Tcp(u16),
+declare! {
+    /// A way to check a container.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub enum Probe [level 1] {
+        /// Succeeds if this program, run in the container, exits with 0.
+        Command(args: Vec<String>),
+        /// Succeeds if this line, run in the container by the image's shell, exits with 0.
+        Shell(line: String),
+        /// Succeeds if a GET request is answered in time with a status from 200 to 399.
+        Http(request: HttpProbe),
+        /// Succeeds if the container accepts connections on this port of its loopback device.
+        Tcp(port: u16),
+    }
 }
 
-/// The request of an HTTP probe. Written `PATH:PORT`: the port follows the last colon.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HttpProbe {
-    /// The path; begins with `/` and may contain a query.
-    pub path: String,
-    /// The port on the container's loopback device.
-    pub port: u16,
+declare! {
+    /// The request of an HTTP probe. Written `PATH:PORT`: the port follows the last colon.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct HttpProbe [level 1] [wire probe::Http] {
+        /// The path; begins with `/` and may contain a query.
+        pub path: String,
+        /// The port on the container's loopback device.
+        pub port: u16,
+    }
 }
 
 impl FromStr for HttpProbe {
@@ -58,51 +62,57 @@ impl fmt::Display for Probe {
     }
 }
 
-/// The health check in a service's spec. Fields that are `None` are taken from the image, and then from
-/// Docker's defaults, which are given below.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct HealthSpec {
-    /// The check.
-    pub test: HealthTest,
-    /// Time from the end of one probe to the next; 30 s.
-    pub interval: Option<Duration>,
-    /// Time after which a probe counts as failed; 30 s.
-    pub timeout: Option<Duration>,
-    /// Consecutive failures after which the container is unhealthy; 3.
-    pub retries: Option<u32>,
-    /// Time after the start in which failures do not count until a probe has succeeded; 0 s.
-    pub start_period: Option<Duration>,
-    /// As `interval`, but during the start period; 5 s.
-    pub start_interval: Option<Duration>,
+declare! {
+    /// The health check in a service's spec. Fields that are `None` are taken from the image, and then from
+    /// Docker's defaults, which are given below.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct HealthSpec [level 1] [wire HealthSpec, or default] [json "HealthConfig"] {
+        /// The check.
+        pub test: HealthTest [wire probe, disabled] [json "Test"],
+        /// Time from the end of one probe to the next; 30 s.
+        pub interval: Option<Duration> [wire interval_ns] [json "Interval" by or_zero],
+        /// Time after which a probe counts as failed; 30 s.
+        pub timeout: Option<Duration> [wire timeout_ns] [json "Timeout" by or_zero],
+        /// Time after the start in which failures do not count until a probe has succeeded; 0 s.
+        pub start_period: Option<Duration> [wire start_period_ns] [json "StartPeriod" by or_zero],
+        /// As `interval`, but during the start period; 5 s.
+        pub start_interval: Option<Duration> [wire start_interval_ns] [json "StartInterval" by or_zero],
+        /// Consecutive failures after which the container is unhealthy; 3.
+        pub retries: Option<u32> [json "Retries" by or_zero],
+    }
 }
 
-/// The health check that a service chooses for a container.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum HealthTest {
-    /// The image's check.
-    #[default]
-    Image,
-    /// No check, whatever the image says.
-    None,
-    /// This probe.
-    Probe(Probe),
+declare! {
+    /// The health check that a service chooses for a container.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub enum HealthTest [level 1] {
+        /// The image's check.
+        #[default]
+        Image,
+        /// No check, whatever the image says.
+        None,
+        /// This probe.
+        Probe(probe: Probe),
+    }
 }
 
-/// A complete health check.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HealthCheck {
-    /// The check.
-    pub probe: Probe,
-    /// Time from the end of one probe to the next.
-    pub interval: Duration,
-    /// Time after which a probe counts as failed.
-    pub timeout: Duration,
-    /// Consecutive failures after which the container is unhealthy; at least 1.
-    pub retries: u32,
-    /// Time after the start in which failures do not count until a probe has succeeded.
-    pub start_period: Duration,
-    /// As `interval`, but during the start period.
-    pub start_interval: Duration,
+declare! {
+    /// A complete health check.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct HealthCheck [level 1] [wire HealthCheck] {
+        /// The check.
+        pub probe: Probe,
+        /// Time from the end of one probe to the next.
+        pub interval: Duration [wire interval_ns],
+        /// Time after which a probe counts as failed.
+        pub timeout: Duration [wire timeout_ns],
+        /// Consecutive failures after which the container is unhealthy; at least 1.
+        pub retries: u32,
+        /// Time after the start in which failures do not count until a probe has succeeded.
+        pub start_period: Duration [wire start_period_ns],
+        /// As `interval`, but during the start period.
+        pub start_interval: Duration [wire start_interval_ns],
+    }
 }
 
 impl HealthCheck {
@@ -139,19 +149,21 @@ impl HealthSpec {
     }
 }
 
-/// The readiness probe: whether a container may get connections. A container that is not ready is not
-/// replaced.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Readiness {
-    /// The check.
-    pub probe: Probe,
-    /// Time from the end of one probe to the next.
-    pub interval: Duration,
-    /// Time after which a probe counts as failed.
-    pub timeout: Duration,
-    /// Consecutive failures after which the container gets no more new connections; at least 1. One success
-    /// makes it ready again.
-    pub retries: u32,
+declare! {
+    /// The readiness probe: whether a container may get connections. A container that is not ready is not
+    /// replaced.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct Readiness [level 1] [wire Readiness] [json "Readiness"] {
+        /// The check.
+        pub probe: Probe [json always "Test"],
+        /// Time from the end of one probe to the next.
+        pub interval: Duration [wire interval_ns] [json always "Interval"],
+        /// Time after which a probe counts as failed.
+        pub timeout: Duration [wire timeout_ns] [json always "Timeout"],
+        /// Consecutive failures after which the container gets no more new connections; at least 1. One success
+        /// makes it ready again.
+        pub retries: u32 [json always "Retries"],
+    }
 }
 
 impl Readiness {
@@ -161,10 +173,10 @@ impl Readiness {
     }
 }
 
-words! {
+declare! {
     /// The health of a task.
-    #[derive(Default)]
-    Health {
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum Health [level 1] {
         /// The task has no health check.
         #[default]
         Unchecked = "none",

@@ -4,13 +4,16 @@ use rswarm_routes::{Middleware, Protocol, Redirect, Route, Rule};
 use std::fmt;
 use std::str::FromStr;
 
-/// Requests that a service answers: `example.com`, `example.com/api=8080`, `https://example.com`, `grpc://example.com=50051`.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct HttpRoute {
-    /// The host, and the beginning of the paths unless all belong to the service. A scheme may stand before it.
-    pub address: String,
-    /// The port in the containers.
-    pub port: u16,
+declare! {
+    /// Requests that a service answers: `example.com`, `example.com/api=8080`, `https://example.com`,
+    /// `grpc://example.com=50051`.
+    #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+    pub struct HttpRoute [level 6] [wire HttpRoute] {
+        /// The host, and the beginning of the paths unless all belong to the service. A scheme may stand before it.
+        pub address: String,
+        /// The port in the containers.
+        pub port: u16,
+    }
 }
 
 /// The error for a text that is no route.

@@ -68,18 +68,44 @@ pub use volume::{FileSystem, VOLUMES_MAX, VolumeSpec, is_volume_name};
 use crate::time::Timestamp;
 use std::collections::BTreeMap;
 
+/// Calls the macro `$use` with the declaration of each stored type, see `declare.rs`.
+#[macro_export]
+macro_rules! each_declared {
+    ($use:ident) => {
+        $crate::each_declared! { $use:
+            Acme Actor AffinityRule Allow Answer ApiSocket Availability Bounds CertificateOrder
+            ChallengeAnswer Change Cluster Condition ContainerSpec Content ContentFile ContentKind ContentSpec
+            ContentVersion Declaration DeclaredService DeclaredSet Description Desired Device DnsConfig
+            Endpoint EndpointMode EndpointSpec EnvVar FailureAction Filling Health HealthCheck HealthSpec
+            HealthTest HostCertificate HttpProbe HttpRoute IoBound JoinTokens Joined LogDriver Meta Mode Mount
+            Network NetworkSpec NewTask Node NodeStatus Observed OnChange OnNodeLoss OrderFailure Payload
+            Placement Platform PortMode PortSpec Probe Profile Propagation Protocol PublishedPort Readiness
+            Rebalance Release Report Resources RestartCondition RestartPolicy Revision Role Rollback Rotation
+            Seccomp Service ServiceSpec Settings Slot Step Swap Task TaskResources TaskSpec TaskStatus
+            Transition Ulimit UpdateConfig UpdateOrder UpdateState UpdateStatus Userns VolumeSpec
+        }
+    };
+    ($use:ident: $($type:ident)+) => { $($crate::$type!($use);)+ };
+}
+
+// Messages hold most of these as one text, which a daemon refuses if it does not know all of it.
+values!(Affinity, Constraint, Opaque, Preference, Secret, Stock, Subnet, Taint, Toleration);
+values!(with default: GatewaySettings);
+
 /// Labels, as users write them.
 pub type Labels = BTreeMap<String, String>;
 
-/// The metadata of every object.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Meta {
-    /// The object's number in the order of creation.
-    pub number: u64,
-    /// Index of the log entry that last changed the object.
-    pub version: u64,
-    /// When it was created.
-    pub created_at: Timestamp,
-    /// When it last changed.
-    pub updated_at: Timestamp,
+declare! {
+    /// The metadata of every object.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub struct Meta [level 1] [wire Meta, or default] [json "Meta"] {
+        /// The object's number in the order of creation.
+        pub number: u64 [json elsewhere],
+        /// Index of the log entry that last changed the object.
+        pub version: u64 [json always "Version" by version],
+        /// When it was created.
+        pub created_at: Timestamp [wire created_at_ms] [json always "CreatedAt"],
+        /// When it last changed.
+        pub updated_at: Timestamp [wire updated_at_ms] [json always "UpdatedAt"],
+    }
 }

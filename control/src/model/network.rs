@@ -7,32 +7,34 @@ use std::net::Ipv4Addr;
 /// The name that stands for each node's own network, unless a network of the cluster has it.
 pub const HOST_NETWORK: &str = "host";
 
-/// A network that spans the nodes.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Network {
-    /// The network's id; never reused.
-    pub id: NetworkId,
-    /// Version and age.
-    pub meta: Meta,
-    /// The name, unique among networks.
-    pub name: String,
-    /// The network's id on the wire (VNI), which separates its packets from those of other networks: 24 bits,
-    /// from 4096 up.
-    pub vni: u32,
-    /// The subnet of its tasks' addresses and virtual IPs.
-    pub subnet: Subnet,
-    /// The default gateway of its containers.
-    pub gateway: Ipv4Addr,
-    /// Largest packet that a container may send, in bytes.
-    pub mtu: u32,
-    /// Labels, for people and tools.
-    pub labels: Labels,
-    /// Whether containers outside services may join.
-    pub attachable: bool,
-    /// Whether containers are cut off from networks outside the cluster.
-    pub internal: bool,
-    /// Whether tasks take connections only from services that theirs allows.
-    pub isolated: bool,
-    /// The set to which the network belongs, if it belongs to one.
-    pub declaration: Option<Declaration>,
+declare! {
+    /// A network that spans the nodes.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct Network [level 1] [wire Network] {
+        /// The network's id; never reused.
+        pub id: NetworkId,
+        /// Version and age.
+        pub meta: Meta,
+        /// The name, unique among networks.
+        pub name: String,
+        /// The network's id on the wire (VNI), which separates its packets from those of other networks: 24 bits,
+        /// from 4096 up.
+        pub vni: u32,
+        /// The subnet of its tasks' addresses and virtual IPs.
+        pub subnet: Subnet,
+        /// The default gateway of its containers.
+        pub gateway: Ipv4Addr,
+        /// Largest packet that a container may send, in bytes.
+        pub mtu: u32,
+        /// Labels, for people and tools.
+        pub labels: Labels,
+        /// Whether containers outside services may join.
+        pub attachable: bool,
+        /// Whether containers are cut off from networks outside the cluster.
+        pub internal: bool,
+        /// Whether tasks take connections only from services that theirs allows.
+        pub isolated: bool [level 4],
+        /// The set to which the network belongs, if it belongs to one.
+        pub declaration: Option<Declaration> [level 6],
+    }
 }

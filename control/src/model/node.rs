@@ -5,38 +5,40 @@ use crate::ids::{NodeId, RaftId};
 use crate::time::Timestamp;
 use std::collections::BTreeSet;
 
-/// A machine that is a member of the cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Node {
-    /// The node's id, which its certificate also contains.
-    pub id: NodeId,
-    /// Version and age.
-    pub meta: Meta,
-    /// The machine's own host name; not unique.
-    pub hostname: String,
-    /// The address at which other nodes reach it, `ip:port`.
-    pub addr: String,
-    /// The role that the node should have. For a running manager, a change takes effect once the Raft group
-    /// has followed.
-    pub role: Role,
-    /// The node's seat in the Raft group, while it is a manager.
-    pub raft: Option<RaftId>,
-    /// Whether the node accepts tasks.
-    pub availability: Availability,
-    /// Labels set by administrators, for constraints.
-    pub labels: Labels,
-    /// Taints set by administrators; they keep away tasks that do not tolerate them.
-    pub taints: Vec<Taint>,
-    /// Whether the node responds.
-    pub status: NodeStatus,
-    /// When the node's status last changed.
-    pub status_since: Timestamp,
-    /// The reason for the status, for people; may be empty.
-    pub message: String,
-    /// The machine's description of itself.
-    pub description: Description,
-    /// Number of the daemon's current session; reports from older sessions are ignored.
-    pub session: u64,
+declare! {
+    /// A machine that is a member of the cluster.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct Node [level 1] [wire Node] {
+        /// The node's id, which its certificate also contains.
+        pub id: NodeId,
+        /// Version and age.
+        pub meta: Meta,
+        /// The machine's own host name; not unique.
+        pub hostname: String,
+        /// The address at which other nodes reach it, `ip:port`.
+        pub addr: String,
+        /// The role that the node should have. For a running manager, a change takes effect once the Raft group
+        /// has followed.
+        pub role: Role,
+        /// The node's seat in the Raft group, while it is a manager.
+        pub raft: Option<RaftId> [wire raft_id],
+        /// Whether the node accepts tasks.
+        pub availability: Availability,
+        /// Labels set by administrators, for constraints.
+        pub labels: Labels,
+        /// Taints set by administrators; they keep away tasks that do not tolerate them.
+        pub taints: Vec<Taint>,
+        /// Whether the node responds.
+        pub status: NodeStatus,
+        /// When the node's status last changed.
+        pub status_since: Timestamp [wire status_since_ms],
+        /// The reason for the status, for people; may be empty.
+        pub message: String,
+        /// The machine's description of itself.
+        pub description: Description,
+        /// Number of the daemon's current session; reports from older sessions are ignored.
+        pub session: u64,
+    }
 }
 
 /// The label of a node that says whether it answers HTTP: all do that do not say `false`.
@@ -49,9 +51,10 @@ impl Node {
     }
 }
 
-words! {
+declare! {
     /// The function of a node.
-    Role {
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum Role [level 1] [wire Role] {
         /// Runs tasks.
         Worker = "worker",
         /// Runs tasks and keeps the cluster's state.
@@ -59,30 +62,34 @@ words! {
     }
 }
 
-/// Whether a node accepts tasks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Availability {
-    /// The node accepts tasks.
-    Active,
-    /// The node keeps its tasks and gets no new ones.
-    Pause,
-    /// The node's tasks move to other nodes.
-    Drain,
+declare! {
+    /// Whether a node accepts tasks.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum Availability [level 1] [wire Availability] {
+        /// The node accepts tasks.
+        Active,
+        /// The node keeps its tasks and gets no new ones.
+        Pause,
+        /// The node's tasks move to other nodes.
+        Drain,
+    }
 }
 
-/// Whether a node responds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum NodeStatus {
-    /// The node has joined and sent no heartbeat yet.
-    Unknown,
-    /// The node sends heartbeats.
-    Ready,
-    /// The node has been silent for so long that its tasks get no new connections.
-    Suspect,
-    /// The node has been silent for so long that its tasks are replaced.
-    Down,
-    /// The node has left the cluster.
-    Left,
+declare! {
+    /// Whether a node responds.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum NodeStatus [level 1] [wire NodeStatus] {
+        /// The node has joined and sent no heartbeat yet.
+        Unknown,
+        /// The node sends heartbeats.
+        Ready,
+        /// The node has been silent for so long that its tasks get no new connections.
+        Suspect,
+        /// The node has been silent for so long that its tasks are replaced.
+        Down,
+        /// The node has left the cluster.
+        Left,
+    }
 }
 
 impl NodeStatus {
@@ -95,31 +102,34 @@ impl NodeStatus {
     }
 }
 
-/// A machine's description of itself.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Description {
-    /// The resources that tasks may reserve in total.
-    pub capacity: Resources,
-    /// The operating system: `linux`.
-    pub os: String,
-    /// The processor architecture: `x86_64`, `aarch64`, …
-    pub arch: String,
-    /// Kernel release.
-    pub kernel: String,
-    /// Version of the daemon.
-    pub engine_version: String,
-    /// Features that the machine lacks, for people: for example memory limits.
-    pub warnings: Vec<String>,
-    /// Labels from the daemon's configuration, which constraints read as `engine.labels.KEY`.
-    pub labels: Labels,
-    /// Generic resources from the daemon's configuration.
-    pub generic: Stocks,
-    /// The names of devices in the machine's CDI files, as `KIND=NAME`.
-    pub devices: BTreeSet<String>,
-    /// The highest level of the log that the daemon understands; 0 if it does not report one. See
-    /// [`crate::level`].
-    pub level: u32,
-    /// The largest packet of a container that the machine's link to other nodes carries, in bytes; 0 if not
-    /// reported.
-    pub packet_max: u32,
+declare! {
+    /// A machine's description of itself.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct Description [level 1] [wire NodeDescription, or default] {
+        /// The resources that tasks may reserve in total.
+        pub capacity: Resources,
+        /// The operating system: `linux`.
+        pub os: String,
+        /// The processor architecture: `x86_64`, `aarch64`, …
+        pub arch: String,
+        /// Kernel release.
+        pub kernel: String,
+        /// Version of the daemon.
+        pub engine_version: String,
+        /// Features that the machine lacks, for people: for example memory limits.
+        pub warnings: Vec<String>,
+        /// Labels from the daemon's configuration, which constraints read as `engine.labels.KEY`.
+        pub labels: Labels,
+        /// Generic resources from the daemon's configuration.
+        pub generic: Stocks,
+        /// The names of devices in the machine's CDI files, as `KIND=NAME`.
+        pub devices: BTreeSet<String>,
+        /// The highest level of the log that the daemon understands; 0 if it does not report one. See
+        /// [`crate::level`].
+        pub level: u32,
+        /// The largest packet of a container that the machine's link to other nodes carries, in bytes; 0 if not
+        /// reported. Nodes of every version must be able to join, so it needs no level: without it, new networks
+        /// get the usual size.
+        pub packet_max: u32 [level 0],
+    }
 }

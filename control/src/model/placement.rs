@@ -4,32 +4,36 @@ use super::{Constraint, ConstraintKey, NotAConstraint};
 use std::fmt;
 use std::str::FromStr;
 
-/// The placement rules of a service.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Placement {
-    /// Constraints, all of which must hold.
-    pub constraints: Vec<Constraint>,
-    /// The platforms that the task's image was built for; empty means any.
-    pub platforms: Vec<Platform>,
-    /// Maximum number of the service's tasks on one node; 0 means unlimited.
-    pub max_per_node: u32,
-    /// Taints that the task tolerates.
-    pub tolerations: Vec<Toleration>,
-    /// Services whose tasks should be near or far.
-    pub affinities: Vec<Affinity>,
-    /// Rules that rank the remaining nodes. Levels to spread over are applied in this order.
-    pub preferences: Vec<Preference>,
-    /// How equally good nodes are filled; `None` uses the cluster's setting.
-    pub filling: Option<Filling>,
+declare! {
+    /// The placement rules of a service.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct Placement [level 1] [wire Placement, or default] [json "Placement"] {
+        /// Constraints, all of which must hold.
+        pub constraints: Vec<Constraint> [json "Constraints"],
+        /// Rules that rank the remaining nodes. Levels to spread over are applied in this order.
+        pub preferences: Vec<Preference> [json "Preferences"],
+        /// Maximum number of the service's tasks on one node; 0 means unlimited.
+        pub max_per_node: u32 [json "MaxReplicas"],
+        /// The platforms that the task's image was built for; empty means any.
+        pub platforms: Vec<Platform> [json "Platforms"],
+        /// Services whose tasks should be near or far.
+        pub affinities: Vec<Affinity> [json "Affinities" by together, "AntiAffinities" by apart],
+        /// Taints that the task tolerates.
+        pub tolerations: Vec<Toleration> [json "Tolerations"],
+        /// How equally good nodes are filled; `None` uses the cluster's setting.
+        pub filling: Option<Filling> [json "Filling"],
+    }
 }
 
-/// An operating system and a processor architecture; an empty text means any.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Platform {
-    /// `linux`
-    pub os: String,
-    /// `amd64`, `x86_64`, `arm64`, …
-    pub arch: String,
+declare! {
+    /// An operating system and a processor architecture; an empty text means any.
+    #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+    pub struct Platform [level 1] {
+        /// `linux`
+        pub os: String,
+        /// `amd64`, `x86_64`, `arm64`, …
+        pub arch: String,
+    }
 }
 
 impl Platform {
@@ -55,14 +59,16 @@ pub(crate) fn one_arch(name: &str) -> String {
     }
 }
 
-/// The order in which equally good nodes are filled.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Filling {
-    /// Prefers the node with the fewest tasks of the service, then with the fewest tasks in total.
-    #[default]
-    Spread,
-    /// Prefers the node with the largest share of reserved resources, then with the most tasks.
-    BinPack,
+declare! {
+    /// The order in which equally good nodes are filled.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum Filling [level 1] [wire Filling, or default] {
+        /// Prefers the node with the fewest tasks of the service, then with the fewest tasks in total.
+        #[default]
+        Spread,
+        /// Prefers the node with the largest share of reserved resources, then with the most tasks.
+        BinPack,
+    }
 }
 
 /// A rule that makes one node better than another.
@@ -151,14 +157,16 @@ pub struct Affinity {
     pub weight: Option<i32>,
 }
 
-/// The direction of an affinity.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum AffinityRule {
-    /// Near one of the service's tasks. The first task of a service that should be near itself may run
-    /// anywhere.
-    Together,
-    /// Far from all of the service's tasks, which are also kept away from this one later.
-    Apart,
+declare! {
+    /// The direction of an affinity.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum AffinityRule [level 1] [wire AffinityRule] {
+        /// Near one of the service's tasks. The first task of a service that should be near itself may run
+        /// anywhere.
+        Together,
+        /// Far from all of the service's tasks, which are also kept away from this one later.
+        Apart,
+    }
 }
 
 impl Affinity {

@@ -8,93 +8,60 @@ use std::net::{IpAddr, Ipv4Addr};
 /// machine has this address.
 pub const OWN_NODE: IpAddr = IpAddr::V4(Ipv4Addr::BROADCAST);
 
-/// Lists the fields of a `Profile` for the macro `$use`, which makes something of each: the structure below,
-/// its message in `proto/`, values for tests, the keys that `inspect` shows.
-///
-/// After its documentation, name and type, a field has
-///
-/// - `level`: the level from which daemons know it (see `level.rs`), for a new field the latest one;
-/// - `wire`: the fields of the message that hold it;
-/// - `json`: its key in `inspect`. Without one, `inspect` shows the field elsewhere, or not at all.
-#[macro_export]
-macro_rules! profile_fields {
-    ($use:ident) => {
-        $use! {
-            /// Groups of the container's process besides those of its user, by name or number.
-            groups: Vec<String>, level 3, wire [groups], json "Groups";
-            /// Whether standard input stays open, for clients that attach.
-            stdin: bool, level 3, wire [stdin], json "OpenStdin";
-            /// Entries for `/etc/hosts`: a name and its address, which may be [`OWN_NODE`](crate::model::OWN_NODE).
-            hosts: Vec<(String, IpAddr)>, level 3, wire [hosts], json "Hosts";
-            /// How names outside the cluster are resolved.
-            dns: DnsConfig, level 3, wire [dns_servers, dns_search, dns_options], json "DNSConfig";
-            /// Kernel settings of the container's own namespaces, by name.
-            sysctls: BTreeMap<String, String>, level 3, wire [sysctls], json "Sysctls";
-            /// Capabilities in addition to the default ones, without `CAP_`; `ALL` means all.
-            cap_add: Vec<String>, level 3, wire [cap_add], json "CapabilityAdd";
-            /// Capabilities to remove, without `CAP_`; `ALL` means all except the added ones.
-            cap_drop: Vec<String>, level 3, wire [cap_drop], json "CapabilityDrop";
-            /// Limits of the container's processes, by the names of `ulimit`: `nofile`, `core`, …
-            ulimits: BTreeMap<String, Ulimit>, level 3, wire [ulimits], json "Ulimits";
-            /// Devices of the node that the container may use.
-            devices: Vec<Device>, level 3, wire [devices], json "Devices";
-            /// Size of `/dev/shm`; 64 MiB by default.
-            shm_bytes: Option<u64>, level 3, wire [shm_bytes], json "ShmSize";
-            /// The kernel's preference for killing the container when the node's memory is short, from -1000
-            /// (never) to 1000 (first).
-            oom_score_adj: i32, level 3, wire [oom_score_adj], json "OomScoreAdj";
-            /// The user namespace of the container.
-            userns: Userns, level 3, wire [userns_auto], json "UsernsMode";
-            /// Domain that completes the container's host name; empty for none.
-            domainname: String, level 6, wire [domainname], json "Domainname";
-            /// The filter of the container's system calls.
-            seccomp: Seccomp, level 6, wire [seccomp], json "Privileges";
-            /// Whether programs in the container may gain privileges by being executed, as `sudo` does.
-            new_privileges: bool, level 6, wire [new_privileges], json "NewPrivileges";
-            /// Secrets as files in the container.
-            secrets: Vec<ContentFile>, level 6, wire [secrets], json "Secrets";
-            /// Configs as files in the container.
-            configs: Vec<ContentFile>, level 6, wire [configs], json "Configs";
-            /// The destination of the container's output.
-            log: LogDriver, level 3, wire [log];
-            /// Whether a user runs the container by hand, outside a service: it joins attachable networks
-            /// only.
-            standalone: bool, level 3, wire [standalone];
-            /// Whether the container's output waits, for ten seconds at most, for the first client that
-            /// attaches. That client receives all of it, however slowly it reads.
-            awaits_listener: bool, level 3, wire [awaits_listener];
-            /// Whether the container uses its node's own network, which `inspect` shows among the networks.
-            host_network: bool, level 6, wire [host_network];
-            /// The socket that the container gets where it mounts that of Docker. `inspect` shows the label that
-            /// asks for it.
-            api: ApiSocket, level 6, wire [api_admin];
-        }
-    };
+declare! {
+    /// The options of a container besides its program; none by default.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct Profile [level 3, and Self::level_of_hosts] [wire Profile, unless default] [json "Profile"] {
+        /// Groups of the container's process besides those of its user, by name or number.
+        pub groups: Vec<String> [json "Groups"],
+        /// Whether standard input stays open, for clients that attach.
+        pub stdin: bool [json "OpenStdin"],
+        /// Entries for `/etc/hosts`: a name and its address, which may be [`OWN_NODE`](crate::model::OWN_NODE).
+        pub hosts: Vec<(String, IpAddr)> [json "Hosts" by hosts],
+        /// How names outside the cluster are resolved.
+        pub dns: DnsConfig [wire dns_servers, dns_search, dns_options] [json "DNSConfig"],
+        /// Kernel settings of the container's own namespaces, by name.
+        pub sysctls: BTreeMap<String, String> [json "Sysctls"],
+        /// Capabilities in addition to the default ones, without `CAP_`; `ALL` means all.
+        pub cap_add: Vec<String> [json "CapabilityAdd" by capabilities],
+        /// Capabilities to remove, without `CAP_`; `ALL` means all except the added ones.
+        pub cap_drop: Vec<String> [json "CapabilityDrop" by capabilities],
+        /// Limits of the container's processes, by the names of `ulimit`: `nofile`, `core`, …
+        pub ulimits: BTreeMap<String, Ulimit> [json "Ulimits" by ulimits],
+        /// Devices of the node that the container may use.
+        pub devices: Vec<Device> [json "Devices"],
+        /// Size of `/dev/shm`; 64 MiB by default.
+        pub shm_bytes: Option<u64> [json "ShmSize"],
+        /// The kernel's preference for killing the container when the node's memory is short, from -1000
+        /// (never) to 1000 (first).
+        pub oom_score_adj: i32 [json "OomScoreAdj"],
+        /// The user namespace of the container.
+        pub userns: Userns [wire userns_auto] [json "UsernsMode"],
+        /// Domain that completes the container's host name; empty for none.
+        pub domainname: String [level 6] [json "Domainname"],
+        /// The filter of the container's system calls.
+        pub seccomp: Seccomp [level 6] [json "Privileges"],
+        /// Whether programs in the container may gain privileges by being executed, as `sudo` does.
+        pub new_privileges: bool [level 6] [json "NewPrivileges"],
+        /// Secrets as files in the container.
+        pub secrets: Vec<ContentFile> [level 6] [json "Secrets" by secret_files],
+        /// Configs as files in the container.
+        pub configs: Vec<ContentFile> [level 6] [json "Configs" by config_files],
+        /// The destination of the container's output.
+        pub log: LogDriver [json elsewhere],
+        /// Whether a user runs the container by hand, outside a service: it joins attachable networks
+        /// only.
+        pub standalone: bool [json elsewhere],
+        /// Whether the container's output waits, for ten seconds at most, for the first client that
+        /// attaches. That client receives all of it, however slowly it reads.
+        pub awaits_listener: bool [json elsewhere],
+        /// Whether the container uses its node's own network, which `inspect` shows among the networks.
+        pub host_network: bool [level 6] [json elsewhere],
+        /// The socket that the container gets where it mounts that of Docker. `inspect` shows the label that
+        /// asks for it.
+        pub api: ApiSocket [level 6] [wire api_admin] [json elsewhere],
+    }
 }
-
-macro_rules! define {
-    ($(
-        $(#[$doc:meta])+
-        $field:ident: $type:ty, level $level:literal, wire [$($wire:ident),+] $(, json $key:literal)?;
-    )+) => {
-        /// The options of a container besides its program; none by default.
-        #[derive(Clone, Debug, Default, PartialEq, Eq)]
-        pub struct Profile {
-            $($(#[$doc])+ pub $field: $type,)+
-        }
-
-        impl Profile {
-            /// The level from which daemons know all options that are set here; zero if none is.
-            pub fn level(&self) -> u32 {
-                let unset = Self::default();
-                let levels = [$(if self.$field == unset.$field { 0 } else { $level }),+];
-                levels.into_iter().max().unwrap_or(0)
-            }
-        }
-    };
-}
-
-profile_fields!(define);
 
 impl Profile {
     /// All secrets and configs, with their kinds.
@@ -119,29 +86,38 @@ impl Profile {
             && can(&self.configs, &configs)
             && Self { secrets, configs, ..self.clone() } == *other
     }
+
+    /// Names of the container's own node came later than other lines of `/etc/hosts`.
+    fn level_of_hosts(&self) -> u32 {
+        if self.hosts.iter().any(|(_, at)| *at == OWN_NODE) { 6 } else { 0 }
+    }
 }
 
-/// The user namespace of a container.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Userns {
-    /// The node's: the container's root is the node's root, with fewer rights.
-    #[default]
-    Host,
-    /// The container's own, with a range of the node's ids that the node chooses: outside the container, its
-    /// root has no rights.
-    Auto,
+declare! {
+    /// The user namespace of a container.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub enum Userns [level 3] {
+        /// The node's: the container's root is the node's root, with fewer rights.
+        #[default]
+        Host [level 0],
+        /// The container's own, with a range of the node's ids that the node chooses: outside the container, its
+        /// root has no rights.
+        Auto,
+    }
 }
 
-/// The filter of a container's system calls.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Seccomp {
-    /// Docker's default filter, with the calls that belong to the container's capabilities.
-    #[default]
-    Default,
-    /// None.
-    Unconfined,
-    /// The user's own, in the format of Docker's profiles.
-    Custom(String),
+declare! {
+    /// The filter of a container's system calls.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub enum Seccomp [level 6] {
+        /// Docker's default filter, with the calls that belong to the container's capabilities.
+        #[default]
+        Default [level 0],
+        /// None.
+        Unconfined,
+        /// The user's own, in the format of Docker's profiles.
+        Custom(text: String),
+    }
 }
 
 impl Seccomp {
@@ -149,24 +125,28 @@ impl Seccomp {
     pub const TEXT_MAX: usize = 64 << 10;
 }
 
-/// How a container resolves names outside the cluster. Names in the cluster are always resolved.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct DnsConfig {
-    /// Name servers, asked in this order instead of the node's own.
-    pub servers: Vec<IpAddr>,
-    /// Domains that complete short names.
-    pub search: Vec<String>,
-    /// Options as in `resolv.conf`.
-    pub options: Vec<String>,
+declare! {
+    /// How a container resolves names outside the cluster. Names in the cluster are always resolved.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct DnsConfig [level 3] [json "DNSConfig"] {
+        /// Name servers, asked in this order instead of the node's own.
+        pub servers: Vec<IpAddr> [json "Nameservers"],
+        /// Domains that complete short names.
+        pub search: Vec<String> [json "Search"],
+        /// Options as in `resolv.conf`.
+        pub options: Vec<String> [json "Options"],
+    }
 }
 
-/// A limit of a process.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ulimit {
-    /// The limit in force.
-    pub soft: u64,
-    /// The highest value to which the process may raise the limit; [`Ulimit::UNLIMITED`] for any.
-    pub hard: u64,
+declare! {
+    /// A limit of a process.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub struct Ulimit [level 3] [wire Ulimit] {
+        /// The limit in force.
+        pub soft: u64,
+        /// The highest value to which the process may raise the limit; [`Ulimit::UNLIMITED`] for any.
+        pub hard: u64,
+    }
 }
 
 impl Ulimit {
@@ -192,15 +172,17 @@ impl Ulimit {
     ];
 }
 
-/// A device of the node in a container, given by its path or by its name in the node's CDI files.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Device {
-    /// Absolute path on the node, or `KIND=NAME` for a CDI device.
-    pub source: String,
-    /// Absolute path in the container; empty for a CDI device.
-    pub target: String,
-    /// Permitted access: some of `r`, `w` and `m`; empty for a CDI device.
-    pub access: String,
+declare! {
+    /// A device of the node in a container, given by its path or by its name in the node's CDI files.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct Device [level 3] [wire Device] [json "DeviceMapping"] {
+        /// Absolute path on the node, or `KIND=NAME` for a CDI device.
+        pub source: String [json always "PathOnHost"],
+        /// Absolute path in the container; empty for a CDI device.
+        pub target: String [json "PathInContainer"],
+        /// Permitted access: some of `r`, `w` and `m`; empty for a CDI device.
+        pub access: String [json "CgroupPermissions"],
+    }
 }
 
 impl Device {
@@ -230,13 +212,15 @@ pub fn cdi_name(text: &str) -> Option<(&str, &str)> {
     sound.then_some((kind, name))
 }
 
-/// The destination of a container's output.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LogDriver {
-    /// `local`, `journald` or `none`; `None` means `local`.
-    pub name: Option<String>,
-    /// The driver's options, by name.
-    pub options: BTreeMap<String, String>,
+declare! {
+    /// The destination of a container's output.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct LogDriver [level 3] [wire LogDriver, unless default] [json "Driver"] {
+        /// `local`, `journald` or `none`; `None` means `local`.
+        pub name: Option<String> [json "Name"],
+        /// The driver's options, by name.
+        pub options: BTreeMap<String, String> [json "Options"],
+    }
 }
 
 /// The known log drivers. `json-file` is Docker's name for its default, and means `local`.

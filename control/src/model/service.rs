@@ -8,59 +8,63 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A service: a number of equal tasks behind one name.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Service {
-    /// The service's id; never reused.
-    pub id: ServiceId,
-    /// Version and age.
-    pub meta: Meta,
-    /// The current spec.
-    pub spec: ServiceSpec,
-    /// The author of the current spec, as the client gave the name; for people.
-    pub author: String,
-    /// When the current spec was set.
-    pub spec_since: Timestamp,
-    /// Number of specs that the service has had, from 1.
-    pub revision: u64,
-    /// The last [`Service::PREVIOUS_MAX`] earlier specs, oldest first.
-    pub previous: Vec<Revision>,
-    /// Number of task specs that the service has had, from 1. With the service's id it identifies one, so
-    /// that tasks of equal `spec_version` share it in memory and on disk.
-    pub spec_version: u64,
-    /// When the current task spec was set, or when the service stopped waiting for others if that was later;
-    /// the run of a job begins then.
-    pub version_since: Timestamp,
-    /// When the run of a job was stopped at its deadline.
-    pub expired_at: Option<Timestamp>,
-    /// The service's addresses and ports.
-    pub endpoint: Endpoint,
-    /// The status of the last or current update, if there was one.
-    pub update_status: Option<UpdateStatus>,
-    /// The rebalance of the service, while one is in progress.
-    pub rebalance: Option<Rebalance>,
-    /// The set to which the service belongs, if it belongs to one.
-    pub declaration: Option<Declaration>,
-    /// Whether the service is new and has no tasks yet, because it [waits](ServiceSpec::depends_on) for others.
-    /// Once it has started, it never waits again.
-    pub held: bool,
+declare! {
+    /// A service: a number of equal tasks behind one name.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct Service [level 1] [wire Service] {
+        /// The service's id; never reused.
+        pub id: ServiceId,
+        /// Version and age.
+        pub meta: Meta,
+        /// The current spec.
+        pub spec: ServiceSpec,
+        /// The author of the current spec, as the client gave the name; for people.
+        pub author: String,
+        /// When the current spec was set.
+        pub spec_since: Timestamp [wire spec_since_ms],
+        /// Number of specs that the service has had, from 1.
+        pub revision: u64,
+        /// The last [`Service::PREVIOUS_MAX`] earlier specs, oldest first.
+        pub previous: Vec<Revision>,
+        /// Number of task specs that the service has had, from 1. With the service's id it identifies one, so
+        /// that tasks of equal `spec_version` share it in memory and on disk.
+        pub spec_version: u64,
+        /// When the current task spec was set, or when the service stopped waiting for others if that was later;
+        /// the run of a job begins then.
+        pub version_since: Timestamp [wire version_since_ms],
+        /// When the run of a job was stopped at its deadline.
+        pub expired_at: Option<Timestamp> [wire expired_at_ms],
+        /// The service's addresses and ports.
+        pub endpoint: Endpoint,
+        /// The status of the last or current update, if there was one.
+        pub update_status: Option<UpdateStatus>,
+        /// The rebalance of the service, while one is in progress.
+        pub rebalance: Option<Rebalance> [level 3],
+        /// The set to which the service belongs, if it belongs to one.
+        pub declaration: Option<Declaration> [level 6],
+        /// Whether the service is new and has no tasks yet, because it [waits](ServiceSpec::depends_on) for others.
+        /// Once it has started, it never waits again.
+        pub held: bool [level 6],
+    }
 }
 
-/// A rebalance: the service's tasks move step by step to the nodes on which they would be placed now.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Rebalance {
-    /// When the rebalance began.
-    pub since: Timestamp,
-    /// The author of the request, as the client gave the name.
-    pub author: String,
-    /// Number of tasks that may still be moved, so that a rebalance ends even if placement rules contradict
-    /// each other.
-    pub left: u32,
-    /// Whether the cluster began the rebalance by itself: it then moves one task at a time, and one service
-    /// after another.
-    pub gentle: bool,
-    /// The tasks that are being moved now, with the reasons.
-    pub moving: BTreeMap<TaskId, String>,
+declare! {
+    /// A rebalance: the service's tasks move step by step to the nodes on which they would be placed now.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct Rebalance [level 3] [wire Rebalance] {
+        /// When the rebalance began.
+        pub since: Timestamp [wire since_ms],
+        /// The author of the request, as the client gave the name.
+        pub author: String,
+        /// Number of tasks that may still be moved, so that a rebalance ends even if placement rules contradict
+        /// each other.
+        pub left: u32,
+        /// Whether the cluster began the rebalance by itself: it then moves one task at a time, and one service
+        /// after another.
+        pub gentle: bool,
+        /// The tasks that are being moved now, with the reasons.
+        pub moving: BTreeMap<TaskId, String>,
+    }
 }
 
 impl Service {
@@ -114,43 +118,47 @@ impl Service {
     }
 }
 
-/// An earlier spec of a service.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Revision {
-    /// The spec's number, see [`Service::revision`].
-    pub number: u64,
-    /// The author of the spec, as the client gave the name.
-    pub author: String,
-    /// When the spec was set.
-    pub since: Timestamp,
-    /// When it was replaced by its successor.
-    pub replaced_at: Timestamp,
-    /// Whether the spec had been rolled out completely by then.
-    pub settled: bool,
-    /// The spec.
-    pub spec: ServiceSpec,
+declare! {
+    /// An earlier spec of a service.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct Revision [level 1] [wire Revision] {
+        /// The spec's number, see [`Service::revision`].
+        pub number: u64,
+        /// The author of the spec, as the client gave the name.
+        pub author: String,
+        /// When the spec was set.
+        pub since: Timestamp [wire since_ms],
+        /// When it was replaced by its successor.
+        pub replaced_at: Timestamp [wire replaced_at_ms],
+        /// Whether the spec had been rolled out completely by then.
+        pub settled: bool,
+        /// The spec.
+        pub spec: ServiceSpec,
+    }
 }
 
-/// A service, as a user specifies it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ServiceSpec {
-    /// The service's name: a DNS label, unique among services.
-    pub name: String,
-    /// Labels, for people and tools. Changing them restarts nothing.
-    pub labels: Labels,
-    /// The number of tasks, and how they are distributed.
-    pub mode: Mode,
-    /// The spec of each task.
-    pub task: Arc<TaskSpec>,
-    /// How tasks are replaced when `task` changes.
-    pub update: UpdateConfig,
-    /// How tasks are replaced when `task` returns to an earlier spec. The failure action here is never
-    /// [`FailureAction::Rollback`].
-    pub rollback: UpdateConfig,
-    /// How the service is reached.
-    pub endpoint: EndpointSpec,
-    /// The services for which the first tasks of the service wait, when it is new.
-    pub depends_on: Dependencies,
+declare! {
+    /// A service, as a user specifies it.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct ServiceSpec [level 1] [wire ServiceSpec] [json "ServiceSpec"] {
+        /// The service's name: a DNS label, unique among services.
+        pub name: String [json always "Name"],
+        /// Labels, for people and tools. Changing them restarts nothing.
+        pub labels: Labels [json always "Labels"],
+        /// The spec of each task.
+        pub task: Arc<TaskSpec> [json always "TaskTemplate" from task_template],
+        /// The number of tasks, and how they are distributed.
+        pub mode: Mode [json always "Mode"],
+        /// How tasks are replaced when `task` changes.
+        pub update: UpdateConfig [json always "UpdateConfig"],
+        /// How tasks are replaced when `task` returns to an earlier spec. The failure action here is never
+        /// [`FailureAction::Rollback`].
+        pub rollback: UpdateConfig [json always "RollbackConfig"],
+        /// How the service is reached.
+        pub endpoint: EndpointSpec [json always "EndpointSpec"],
+        /// The services for which the first tasks of the service wait, when it is new.
+        pub depends_on: Dependencies [level 6] [json "DependsOn"],
+    }
 }
 
 impl ServiceSpec {
@@ -175,28 +183,30 @@ impl ServiceSpec {
     }
 }
 
-/// The number of a service's tasks, and how they are distributed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names and types say it")]
-pub enum Mode {
-    /// A fixed number of tasks, on any nodes.
-    Replicated { replicas: u32 },
-    /// One task on each suitable node.
-    Global,
-    /// A fixed number of tasks that run to completion, on any nodes.
-    ReplicatedJob {
-        /// Number of tasks that must complete successfully.
-        completions: u32,
-        /// Maximum number of tasks that run at the same time; 0 means all.
-        max_concurrent: u32,
-        /// Time after which a run is stopped; zero means no deadline.
-        deadline: Duration,
-    },
-    /// One task on each suitable node, which runs to completion.
-    GlobalJob {
-        /// Time after which a run is stopped and no further nodes take part; zero means no deadline.
-        deadline: Duration,
-    },
+declare! {
+    /// The number of a service's tasks, and how they are distributed.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    #[allow(missing_docs, reason = "the names and types say it")]
+    pub enum Mode [level 1] [wire Mode, kind: mode::Kind] {
+        /// A fixed number of tasks, on any nodes.
+        Replicated { replicas: u32 },
+        /// One task on each suitable node.
+        Global,
+        /// A fixed number of tasks that run to completion, on any nodes.
+        ReplicatedJob {
+            /// Number of tasks that must complete successfully.
+            completions: u32,
+            /// Maximum number of tasks that run at the same time; 0 means all.
+            max_concurrent: u32,
+            /// Time after which a run is stopped; zero means no deadline.
+            deadline: Duration [wire deadline_ns],
+        },
+        /// One task on each suitable node, which runs to completion.
+        GlobalJob {
+            /// Time after which a run is stopped and no further nodes take part; zero means no deadline.
+            deadline: Duration [wire deadline_ns],
+        },
+    }
 }
 
 impl Mode {
@@ -258,27 +268,29 @@ impl Mode {
     }
 }
 
-/// The settings for replacing tasks by newer ones.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct UpdateConfig {
-    /// Number of slots replaced at a time; 0 means all.
-    pub parallelism: u32,
-    /// Delay after one slot before the next is replaced.
-    pub delay: Duration,
-    /// A new task that ends within this time has failed. The first slots of an update are observed for this
-    /// long before any other is replaced, and so are the last before the update is complete.
-    pub monitor: Duration,
-    /// Whether the old or the new task comes first.
-    pub order: UpdateOrder,
-    /// The action when new tasks fail.
-    pub failure_action: FailureAction,
-    /// Share of the replaced slots, in thousandths, that may fail before that action.
-    pub max_failure_permille: u16,
-    /// Time without any slot starting to run after which the update is paused, or rolled back if that is its
-    /// failure action; zero means no limit.
-    pub progress_deadline: Duration,
-    /// Time that a new task must run before its slot counts as replaced.
-    pub healthy_time: Duration,
+declare! {
+    /// The settings for replacing tasks by newer ones.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct UpdateConfig [level 1] [wire UpdateConfig, or default] [json "UpdateConfig"] {
+        /// Number of slots replaced at a time; 0 means all.
+        pub parallelism: u32 [json always "Parallelism"],
+        /// Delay after one slot before the next is replaced.
+        pub delay: Duration [wire delay_ns] [json "Delay"],
+        /// The action when new tasks fail.
+        pub failure_action: FailureAction [json always "FailureAction"],
+        /// A new task that ends within this time has failed. The first slots of an update are observed for this
+        /// long before any other is replaced, and so are the last before the update is complete.
+        pub monitor: Duration [wire monitor_ns] [json always "Monitor"],
+        /// Share of the replaced slots, in thousandths, that may fail before the failure action.
+        pub max_failure_permille: u16 [max 1000] [json always "MaxFailureRatio" by ratio],
+        /// Whether the old or the new task comes first.
+        pub order: UpdateOrder [json always "Order"],
+        /// Time without any slot starting to run after which the update is paused, or rolled back if that is its
+        /// failure action; zero means no limit.
+        pub progress_deadline: Duration [wire progress_deadline_ns] [json "ProgressDeadline"],
+        /// Time that a new task must run before its slot counts as replaced.
+        pub healthy_time: Duration [wire healthy_time_ns] [json "HealthyTime"],
+    }
 }
 
 impl Default for UpdateConfig {
@@ -303,50 +315,57 @@ impl UpdateConfig {
     }
 }
 
-/// The order of an old task and its successor.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum UpdateOrder {
-    /// The old task has ended before the new one starts.
-    StopFirst,
-    /// The new task runs before the old one is stopped.
-    StartFirst,
+declare! {
+    /// The order of an old task and its successor.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub enum UpdateOrder [level 1] [wire UpdateOrder] {
+        /// The old task has ended before the new one starts.
+        StopFirst,
+        /// The new task runs before the old one is stopped.
+        StartFirst,
+    }
 }
 
-/// The action when an update fails.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FailureAction {
-    /// The update is paused.
-    Pause,
-    /// The update continues.
-    Continue,
-    /// The service returns to its earlier spec.
-    Rollback,
+declare! {
+    /// The action when an update fails.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub enum FailureAction [level 1] [wire FailureAction] {
+        /// The update is paused.
+        Pause,
+        /// The update continues.
+        Continue,
+        /// The service returns to its earlier spec.
+        Rollback,
+    }
 }
 
-/// The status of an update.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct UpdateStatus {
-    /// The update's state.
-    pub state: UpdateState,
-    /// When the update began.
-    pub started_at: Timestamp,
-    /// When the update was last resumed, or began. Earlier failures do not count.
-    pub since: Timestamp,
-    /// When the update was completed, if it was.
-    pub completed_at: Option<Timestamp>,
-    /// A message for people.
-    pub message: String,
-    /// The new task whose failure caused the pause or the automatic rollback.
-    pub failed_task: Option<TaskId>,
-    /// Whether the cluster began this rollback by itself.
-    pub automatic: bool,
-    /// Whether the update is paused because it made no progress within its deadline.
-    pub timed_out: bool,
+declare! {
+    /// The status of an update.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct UpdateStatus [level 1] [wire UpdateStatus] [json "UpdateStatus"] {
+        /// The update's state.
+        pub state: UpdateState [json always "State"],
+        /// When the update began.
+        pub started_at: Timestamp [wire started_at_ms] [json always "StartedAt"],
+        /// When the update was last resumed, or began. Earlier failures do not count.
+        pub since: Timestamp [wire since_ms] [json elsewhere],
+        /// When the update was completed, if it was.
+        pub completed_at: Option<Timestamp> [wire completed_at_ms] [json "CompletedAt"],
+        /// A message for people.
+        pub message: String [json always "Message"],
+        /// Whether the update is paused because it made no progress within its deadline.
+        pub timed_out: bool [json "TimedOut"],
+        /// The new task whose failure caused the pause or the automatic rollback.
+        pub failed_task: Option<TaskId> [json "FailedTask"],
+        /// Whether the cluster began this rollback by itself.
+        pub automatic: bool [json elsewhere],
+    }
 }
 
-words! {
+declare! {
     /// The state of an update or a rollback.
-    UpdateState {
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum UpdateState [level 1] [wire UpdateState] {
         /// Some slots are still to be replaced.
         Updating = "updating",
         /// The update was paused by a failure or by a user, until it is resumed or the task spec changes.
@@ -384,64 +403,76 @@ impl UpdateState {
     }
 }
 
-/// How a service is reached.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct EndpointSpec {
-    /// The result of resolving the service's name.
-    pub mode: EndpointMode,
-    /// The ports to publish.
-    pub ports: Vec<PortSpec>,
-    /// The services whose tasks may connect to tasks of this one. If empty, all on the same network may,
-    /// unless the network is isolated.
-    pub allow: Vec<Allow>,
-    /// Whether all connections of a client to the virtual IPs go to the same task, as long as it accepts any.
-    pub client_affinity: bool,
-    /// Further names of the service on networks that it joins. Services may share an alias, which then
-    /// resolves to all of them.
-    pub aliases: BTreeMap<NetworkId, BTreeSet<String>>,
-    /// The requests over HTTP that the service answers on every node.
-    pub http: Vec<HttpRoute>,
+declare! {
+    /// How a service is reached.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct EndpointSpec [level 1] [wire EndpointSpec, or default] [json "EndpointSpec"] {
+        /// The result of resolving the service's name.
+        pub mode: EndpointMode [json always "Mode"],
+        /// The ports to publish.
+        pub ports: Vec<PortSpec> [json "Ports"],
+        /// Whether all connections of a client to the virtual IPs go to the same task, as long as it accepts any.
+        pub client_affinity: bool [level 4] [json "ClientAffinity"],
+        /// The services whose tasks may connect to tasks of this one. If empty, all on the same network may,
+        /// unless the network is isolated.
+        pub allow: Vec<Allow> [level 4] [json "AllowFrom"],
+        /// Further names of the service on networks that it joins. Services may share an alias, which then
+        /// resolves to all of them.
+        pub aliases: BTreeMap<NetworkId, BTreeSet<String>> [level 5] [json elsewhere],
+        /// The requests over HTTP that the service answers on every node.
+        pub http: Vec<HttpRoute> [level 6] [json "Http"],
+    }
 }
 
-/// The result of resolving a service's name.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum EndpointMode {
-    /// One virtual IP for each network.
-    #[default]
-    Vip,
-    /// The addresses of the service's tasks, in a different order each time.
-    Dnsrr,
+declare! {
+    /// The result of resolving a service's name.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub enum EndpointMode [level 1] [wire EndpointMode] {
+        /// One virtual IP for each network.
+        #[default]
+        Vip,
+        /// The addresses of the service's tasks, in a different order each time.
+        Dnsrr [level 4],
+    }
 }
 
-/// A port to publish.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PortSpec {
-    /// Port on the nodes; `None` takes a free one of 30000 to 32767.
-    pub published: Option<u16>,
-    /// Port in the container.
-    pub target: u16,
-    /// TCP or UDP.
-    pub protocol: Protocol,
-    /// Whether every node answers on the port, or only those with a task.
-    pub mode: PortMode,
-    /// Whether each connection begins with a header of the PROXY protocol, version 2, that contains the
-    /// client's address.
-    pub proxy_protocol: bool,
+declare! {
+    /// A port to publish.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct PortSpec [level 1] [wire PortSpec] [json "PortConfig"] {
+        /// TCP or UDP.
+        pub protocol: Protocol [json always "Protocol"],
+        /// Port in the container.
+        pub target: u16 [json always "TargetPort"],
+        /// Port on the nodes; `None` takes a free one of 30000 to 32767.
+        pub published: Option<u16> [json "PublishedPort" by or_zero],
+        /// Whether every node answers on the port, or only those with a task.
+        pub mode: PortMode [json always "PublishMode"],
+        /// Whether each connection begins with a header of the PROXY protocol, version 2, that contains the
+        /// client's address.
+        pub proxy_protocol: bool [level 4] [json "ProxyProtocol" by proxy_version],
+    }
 }
 
-words! {
+declare! {
     /// A transport protocol.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
     #[allow(missing_docs, reason = "the names say it")]
-    Protocol { Tcp = "tcp", Udp = "udp", }
+    pub enum Protocol [level 1] [wire Protocol] {
+        Tcp = "tcp",
+        Udp = "udp",
+    }
 }
 
-/// The nodes that answer on a published port.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum PortMode {
-    /// Every node, for any of the service's tasks.
-    Ingress,
-    /// The node of each task, for that task.
-    Host,
+declare! {
+    /// The nodes that answer on a published port.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum PortMode [level 1] [wire PortMode] {
+        /// Every node, for any of the service's tasks.
+        Ingress,
+        /// The node of each task, for that task.
+        Host,
+    }
 }
 
 impl Service {
@@ -454,29 +485,33 @@ impl Service {
     }
 }
 
-/// A service's addresses and ports, as allocated.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Endpoint {
-    /// The virtual IP on each of the service's networks.
-    pub vips: BTreeMap<NetworkId, Ipv4Addr>,
-    /// The published ports, in the order of the spec.
-    pub ports: Vec<PublishedPort>,
+declare! {
+    /// A service's addresses and ports, as allocated.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct Endpoint [level 1] [wire Endpoint, or default] {
+        /// The virtual IP on each of the service's networks.
+        pub vips: BTreeMap<NetworkId, Ipv4Addr>,
+        /// The published ports, in the order of the spec.
+        pub ports: Vec<PublishedPort>,
+    }
 }
 
-/// A published port, as allocated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct PublishedPort {
-    /// Port on the nodes.
-    pub published: u16,
-    /// Port in the container.
-    pub target: u16,
-    /// TCP or UDP.
-    pub protocol: Protocol,
-    /// Whether every node answers on the port, or only those with a task.
-    pub mode: PortMode,
-    /// Whether each connection begins with a header of the PROXY protocol, version 2, that contains the
-    /// client's address.
-    pub proxy_protocol: bool,
+declare! {
+    /// A published port, as allocated.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+    pub struct PublishedPort [level 1] [wire PublishedPort] {
+        /// Port on the nodes.
+        pub published: u16,
+        /// Port in the container.
+        pub target: u16,
+        /// TCP or UDP.
+        pub protocol: Protocol,
+        /// Whether every node answers on the port, or only those with a task.
+        pub mode: PortMode,
+        /// Whether each connection begins with a header of the PROXY protocol, version 2, that contains the
+        /// client's address.
+        pub proxy_protocol: bool [level 4],
+    }
 }
 
 #[cfg(test)]

@@ -6,65 +6,73 @@ use crate::time::Timestamp;
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-/// Networks, secrets, configs and services that are declared together.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct DeclaredSet {
-    /// The name under which the objects belong together, such as that of a stack.
-    pub owner: String,
-    /// The source of the declaration, for people: a file or a commit.
-    pub origin: String,
-    /// The networks. Those that exist already stay as they are, apart from their labels and their isolation.
-    pub networks: Vec<NetworkSpec>,
-    /// The secrets and configs. Those that exist already get the declared bytes.
-    pub contents: Vec<ContentSpec>,
-    /// The services.
-    pub services: Vec<DeclaredService>,
-    /// Whether the owner's objects that the set does not name are removed. Volumes stay.
-    pub prune: bool,
+declare! {
+    /// Networks, secrets, configs and services that are declared together.
+    #[derive(Clone, Debug, Default, PartialEq)]
+    pub struct DeclaredSet [level 6] [wire DeclaredSet] {
+        /// The name under which the objects belong together, such as that of a stack.
+        pub owner: String,
+        /// The source of the declaration, for people: a file or a commit.
+        pub origin: String,
+        /// The networks. Those that exist already stay as they are, apart from their labels and their isolation.
+        pub networks: Vec<NetworkSpec>,
+        /// The secrets and configs. Those that exist already get the declared bytes.
+        pub contents: Vec<ContentSpec>,
+        /// The services.
+        pub services: Vec<DeclaredService>,
+        /// Whether the owner's objects that the set does not name are removed. Volumes stay.
+        pub prune: bool,
+    }
 }
 
-/// A service in a set.
-#[derive(Clone, Debug, PartialEq)]
-pub struct DeclaredService {
-    /// The spec. Fields that are not declared count only if the service is new.
-    pub spec: ServiceSpec,
-    /// The names of the declared fields, out of [`field_names`](crate::admission::field_names).
-    pub fields: BTreeSet<String>,
-    /// The networks that the service joins; the default network if there are none.
-    pub networks: Vec<Joined>,
+declare! {
+    /// A service in a set.
+    #[derive(Clone, Debug, PartialEq)]
+    pub struct DeclaredService [level 6] [wire DeclaredService] {
+        /// The spec. Fields that are not declared count only if the service is new.
+        pub spec: ServiceSpec,
+        /// The names of the declared fields, out of [`field_names`](crate::admission::field_names).
+        pub fields: BTreeSet<String>,
+        /// The networks that the service joins; the default network if there are none.
+        pub networks: Vec<Joined>,
+    }
 }
 
-/// A network that a service of a set joins.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Joined {
-    /// The network's name.
-    pub network: String,
-    /// Further names of the service on that network.
-    pub aliases: BTreeSet<String>,
+declare! {
+    /// A network that a service of a set joins.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct Joined [level 6] [wire declared_service::Joined] {
+        /// The network's name.
+        pub network: String,
+        /// Further names of the service on that network.
+        pub aliases: BTreeSet<String>,
+    }
 }
 
-/// The description of a network that a user wants to create.
-#[derive(Clone, Debug, PartialEq)]
-pub struct NetworkSpec {
-    /// The name, unique among networks.
-    pub name: String,
-    /// Labels, for people and tools.
-    pub labels: Labels,
-    /// `None` takes the next free subnet of the cluster's address pools.
-    pub subnet: Option<Subnet>,
-    /// The length of the prefix of a subnet from the pools, in bits; `None` takes the cluster's. A network cannot grow
-    /// later.
-    pub prefix: Option<u8>,
-    /// `None` takes the first address of the subnet.
-    pub gateway: Option<Ipv4Addr>,
-    /// Largest packet in bytes; `None` takes the largest that the links of all nodes carry.
-    pub mtu: Option<u32>,
-    /// Whether containers outside services may join.
-    pub attachable: bool,
-    /// Whether containers are cut off from networks outside the cluster.
-    pub internal: bool,
-    /// Whether tasks take connections only from services that theirs allows.
-    pub isolated: bool,
+declare! {
+    /// The description of a network that a user wants to create.
+    #[derive(Clone, Debug, PartialEq)]
+    pub struct NetworkSpec [level 1] [wire CreateNetworkRequest] {
+        /// The name, unique among networks.
+        pub name: String,
+        /// Labels, for people and tools.
+        pub labels: Labels,
+        /// `None` takes the next free subnet of the cluster's address pools.
+        pub subnet: Option<Subnet>,
+        /// The length of the prefix of a subnet from the pools, in bits; `None` takes the cluster's. A network cannot
+        /// grow later.
+        pub prefix: Option<u8> [level 6],
+        /// `None` takes the first address of the subnet.
+        pub gateway: Option<Ipv4Addr>,
+        /// Largest packet in bytes; `None` takes the largest that the links of all nodes carry.
+        pub mtu: Option<u32>,
+        /// Whether containers outside services may join.
+        pub attachable: bool,
+        /// Whether containers are cut off from networks outside the cluster.
+        pub internal: bool,
+        /// Whether tasks take connections only from services that theirs allows.
+        pub isolated: bool [level 4],
+    }
 }
 
 impl NetworkSpec {
@@ -76,32 +84,36 @@ impl NetworkSpec {
     }
 }
 
-/// A content, as a user or a set declares it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names and types say it")]
-pub struct ContentSpec {
-    pub kind: ContentKind,
-    pub name: String,
-    pub labels: Labels,
-    /// See [`Content::template`](super::Content::template).
-    pub template: bool,
-    /// The bytes, which were added before.
-    pub payload: PayloadId,
+declare! {
+    /// A content, as a user or a set declares it.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    #[allow(missing_docs, reason = "the names and types say it")]
+    pub struct ContentSpec [level 6] [wire CreateContentRequest] {
+        pub kind: ContentKind,
+        pub name: String,
+        pub labels: Labels,
+        /// See [`Content::template`](super::Content::template).
+        pub template: bool,
+        /// The bytes, which were added before.
+        pub payload: PayloadId,
+    }
 }
 
-/// The record of a set that was applied. A rollback applies it again.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Release {
-    /// The number among the releases of the set's owner, from 1.
-    pub number: u64,
-    /// When the set was applied.
-    pub at: Timestamp,
-    /// The author of the request, as the client gave the name.
-    pub author: String,
-    /// The release to which this one returned, if it is a rollback.
-    pub rollback_to: Option<u64>,
-    /// The set. Services name the version of each secret and config that the set does not declare itself.
-    pub set: DeclaredSet,
+declare! {
+    /// The record of a set that was applied. A rollback applies it again.
+    #[derive(Clone, Debug, PartialEq)]
+    pub struct Release [level 6] [wire store::Release] {
+        /// The number among the releases of the set's owner, from 1.
+        pub number: u64,
+        /// When the set was applied.
+        pub at: Timestamp [wire at_ms],
+        /// The author of the request, as the client gave the name.
+        pub author: String,
+        /// The release to which this one returned, if it is a rollback.
+        pub rollback_to: Option<u64>,
+        /// The set. Services name the version of each secret and config that the set does not declare itself.
+        pub set: DeclaredSet,
+    }
 }
 
 impl Release {

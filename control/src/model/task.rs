@@ -7,43 +7,45 @@ use std::fmt;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-/// One attempt to run one slot of a service. A task is placed once and never restarted; its successor in the
-/// slot is another task.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names and types say it")]
-pub struct Task {
-    /// The task's id; never reused.
-    pub id: TaskId,
-    /// Version and age; [`Meta::number`] orders the tasks of a slot.
-    pub meta: Meta,
-    /// The task's service. It may no longer exist while its tasks are being removed.
-    pub service: ServiceId,
-    /// The service's name, kept because the task may outlive the service.
-    pub service_name: String,
-    pub slot: Slot,
-    /// The task's spec; shared by all tasks of the service with the same `spec_version`.
-    pub spec: Arc<TaskSpec>,
-    /// The number of that spec among the service's task specs.
-    pub spec_version: u64,
-    pub node: Option<NodeId>,
-    pub desired: Desired,
-    pub observed: Observed,
-    pub status: TaskStatus,
-    pub addresses: Vec<(NetworkId, Ipv4Addr)>,
-    /// The named generic resources of its node that the task was given.
-    pub claims: Claims,
-    /// The reason why the task waits; empty if nothing holds it up.
-    pub note: String,
-    /// The earliest time at which a task held at [`Desired::Ready`] may run.
-    pub start_at: Timestamp,
-    /// Number of restarts of the slot with this `spec_version` before this task; counted against
-    /// [`RestartPolicy::max_attempts`](super::RestartPolicy::max_attempts).
-    pub restarts: u32,
-    /// Number of consecutive tasks of the slot that ended by themselves before this one; lengthens the
-    /// restart delay.
-    pub failures: u32,
-    /// The task's state changes, oldest first.
-    pub history: Vec<Transition>,
+declare! {
+    /// One attempt to run one slot of a service. A task is placed once and never restarted; its successor in the
+    /// slot is another task.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    #[allow(missing_docs, reason = "the names and types say it")]
+    pub struct Task [level 1] {
+        /// The task's id; never reused.
+        pub id: TaskId,
+        /// Version and age; [`Meta::number`] orders the tasks of a slot.
+        pub meta: Meta,
+        /// The task's service. It may no longer exist while its tasks are being removed.
+        pub service: ServiceId,
+        /// The service's name, kept because the task may outlive the service.
+        pub service_name: String,
+        pub slot: Slot,
+        /// The task's spec; shared by all tasks of the service with the same `spec_version`.
+        pub spec: Arc<TaskSpec>,
+        /// The number of that spec among the service's task specs.
+        pub spec_version: u64,
+        pub node: Option<NodeId>,
+        pub desired: Desired,
+        pub observed: Observed,
+        pub status: TaskStatus,
+        pub addresses: Vec<(NetworkId, Ipv4Addr)>,
+        /// The named generic resources of its node that the task was given.
+        pub claims: Claims,
+        /// The reason why the task waits; empty if nothing holds it up.
+        pub note: String,
+        /// The earliest time at which a task held at [`Desired::Ready`] may run.
+        pub start_at: Timestamp,
+        /// Number of restarts of the slot with this `spec_version` before this task; counted against
+        /// [`RestartPolicy::max_attempts`](super::RestartPolicy::max_attempts).
+        pub restarts: u32,
+        /// Number of consecutive tasks of the slot that ended by themselves before this one; lengthens the
+        /// restart delay.
+        pub failures: u32,
+        /// The task's state changes, oldest first.
+        pub history: Vec<Transition>,
+    }
 }
 
 impl Task {
@@ -87,13 +89,15 @@ impl Task {
     }
 }
 
-/// A slot: a place in a service, filled by one task at a time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Slot {
-    /// A replica's slot; numbers start at 1.
-    Replica(u32),
-    /// The slot of this node, in a global service.
-    Node(NodeId),
+declare! {
+    /// A slot: a place in a service, filled by one task at a time.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum Slot [level 1] {
+        /// A replica's slot; numbers start at 1.
+        Replica(number: u32),
+        /// The slot of this node, in a global service.
+        Node(node: NodeId),
+    }
 }
 
 impl Slot {
@@ -115,9 +119,10 @@ impl fmt::Display for Slot {
     }
 }
 
-words! {
+declare! {
     /// The state of a task that the managers want. Only moves forward.
-    Desired {
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum Desired [level 1] [wire Desired] {
         /// Prepare, and wait.
         Ready = "ready",
         /// Run.
@@ -129,9 +134,10 @@ words! {
     }
 }
 
-words! {
+declare! {
     /// The state of a task that was observed. Only moves forward; the last five states are final.
-    Observed {
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum Observed [level 1] [wire Observed] {
         /// The task has no addresses yet.
         New = "new",
         /// The task has its addresses and waits for a node.
@@ -168,24 +174,26 @@ impl Observed {
     }
 }
 
-/// Details of a task's observed state.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TaskStatus {
-    /// When the observed state was reached.
-    pub at: Timestamp,
-    /// When the task started to run, if it did. With a health check, that is when it became healthy; with a
-    /// readiness probe, when it was ready as well.
-    pub running_at: Option<Timestamp>,
-    /// The current activity, for people.
-    pub message: String,
-    /// The error, for people; empty if there was none.
-    pub error: String,
-    /// The exit code of the (first) container, if it has ended: 0 to 255, 128 + n for signal n.
-    pub exit_code: Option<i32>,
-    /// The process id of the (first) container on its node, while it runs.
-    pub pid: Option<u32>,
-    /// The result of the health check.
-    pub health: Health,
-    /// Whether the readiness probe keeps connections away.
-    pub unready: bool,
+declare! {
+    /// Details of a task's observed state.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct TaskStatus [level 1] [wire TaskStatus, or default] {
+        /// When the observed state was reached.
+        pub at: Timestamp [wire at_ms],
+        /// When the task started to run, if it did. With a health check, that is when it became healthy; with a
+        /// readiness probe, when it was ready as well.
+        pub running_at: Option<Timestamp> [wire running_at_ms],
+        /// The current activity, for people.
+        pub message: String,
+        /// The error, for people; empty if there was none.
+        pub error: String,
+        /// The exit code of the (first) container, if it has ended: 0 to 255, 128 + n for signal n.
+        pub exit_code: Option<i32>,
+        /// The process id of the (first) container on its node, while it runs.
+        pub pid: Option<u32>,
+        /// The result of the health check.
+        pub health: Health,
+        /// Whether the readiness probe keeps connections away.
+        pub unready: bool,
+    }
 }

@@ -3,19 +3,21 @@
 use super::{Desired, Observed};
 use crate::time::Timestamp;
 
-/// One change of a task's state. A task only moves forward, so it has few; see [`Transition::MAX`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Transition {
-    /// The new state.
-    pub to: Step,
-    /// The time, by the clock of the leader that wrote the entry.
-    pub at: Timestamp,
-    /// The index of the log entry.
-    pub index: u64,
-    /// The origin of the change.
-    pub by: Actor,
-    /// The reason, for people; often empty. At most [`Transition::WHY_MAX`] characters.
-    pub why: Box<str>,
+declare! {
+    /// One change of a task's state. A task only moves forward, so it has few; see [`Transition::MAX`].
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct Transition [level 1] [wire Transition] {
+        /// The new state.
+        pub to: Step [wire observed, desired],
+        /// The time, by the clock of the leader that wrote the entry.
+        pub at: Timestamp [wire at_ms],
+        /// The index of the log entry.
+        pub index: u64,
+        /// The origin of the change.
+        pub by: Actor [wire by_node],
+        /// The reason, for people; often empty. At most [`Transition::WHY_MAX`] characters.
+        pub why: Box<str>,
+    }
 }
 
 impl Transition {
@@ -25,20 +27,24 @@ impl Transition {
     pub const WHY_MAX: usize = 200;
 }
 
-/// A new state of a task.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
-    /// The observed state changed.
-    Observed(Observed),
-    /// The desired state changed.
-    Desired(Desired),
+declare! {
+    /// A new state of a task.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub enum Step [level 1] {
+        /// The observed state changed.
+        Observed(observed: Observed),
+        /// The desired state changed.
+        Desired(desired: Desired),
+    }
 }
 
-/// The origin of a change of state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Actor {
-    /// A decision of the managers.
-    Managers,
-    /// A report of the task's node.
-    Node,
+declare! {
+    /// The origin of a change of state.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub enum Actor [level 1] {
+        /// A decision of the managers.
+        Managers,
+        /// A report of the task's node.
+        Node,
+    }
 }

@@ -22,14 +22,16 @@ pub fn is_volume_name(name: &str) -> bool {
         && name.bytes().next().is_some_and(|b| b.is_ascii_alphanumeric())
 }
 
-/// The properties of a named volume, applied when it is created.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct VolumeSpec {
-    /// Labels, for people and tools.
-    pub labels: Labels,
-    /// The options of Docker's `local` driver: `type`, `device` and `o` of the mount. Without any, the files
-    /// are in a directory of the volume's own on the node.
-    pub options: BTreeMap<String, String>,
+declare! {
+    /// The properties of a named volume, applied when it is created.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct VolumeSpec [level 5] {
+        /// Labels, for people and tools.
+        pub labels: Labels,
+        /// The options of Docker's `local` driver: `type`, `device` and `o` of the mount. Without any, the files
+        /// are in a directory of the volume's own on the node.
+        pub options: BTreeMap<String, String>,
+    }
 }
 
 /// The file system of a volume that has no directory of its own.

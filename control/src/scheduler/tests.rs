@@ -331,7 +331,7 @@ fn a_task_that_is_being_stopped_leaves_its_place_to_its_successor() {
     testbed.settle();
     let old = testbed.tasks(id).pop().expect("three tasks");
     testbed
-        .commit(vec![crate::Change::SetDesired { task: old.id, desired: Desired::Shutdown }])
+        .commit(vec![crate::state::Change::SetDesired { task: old.id, desired: Desired::Shutdown }])
         .expect("in time");
     testbed.tick();
     let new = testbed.tasks(id).into_iter().find(|task| task.slot == old.slot && task.id != old.id);

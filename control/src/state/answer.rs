@@ -2,24 +2,26 @@
 
 use crate::ids::{ContentId, NetworkId, NodeId, PayloadId, ServiceId};
 
-/// The answer to a request, valid once its changes are applied.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
-    /// The request is fulfilled; without changes, it already was.
-    Done,
-    /// The service that was created or changed.
-    Service(ServiceId),
-    /// The network that was created or changed.
-    Network(NetworkId),
-    /// The secret, config or credential that was created or changed.
-    Content(ContentId),
-    /// The bytes that were added, or were there already.
-    Payload(PayloadId),
-    /// The node that was created or changed.
-    Node(NodeId),
-    /// The node's new session.
-    Session {
-        /// The session's number.
-        epoch: u64,
-    },
+declare! {
+    /// The answer to a request, valid once its changes are applied.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub enum Answer [level 2] {
+        /// The request is fulfilled; without changes, it already was.
+        Done,
+        /// The service that was created or changed.
+        Service(id: ServiceId),
+        /// The network that was created or changed.
+        Network(id: NetworkId),
+        /// The secret, config or credential that was created or changed.
+        Content(id: ContentId) [level 6],
+        /// The bytes that were added, or were there already.
+        Payload(id: PayloadId) [level 6],
+        /// The node that was created or changed.
+        Node(id: NodeId),
+        /// The node's new session.
+        Session {
+            /// The session's number.
+            epoch: u64,
+        },
+    }
 }

@@ -11,11 +11,6 @@ impl State {
         self.certificates.get(host)
     }
 
-    /// The certificates that the cluster has ordered, by host.
-    pub fn certificates(&self) -> impl Iterator<Item = &Arc<HostCertificate>> {
-        self.certificates.values()
-    }
-
     /// The keys of certificates that an authority has yet to issue.
     pub(super) fn ordered_keys(&self) -> impl Iterator<Item = PayloadId> {
         self.certificates().filter_map(|certificate| Some(certificate.order.as_ref()?.key))

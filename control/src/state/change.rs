@@ -28,164 +28,168 @@ pub struct Proposal {
     pub at: Timestamp,
 }
 
-/// One fact. A `version` is that of the object on which the decision was based, and a `spec_version` that of the
-/// service's task spec; if it has changed since, the proposal is stale. Other preconditions are documented with the
-/// variants. `was` and `lost` must still be the present value. Labels and taints are complete, and messages are for
-/// people.
-#[derive(Clone, Debug, PartialEq)]
-#[allow(missing_docs, reason = "the names and types say it")]
-pub enum Change {
-    /// Creates the cluster. This is always the first change; `id` must be derived from the seed.
-    Init(Box<Cluster>),
-    /// Replaces the join tokens.
-    SetTokens { version: u64, tokens: JoinTokens },
-    /// Replaces the settings.
-    SetSettings { version: u64, settings: Settings },
+declare! {
+    /// One fact. A `version` is that of the object on which the decision was based, and a `spec_version` that of the
+    /// service's task spec; if it has changed since, the proposal is stale. Other preconditions are documented with the
+    /// variants. `was` and `lost` must still be the present value. Labels and taints are complete, and messages are for
+    /// people.
+    #[derive(Clone, Debug, PartialEq)]
+    #[allow(missing_docs, reason = "the names and types say it")]
+    pub enum Change [level 1] [wire store::Change, what: change::What] {
+        /// Creates the cluster. This is always the first change; `id` must be derived from the seed.
+        Init(cluster: Box<Cluster>),
+        /// Replaces the join tokens.
+        SetTokens { version: u64, tokens: JoinTokens },
+        /// Replaces the settings.
+        SetSettings { version: u64, settings: Settings },
 
-    /// Begins the rotation to the next root certificate. No node trusts it yet, and it does not sign.
-    BeginRotation { version: u64, rotation: Box<Rotation> },
-    /// Lets the next root sign certificates from now on.
-    TurnRotation { version: u64 },
-    /// Ends the rotation: the next root becomes the cluster's, and the former one is no longer trusted.
-    EndRotation { version: u64 },
-    /// Records a node's progress in a rotation, as it reports: whether it trusts the next root, whose certificate has
-    /// this digest, and whether that root has issued the node's own certificate. Never stale: ignored if that rotation
-    /// is over.
-    NotePapers { node: NodeId, digest: String, trusts: bool, moved: bool },
+        /// Begins the rotation to the next root certificate. No node trusts it yet, and it does not sign.
+        BeginRotation { version: u64, rotation: Box<Rotation> } [level 5],
+        /// Lets the next root sign certificates from now on.
+        TurnRotation { version: u64 } [level 5],
+        /// Ends the rotation: the next root becomes the cluster's, and the former one is no longer trusted.
+        EndRotation { version: u64 } [level 5],
+        /// Records a node's progress in a rotation, as it reports: whether it trusts the next root, whose certificate
+        /// has this digest, and whether that root has issued the node's own certificate. Never stale: ignored if that
+        /// rotation is over.
+        NotePapers { node: NodeId, digest: String, trusts: bool, moved: bool } [level 5],
 
-    /// Records the names of volumes that a node has created or removed. Never stale: ignored if it is already known,
-    /// or the node no longer exists.
-    NoteVolumes { node: NodeId, gained: Vec<String>, lost: Vec<String> },
+        /// Records the names of volumes that a node has created or removed. Never stale: ignored if it is already
+        /// known, or the node no longer exists.
+        NoteVolumes { node: NodeId, gained: Vec<String>, lost: Vec<String> } [level 6],
 
-    /// Raises the cluster's level to one that all managers understand. From then on no manager may report a
-    /// lower one.
-    SetLevel { version: u64, level: u32 },
-    /// Sets the cluster's time back to that of the proposal, because it came from a clock that was ahead. Later
-    /// times in the state become that time, and what was still to come keeps its distance. Never stale.
-    SetClockBack,
-    /// Marks the proposal as the result of a request that may be retried, and then gets the same answer. Stale if the
-    /// request was carried out before.
-    Once { request: RequestId, answer: Answer },
+        /// Raises the cluster's level to one that all managers understand. From then on no manager may report a
+        /// lower one.
+        SetLevel { version: u64, level: u32 },
+        /// Sets the cluster's time back to that of the proposal, because it came from a clock that was ahead. Later
+        /// times in the state become that time, and what was still to come keeps its distance. Never stale.
+        SetClockBack [level 6],
+        /// Marks the proposal as the result of a request that may be retried, and then gets the same answer. Stale if
+        /// the request was carried out before.
+        Once { request: RequestId, answer: Answer } [level 2],
 
-    /// Adds a machine that joined. Its number must be the next, and its id must be derived from that. `apply`
-    /// sets a manager's `raft` and the metadata except for the number, whatever their values here.
-    CreateNode(Box<Node>),
-    /// Changes a node on an administrator's request. A worker that becomes a manager gets a seat, and a
-    /// manager that becomes a worker loses it.
-    UpdateNode {
-        node: NodeId,
-        version: u64,
-        role: Role,
-        availability: Availability,
-        labels: Labels,
-        taints: Vec<Taint>,
-    },
-    /// Records that a node's daemon has opened a session, which makes the node ready. Older epochs are stale.
-    OpenSession { node: NodeId, epoch: u64, hostname: String, addr: String, description: Description },
-    /// Changes a node's status.
-    SetNodeStatus { node: NodeId, was: NodeStatus, status: NodeStatus, message: String },
-    /// Removes a node from the cluster. Its certificate is no longer accepted, and its tasks are orphaned.
-    RemoveNode { node: NodeId, version: u64 },
+        /// Adds a machine that joined. Its number must be the next, and its id must be derived from that. `apply`
+        /// sets a manager's `raft` and the metadata except for the number, whatever their values here.
+        CreateNode(node: Box<Node>),
+        /// Changes a node on an administrator's request. A worker that becomes a manager gets a seat, and a
+        /// manager that becomes a worker loses it.
+        UpdateNode {
+            node: NodeId,
+            version: u64,
+            role: Role,
+            availability: Availability,
+            labels: Labels,
+            taints: Vec<Taint>,
+        },
+        /// Records that a node's daemon has opened a session, which makes the node ready. Older epochs are stale.
+        OpenSession { node: NodeId, epoch: u64, hostname: String, addr: String, description: Description },
+        /// Changes a node's status.
+        SetNodeStatus { node: NodeId, was: NodeStatus, status: NodeStatus, message: String },
+        /// Removes a node from the cluster. Its certificate is no longer accepted, and its tasks are orphaned.
+        RemoveNode { node: NodeId, version: u64 },
 
-    /// Continues with one manager, at its current address, after the loss of a quorum. The incarnation must be greater
-    /// than the cluster's. The other managers keep their role and lose their seats, until they rejoin without their old
-    /// log.
-    StartAnew { incarnation: u64, node: NodeId, addr: String },
-    /// Gives a new seat to a manager that has none, or whose log is lost: with the old seat it may have cast
-    /// votes that are no longer recorded.
-    Reseat { node: NodeId, lost: Option<RaftId> },
+        /// Continues with one manager, at its current address, after the loss of a quorum. The incarnation must be
+        /// greater than the cluster's. The other managers keep their role and lose their seats, until they rejoin
+        /// without their old log.
+        StartAnew { incarnation: u64, node: NodeId, addr: String },
+        /// Gives a new seat to a manager that has none, or whose log is lost: with the old seat it may have cast
+        /// votes that are no longer recorded.
+        Reseat { node: NodeId, lost: Option<RaftId> },
 
-    /// Creates a service. Its number must be the next, and its name, addresses and ports must be free.
-    CreateService(Box<Service>),
-    /// Changes a service's spec. `spec_version` is raised if the task spec differs.
-    UpdateService {
-        service: ServiceId,
-        version: u64,
-        spec: Box<ServiceSpec>,
-        endpoint: Endpoint,
-        /// The author of the request, as the client gave the name.
-        author: String,
-        /// The reason, if this is a rollback to an earlier spec.
-        rollback: Option<Rollback>,
-    },
-    /// Changes the status of a service's update. One that resumes after a pause counts failures from now on.
-    SetUpdateStatus { service: ServiceId, spec_version: u64, was: UpdateState, status: UpdateStatus },
-    /// Begins, advances or ends the rebalance of a service. Stale if it moves tasks after the rebalance has
-    /// ended, or begins an automatic rebalance while another is in progress.
-    SetRebalance {
-        service: ServiceId,
-        /// The beginning of the rebalance in progress, which must still be the same; `None` if that does not
-        /// matter, as for a user's request.
-        since: Option<Timestamp>,
-        /// The new state of the rebalance; `None` ends it.
-        rebalance: Option<Rebalance>,
-    },
-    /// Lets a new service have tasks, since it no longer has to wait for others. Stale if it has started already.
-    StartService { service: ServiceId },
-    /// Stops the run of a job at its deadline.
-    ExpireJob { service: ServiceId, spec_version: u64 },
-    /// Removes a service, with its name, addresses and ports, at once; its tasks are marked for removal.
-    RemoveService { service: ServiceId, version: u64 },
+        /// Creates a service. Its number must be the next, and its name, addresses and ports must be free.
+        CreateService(service: Box<Service>),
+        /// Changes a service's spec. `spec_version` is raised if the task spec differs.
+        UpdateService {
+            service: ServiceId,
+            version: u64,
+            spec: Box<ServiceSpec>,
+            endpoint: Endpoint,
+            /// The author of the request, as the client gave the name.
+            author: String,
+            /// The reason, if this is a rollback to an earlier spec.
+            rollback: Option<Rollback>,
+        },
+        /// Changes the status of a service's update. One that resumes after a pause counts failures from now on.
+        SetUpdateStatus { service: ServiceId, spec_version: u64, was: UpdateState, status: UpdateStatus },
+        /// Begins, advances or ends the rebalance of a service. Stale if it moves tasks after the rebalance has
+        /// ended, or begins an automatic rebalance while another is in progress.
+        SetRebalance {
+            service: ServiceId,
+            /// The beginning of the rebalance in progress, which must still be the same; `None` if that does not
+            /// matter, as for a user's request.
+            since: Option<Timestamp> [wire since_ms],
+            /// The new state of the rebalance; `None` ends it.
+            rebalance: Option<Rebalance>,
+        } [level 3],
+        /// Lets a new service have tasks, since it no longer has to wait for others. Stale if it has started already.
+        StartService { service: ServiceId } [level 6],
+        /// Stops the run of a job at its deadline.
+        ExpireJob { service: ServiceId, spec_version: u64 },
+        /// Removes a service, with its name, addresses and ports, at once; its tasks are marked for removal.
+        RemoveService { service: ServiceId, version: u64 },
 
-    /// Gives the tasks of a service that are stopping less time. Never stale: the service may be gone, and so may
-    /// its tasks.
-    ShortenStop { service: ServiceId, stop_grace: Duration },
+        /// Gives the tasks of a service that are stopping less time. Never stale: the service may be gone, and so may
+        /// its tasks.
+        ShortenStop { service: ServiceId, stop_grace: Duration [wire stop_grace_ns] } [level 6],
 
-    /// Creates a network. Its number must be the next, and its name, VNI and subnet must be free.
-    CreateNetwork(Box<Network>),
-    /// Changes whether tasks on a network take connections only from services that theirs allows.
-    UpdateNetwork { network: NetworkId, version: u64, isolated: bool },
-    /// Removes a network that nothing uses.
-    RemoveNetwork { network: NetworkId },
-    /// Changes the address of a node's gateway on a network, or takes it away. It must be free. A service or a task may
-    /// take it later.
-    SetGateway { node: NodeId, network: NetworkId, address: Option<Ipv4Addr> },
+        /// Creates a network. Its number must be the next, and its name, VNI and subnet must be free.
+        CreateNetwork(network: Box<Network>),
+        /// Changes whether tasks on a network take connections only from services that theirs allows.
+        UpdateNetwork { network: NetworkId, version: u64, isolated: bool } [level 4],
+        /// Removes a network that nothing uses.
+        RemoveNetwork { network: NetworkId },
+        /// Changes the address of a node's gateway on a network, or takes it away. It must be free. A service or a
+        /// task may take it later.
+        SetGateway { node: NodeId, network: NetworkId, address: Option<Ipv4Addr> } [level 6],
 
-    /// Adds bytes for a version of a content. Its number must be the next.
-    AddPayload(Box<Payload>),
-    /// Creates a content. Its number must be the next, its name must be free, and the bytes of its one version must
-    /// have been added.
-    CreateContent(Box<Content>),
-    /// Changes a content's labels, and gives it a new version if there are new bytes.
-    UpdateContent { content: ContentId, version: u64, labels: Labels, payload: Option<PayloadId> },
-    /// Removes a content that no service uses.
-    RemoveContent { content: ContentId, version: u64 },
-    /// Drops versions of contents that nothing needs, and bytes to which no content refers in time.
-    DropPayloads,
-    /// Records the progress of a host's certificate, or forgets the host. Stale if that has changed since; the version is
-    /// 0 if nothing was recorded.
-    SetCertificate { host: String, version: u64, certificate: Option<Box<HostCertificate>> },
+        /// Adds bytes for a version of a content. Its number must be the next.
+        AddPayload(payload: Box<Payload>) [level 6],
+        /// Creates a content. Its number must be the next, its name must be free, and the bytes of its one version must
+        /// have been added.
+        CreateContent(content: Box<Content>) [level 6],
+        /// Changes a content's labels, and gives it a new version if there are new bytes.
+        UpdateContent { content: ContentId, version: u64, labels: Labels, payload: Option<PayloadId> } [level 6],
+        /// Removes a content that no service uses.
+        RemoveContent { content: ContentId, version: u64 } [level 6],
+        /// Drops versions of contents that nothing needs, and bytes to which no content refers in time.
+        DropPayloads [level 6],
+        /// Records the progress of a host's certificate, or forgets the host. Stale if that has changed since; the
+        /// version is 0 if nothing was recorded.
+        SetCertificate { host: String, version: u64, certificate: Option<Box<HostCertificate>> } [level 6],
 
-    /// Records the set to which a service or a network belongs. Follows the change that the set makes to it.
-    Declare { object: Object, declaration: Declaration },
-    /// Replaces the labels of a network, as the set to which it belongs declares them.
-    LabelNetwork { network: NetworkId, labels: Labels },
-    /// Records a set that the same proposal applies. The release's number must be the next of its owner.
-    AddRelease(Box<Release>),
-    /// Forgets the releases of an owner whose objects are removed.
-    DropReleases { owner: String },
+        /// Records the set to which a service or a network belongs. Follows the change that the set makes to it.
+        Declare { object: Object, declaration: Declaration } [level 6],
+        /// Replaces the labels of a network, as the set to which it belongs declares them.
+        LabelNetwork { network: NetworkId, labels: Labels } [level 6],
+        /// Records a set that the same proposal applies. The release's number must be the next of its owner.
+        AddRelease(release: Box<Release>) [level 6],
+        /// Forgets the releases of an owner whose objects are removed.
+        DropReleases { owner: String } [level 6],
 
-    /// Creates a task in a slot.
-    CreateTask(NewTask),
-    /// Gives a new task an address on each of its networks, which must be free. It then waits for a node.
-    Allocate { task: TaskId, addresses: Vec<(NetworkId, Ipv4Addr)> },
-    /// Assigns a pending task to a node, which must be ready and active. No other task may hold the named resources that
-    /// it claims there.
-    Assign { task: TaskId, node: NodeId, claims: Claims },
-    /// Records why a task waits, for people; the note is empty if nothing holds the task up.
-    Note { task: TaskId, note: String },
-    /// Changes the desired state of a task. Moving backwards is stale.
-    SetDesired { task: TaskId, desired: Desired },
-    /// Gives a running task the current spec of its service, which differs only in resource amounts.
-    Retune { task: TaskId, spec_version: u64 },
-    /// Records a node's report about a task. Never stale: ignored if it contains nothing new, or comes from
-    /// another node than the task's.
-    Report(Report),
-    /// Ends a task that has no node, or whose node will never report its end. The observed state must be terminal.
-    EndTask { task: TaskId, observed: Observed, message: String },
-    /// Forgets a task that has ended.
-    RemoveTask { task: TaskId },
+        /// Creates a task in a slot.
+        CreateTask(task: NewTask),
+        /// Gives a new task an address on each of its networks, which must be free. It then waits for a node.
+        Allocate { task: TaskId, addresses: Vec<(NetworkId, Ipv4Addr)> },
+        /// Assigns a pending task to a node, which must be ready and active. No other task may hold the named
+        /// resources that it claims there.
+        Assign { task: TaskId, node: NodeId, claims: Claims },
+        /// Records why a task waits, for people; the note is empty if nothing holds the task up.
+        Note { task: TaskId, note: String },
+        /// Changes the desired state of a task. Moving backwards is stale.
+        SetDesired { task: TaskId, desired: Desired },
+        /// Gives a running task the current spec of its service, which differs only in resource amounts.
+        Retune { task: TaskId, spec_version: u64 } [level 3],
+        /// Records a node's report about a task. Never stale: ignored if it contains nothing new, or comes from
+        /// another node than the task's.
+        Report(report: Report),
+        /// Ends a task that has no node, or whose node will never report its end. The observed state must be terminal.
+        EndTask { task: TaskId, observed: Observed, message: String },
+        /// Forgets a task that has ended.
+        RemoveTask { task: TaskId },
+    }
 }
+
+values!(Object, RequestId);
 
 impl Change {
     /// Whether the change creates an object, whose number must be the next.
@@ -220,57 +224,63 @@ impl Change {
     }
 }
 
-/// The reason for a rollback to an earlier spec.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rollback {
-    /// The message, for people.
-    pub message: String,
-    /// The task whose failure caused it, if there was one.
-    pub failed_task: Option<TaskId>,
-    /// Whether the cluster began it by itself.
-    pub automatic: bool,
+declare! {
+    /// The reason for a rollback to an earlier spec.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct Rollback [level 1] [wire store::change::Rollback] {
+        /// The message, for people.
+        pub message: String,
+        /// The task whose failure caused it, if there was one.
+        pub failed_task: Option<TaskId>,
+        /// Whether the cluster began it by itself.
+        pub automatic: bool,
+    }
 }
 
-/// A new task. All other fields are taken from its service.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names and types say it")]
-pub struct NewTask {
-    /// The task's id, derived from `number`.
-    pub id: TaskId,
-    /// The object number; must be the next.
-    pub number: u64,
-    pub service: ServiceId,
-    pub slot: Slot,
-    /// The task spec's version; must still be the service's.
-    pub spec_version: u64,
-    /// [`Desired::Ready`] or [`Desired::Running`].
-    pub desired: Desired,
-    /// The earliest time at which a task held at [`Desired::Ready`] may run.
-    pub start_at: Timestamp,
-    /// See [`Task::restarts`](crate::model::Task::restarts).
-    pub restarts: u32,
-    /// See [`Task::failures`](crate::model::Task::failures).
-    pub failures: u32,
+declare! {
+    /// A new task. All other fields are taken from its service.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    #[allow(missing_docs, reason = "the names and types say it")]
+    pub struct NewTask [level 1] [wire store::change::CreateTask] {
+        /// The task's id, derived from `number`.
+        pub id: TaskId,
+        /// The object number; must be the next.
+        pub number: u64,
+        pub service: ServiceId,
+        pub slot: Slot,
+        /// The task spec's version; must still be the service's.
+        pub spec_version: u64,
+        /// [`Desired::Ready`] or [`Desired::Running`].
+        pub desired: Desired,
+        /// The earliest time at which a task held at [`Desired::Ready`] may run.
+        pub start_at: Timestamp [wire start_at_ms],
+        /// See [`Task::restarts`](crate::model::Task::restarts).
+        pub restarts: u32,
+        /// See [`Task::failures`](crate::model::Task::failures).
+        pub failures: u32,
+    }
 }
 
-/// A node's report about a task.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names and types say it")]
-pub struct Report {
-    pub task: TaskId,
-    /// The node that sent the report; ignored unless it is the task's own.
-    pub node: NodeId,
-    pub observed: Observed,
-    pub message: String,
-    /// The error, for people; empty if there was none.
-    pub error: String,
-    /// The exit code of the (first) container, if it has ended.
-    pub exit_code: Option<i32>,
-    /// The process id of the (first) container, while it runs.
-    pub pid: Option<u32>,
-    pub health: Health,
-    /// The result of the readiness probe; `None` leaves the last one unchanged.
-    pub ready: Option<bool>,
+declare! {
+    /// A node's report about a task.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    #[allow(missing_docs, reason = "the names and types say it")]
+    pub struct Report [level 1] [wire store::change::Report] {
+        pub task: TaskId,
+        /// The node that sent the report; ignored unless it is the task's own.
+        pub node: NodeId,
+        pub observed: Observed,
+        pub message: String,
+        /// The error, for people; empty if there was none.
+        pub error: String,
+        /// The exit code of the (first) container, if it has ended.
+        pub exit_code: Option<i32>,
+        /// The process id of the (first) container, while it runs.
+        pub pid: Option<u32>,
+        pub health: Health,
+        /// The result of the readiness probe; `None` leaves the last one unchanged.
+        pub ready: Option<bool>,
+    }
 }
 
 impl Report {

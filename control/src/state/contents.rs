@@ -39,11 +39,6 @@ impl State {
         self.contents.get(&id)
     }
 
-    /// All secrets, configs and credentials, by id.
-    pub fn contents(&self) -> impl Iterator<Item = &Arc<Content>> {
-        self.contents.values()
-    }
-
     /// The content of this kind and name.
     pub fn content_named(&self, kind: ContentKind, name: &str) -> Option<&Arc<Content>> {
         // A tuple cannot be looked up by its borrowed parts.
@@ -59,11 +54,6 @@ impl State {
     /// The bytes of a version.
     pub fn payload(&self, id: PayloadId) -> Option<&Arc<Payload>> {
         self.payloads.get(&id)
-    }
-
-    /// The payloads of all versions, and those that no content refers to yet.
-    pub fn payloads(&self) -> impl Iterator<Item = &Arc<Payload>> {
-        self.payloads.values()
     }
 
     /// The name of a service that uses a content, if there is one.

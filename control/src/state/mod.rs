@@ -9,10 +9,12 @@ mod change;
 mod contents;
 pub mod events;
 mod gateways;
+mod indexes;
 mod level;
 mod releases;
 mod requests;
 mod snapshot;
+mod tables;
 
 pub use answer::Answer;
 pub(crate) use apply::Turn;
@@ -21,52 +23,56 @@ pub use contents::UNNAMED_FOR;
 pub use requests::{NotARequestId, REMEMBERED_FOR, REMEMBERED_MAX, RequestId, Requests};
 pub use snapshot::Snapshot;
 
-use crate::ids::{ContentId, NetworkId, NodeId, PayloadId, ServiceId, TaskId};
-use crate::model::{
-    Cluster, Content, ContentKind, HostCertificate, Network, Node, Payload, Release, Role, Service, Task,
-};
+use crate::ids::*;
+use crate::model::*;
 use crate::time::Timestamp;
 use imbl::{OrdMap, OrdSet, Vector};
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-/// The state that all managers share.
-///
-/// **Invariant:** [`State::apply`] is a function of the state and the proposal alone, so that all managers
-/// hold the same state. Clocks and random numbers are read by the proposer.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct State {
-    index: u64,
-    clock: Timestamp,
-    next_number: u64,
-    next_raft: u64,
-    cluster: Option<Arc<Cluster>>,
-    nodes: OrdMap<NodeId, Arc<Node>>,
-    removed_nodes: OrdMap<NodeId, Timestamp>,
-    volumes: OrdMap<NodeId, Arc<BTreeSet<String>>>,
-    services: OrdMap<ServiceId, Arc<Service>>,
-    networks: OrdMap<NetworkId, Arc<Network>>,
-    gateways: OrdMap<(NodeId, NetworkId), Ipv4Addr>,
-    contents: OrdMap<ContentId, Arc<Content>>,
-    payloads: OrdMap<PayloadId, Arc<Payload>>,
-    /// By host.
-    certificates: OrdMap<String, Arc<HostCertificate>>,
-    /// By owner, oldest first.
-    releases: OrdMap<String, Vec<Arc<Release>>>,
-    tasks: OrdMap<TaskId, Arc<Task>>,
-    requests: Requests<Answer>,
-    events: Vector<Arc<events::Event>>,
-    forgotten: u64,
-    // Indexes, which are derived from the fields above.
-    tasks_by_service: OrdMap<ServiceId, TaskMap>,
-    unplaced: TaskMap,
-    tasks_by_node: OrdMap<NodeId, OrdSet<TaskId>>,
-    service_names: OrdMap<String, ServiceId>,
-    network_names: OrdMap<String, NetworkId>,
-    content_names: OrdMap<(ContentKind, String), ContentId>,
-    addresses: OrdMap<(NetworkId, Ipv4Addr), Owner>,
+macro_rules! define {
+    ($(
+        $(#[$doc:meta])+
+        $table:ident: $key:ty => $kind:ident $([record $record:ident])? $([key $field:ident])? $([put $put:ident])?,
+    )+) => {
+        /// The state that all managers share.
+        ///
+        /// **Invariant:** [`State::apply`] is a function of the state and the proposal alone, so that all managers
+        /// hold the same state. Clocks and random numbers are read by the proposer.
+        #[derive(Clone, Debug, Default, PartialEq)]
+        pub struct State {
+            index: u64,
+            clock: Timestamp,
+            next_number: u64,
+            next_raft: u64,
+            cluster: Option<Arc<Cluster>>,
+            $($table: OrdMap<$key, Arc<$kind>>,)+
+            removed_nodes: OrdMap<NodeId, Timestamp>,
+            volumes: OrdMap<NodeId, Arc<BTreeSet<String>>>,
+            gateways: OrdMap<(NodeId, NetworkId), Ipv4Addr>,
+            requests: Requests<Answer>,
+            events: Vector<Arc<events::Event>>,
+            forgotten: u64,
+            // Indexes, which are derived from the fields above.
+            tasks_by_service: OrdMap<ServiceId, TaskMap>,
+            unplaced: TaskMap,
+            tasks_by_node: OrdMap<NodeId, OrdSet<TaskId>>,
+            service_names: OrdMap<String, ServiceId>,
+            network_names: OrdMap<String, NetworkId>,
+            content_names: OrdMap<(ContentKind, String), ContentId>,
+            addresses: OrdMap<(NetworkId, Ipv4Addr), Owner>,
+        }
+
+        impl State {$(
+            $(#[$doc])+
+            pub fn $table(&self) -> impl Iterator<Item = &Arc<$kind>> {
+                self.$table.values()
+            }
+        )+}
+    };
 }
+crate::each_table!(define);
 
 pub(crate) type TaskMap = OrdMap<TaskId, Arc<Task>>;
 
@@ -178,11 +184,6 @@ impl State {
         self.nodes.get(&id)
     }
 
-    /// All nodes, by id.
-    pub fn nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
-        self.nodes.values()
-    }
-
     /// All nodes as a persistent map, which can be compared cheaply with that of another state.
     pub(crate) fn node_map(&self) -> &OrdMap<NodeId, Arc<Node>> {
         &self.nodes
@@ -208,11 +209,6 @@ impl State {
         self.services.get(&id)
     }
 
-    /// All services, by id.
-    pub fn services(&self) -> impl Iterator<Item = &Arc<Service>> {
-        self.services.values()
-    }
-
     /// The service with this name.
     pub fn service_named(&self, name: &str) -> Option<&Arc<Service>> {
         self.service_names.get(name).and_then(|id| self.services.get(id))
@@ -228,11 +224,6 @@ impl State {
         self.networks.get(&id)
     }
 
-    /// All networks, by id.
-    pub fn networks(&self) -> impl Iterator<Item = &Arc<Network>> {
-        self.networks.values()
-    }
-
     /// All networks as a persistent map, which can be compared cheaply with that of another state.
     pub(crate) fn network_map(&self) -> &OrdMap<NetworkId, Arc<Network>> {
         &self.networks
@@ -246,11 +237,6 @@ impl State {
     /// One task.
     pub fn task(&self, id: TaskId) -> Option<&Arc<Task>> {
         self.tasks.get(&id)
-    }
-
-    /// All tasks, by id.
-    pub fn tasks(&self) -> impl Iterator<Item = &Arc<Task>> {
-        self.tasks.values()
     }
 
     /// The tasks of a service, including ended ones, by id.

@@ -6,24 +6,28 @@ use std::sync::Arc;
 
 impl State {
     /// The last releases of an owner, oldest first.
-    pub fn releases_of(&self, owner: &str) -> &[Arc<Release>] {
-        self.releases.get(owner).map(Vec::as_slice).unwrap_or_default()
-    }
-
-    /// The last releases of all owners, those of each together and oldest first.
-    pub fn releases(&self) -> impl Iterator<Item = &Arc<Release>> {
-        self.releases.values().flatten()
+    pub fn releases_of(&self, owner: &str) -> Vec<&Arc<Release>> {
+        let all = (owner.to_owned(), u64::MIN)..=(owner.to_owned(), u64::MAX);
+        self.releases.range(all).map(|(_, release)| release).collect()
     }
 
     /// Adds a release, and drops the oldest if there are too many of its owner.
     pub(super) fn put_release(&mut self, mut release: Arc<Release>) {
-        let releases = self.releases.entry(release.set.owner.clone()).or_default();
-        if let Some(last) = releases.last() {
+        let owner = release.set.owner.clone();
+        if let Some(last) = self.releases_of(&owner).last() {
             share_specs(Arc::make_mut(&mut release), last);
         }
-        releases.push(release);
-        let surplus = releases.len().saturating_sub(Release::KEPT_MAX);
-        releases.drain(..surplus);
+        self.releases.insert((owner.clone(), release.number), release);
+        self.keep_releases(&owner, Release::KEPT_MAX);
+    }
+
+    /// Drops all but the last releases of an owner.
+    pub(super) fn keep_releases(&mut self, owner: &str, count: usize) {
+        let releases = self.releases_of(owner);
+        let surplus: Vec<u64> = releases.iter().rev().skip(count).map(|release| release.number).collect();
+        for number in surplus {
+            self.releases.remove(&(owner.to_owned(), number));
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! The output for secrets and configs.
 
+use super::Keys as _;
 use super::value::{Struct, Value};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -15,10 +16,7 @@ pub fn content(content: &Content, bytes: Option<&[u8]>) -> Value {
         .maybe("Data", bytes.map(|bytes| BASE64_STANDARD.encode(bytes)))
         .maybe("Templating", template);
     let version = |(number, version): (&u64, &ContentVersion)| {
-        Struct::new("ContentVersion")
-            .with("Number", *number)
-            .with("Size", version.size)
-            .with("CreatedAt", Value::time_ms(version.created_at.0))
+        version.add_to(Struct::new("ContentVersion").with("Number", *number))
     };
     super::object("Content", content.id, &content.meta)
         .with("Spec", spec)

@@ -1,32 +1,21 @@
 //! Health checks and readiness probes.
 
-use super::value::Struct;
-use rswarm_control::model::{HealthSpec, HealthTest, Probe, Readiness};
+use super::declared::{Keys as _, shown};
+use super::value::{Struct, Value};
+use rswarm_control::model::{HealthTest, Probe, Readiness};
 
-/// The format of Docker's API. Probes that Docker does not have are called `HTTP` and `TCP`.
-pub fn healthcheck(spec: &HealthSpec) -> Struct {
-    let test = match &spec.test {
+// The format of Docker's API. Probes that Docker does not have are called `HTTP` and `TCP`.
+shown! {
+    Probe => |probe| words(probe);
+    HealthTest => |test| match test {
         HealthTest::Image => Vec::new(),
         HealthTest::None => vec!["NONE".to_owned()],
         HealthTest::Probe(probe) => words(probe),
     };
-    Struct::new("HealthConfig")
-        .maybe("Test", test)
-        .maybe("Interval", spec.interval.unwrap_or_default())
-        .maybe("Timeout", spec.timeout.unwrap_or_default())
-        .maybe("StartPeriod", spec.start_period.unwrap_or_default())
-        .maybe("StartInterval", spec.start_interval.unwrap_or_default())
-        .maybe("Retries", spec.retries.unwrap_or_default())
 }
 
-/// The readiness probe in the format of [`healthcheck`].
-pub fn readiness(spec: Option<&Readiness>) -> Struct {
-    let none = Struct::new("Readiness");
-    let Some(spec) = spec else { return none };
-    none.with("Test", words(&spec.probe))
-        .with("Interval", spec.interval)
-        .with("Timeout", spec.timeout)
-        .with("Retries", spec.retries)
+pub(super) fn readiness(spec: &Option<Readiness>) -> Struct {
+    spec.as_ref().map_or_else(|| Struct::new(Readiness::KIND), Readiness::keys)
 }
 
 fn words(probe: &Probe) -> Vec<String> {

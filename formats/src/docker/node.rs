@@ -1,7 +1,7 @@
 //! The output for nodes.
 
 use super::value::{Struct, Value};
-use super::{object, resources};
+use super::{Keys as _, object};
 use crate::named::Named as _;
 use rswarm_control::model::{Node, Stock, Stocks};
 
@@ -30,7 +30,9 @@ pub fn node(node: &Node, manager: Option<Manager>, state: &str, root: &str) -> S
         .with("Platform", platform)
         .with(
             "Resources",
-            resources(&description.capacity)
+            description
+                .capacity
+                .keys()
                 .maybe("GenericResources", generic(&description.generic))
                 .maybe("Devices", description.devices.iter().cloned().collect::<Vec<_>>()),
         )

@@ -1,106 +1,78 @@
-//! The output for the settings of containers, and for the limits of tasks.
+//! The output for those options of containers and limits of tasks that Docker writes in another form.
 
+use super::declared::{Keys as _, shown};
+use super::huge_pages;
 use super::value::{Struct, Value};
-use super::{huge_pages, resources};
 use crate::short::host_address_text;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use rswarm_control::model::{Bounds, ContainerSpec, Device, DnsConfig, IoBound, Profile, Swap};
-use rswarm_control::model::{ContentFile, OnChange};
-use rswarm_control::model::{Seccomp, TaskResources, Ulimit, Userns};
-use rswarm_control::profile_fields;
+use rswarm_control::model::{ContentFile, OnChange, Seccomp, Swap, TaskResources, Ulimit, Userns};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// The limits of a task.
-pub fn limits(task: &TaskResources) -> Struct {
-    let Bounds { pids, swap, io_weight, io: devices, huge_pages, layer_bytes } = &task.bounds;
-    let swap = match swap {
+shown! {
+    Swap => |swap| match swap {
         Swap::None => Value::Nil,
         Swap::Unlimited => Value::Int(-1),
-        Swap::Bytes(bytes) => Value::Int(i64::try_from(*bytes).unwrap_or(i64::MAX)),
+        Swap::Bytes(bytes) => Value::from(*bytes),
     };
-    let io = |bound: &IoBound| {
-        Struct::new("ThrottleDevice")
-            .with("Path", &bound.device)
-            .maybe("ReadBps", bound.read_bps)
-            .maybe("WriteBps", bound.write_bps)
+    Userns => |mode| if *mode == Userns::Auto { "auto" } else { "" };
+    Seccomp => |filter| Struct::new("Privileges").maybe("Seccomp", seccomp(filter));
+}
+
+pub(super) fn limits(task: &TaskResources) -> Struct {
+    task.bounds.add_to(task.limits.keys())
+}
+
+pub(super) fn reservations(task: &TaskResources) -> Struct {
+    let generic = |(kind, count): (&String, &u64)| {
+        let amount = Struct::new("DiscreteGenericResource").with("Kind", kind).with("Value", *count);
+        Struct::new("GenericResource").with("DiscreteResourceSpec", amount)
     };
-    let huge = |(size, bytes): (&u64, &u64)| {
+    task.reservations.keys().maybe("GenericResources", task.generic.iter().map(generic).collect::<Vec<_>>())
+}
+
+pub(super) fn pids(limit: &Option<u64>) -> Option<Value> {
+    limit.map(|pids| if pids == 0 { Value::Int(-1) } else { pids.into() })
+}
+
+pub(super) fn huge_page_limits(limits: &BTreeMap<u64, u64>) -> Vec<Struct> {
+    let limit = |(size, bytes): (&u64, &u64)| {
         Struct::new("HugepageLimit").with("PageSize", huge_pages::name(*size)).with("Limit", *bytes)
     };
-    resources(&task.limits)
-        .maybe(
-            "Pids",
-            pids.map(|pids| match pids {
-                0 => Value::Int(-1),
-                some => Value::from(some),
-            }),
-        )
-        .maybe("SwapBytes", swap)
-        .maybe("BlkioWeight", u32::from(*io_weight))
-        .maybe("BlkioDevices", devices.iter().map(io).collect::<Vec<_>>())
-        .maybe("HugepageLimits", huge_pages.iter().map(huge).collect::<Vec<_>>())
-        .maybe("StorageBytes", *layer_bytes)
+    limits.iter().map(limit).collect()
 }
 
-macro_rules! shape {
-    ($(
-        $(#[$doc:meta])+
-        $field:ident: $type:ty, level $level:literal, wire [$($wire:ident),+] $(, json $key:literal)?;
-    )+) => {
-        /// Adds the settings of a container that are not about its program, with Docker's names.
-        pub fn shape(shown: Struct, profile: &Profile) -> Struct {
-            let mut shown = shown$($(.maybe($key, profile.$field.shown()))?)+;
-            // Docker shows the full names of capabilities.
-            shown.set("Secrets", files("Secret", &profile.secrets));
-            shown.set("Configs", files("Config", &profile.configs));
-            for (key, names) in [("CapabilityAdd", &profile.cap_add), ("CapabilityDrop", &profile.cap_drop)] {
-                shown.set(key, names.iter().map(|name| format!("CAP_{name}")).collect::<Vec<_>>());
-            }
-            shown
-        }
+pub(super) fn hosts(hosts: &[(String, IpAddr)]) -> Vec<String> {
+    hosts.iter().map(|(name, at)| format!("{} {name}", host_address_text(*at))).collect()
+}
+
+/// Docker shows the full names of capabilities.
+pub(super) fn capabilities(names: &[String]) -> Vec<String> {
+    names.iter().map(|name| format!("CAP_{name}")).collect()
+}
+
+pub(super) fn ulimits(limits: &BTreeMap<String, Ulimit>) -> Vec<Struct> {
+    let limit = |value: u64| Value::Int(i64::try_from(value).unwrap_or(-1));
+    let ulimit = |(name, given): (&String, &Ulimit)| {
+        Struct::new("Ulimit")
+            .with("Name", name)
+            .with("Hard", limit(given.hard))
+            .with("Soft", limit(given.soft))
     };
-}
-profile_fields!(shape);
-
-/// A type of declared fields.
-trait Shown {
-    fn shown(&self) -> Value;
+    limits.iter().map(ulimit).collect()
 }
 
-macro_rules! shown {
-    ($($type:ty = |$value:ident| $shown:expr;)+) => {$(
-        impl Shown for $type {
-            fn shown(&self) -> Value {
-                let $value = self;
-                Value::from($shown)
-            }
-        }
-    )+};
+pub(super) fn secret_files(all: &[ContentFile]) -> Vec<Struct> {
+    files(["SecretID", "SecretName"], all)
 }
-shown! {
-    bool = |flag| *flag;
-    i32 = |number| *number;
-    Option<u64> = |number| *number;
-    String = |text| text;
-    Vec<String> = |texts| texts.as_slice();
-    BTreeMap<String, String> = |pairs| pairs;
-    Vec<(String, IpAddr)> = |hosts| hosts.iter().map(|(name, at)| format!("{} {name}", host_address_text(*at))).collect::<Vec<_>>();
-    DnsConfig = |dns| Struct::new("DNSConfig")
-        .maybe("Nameservers", dns.servers.iter().map(ToString::to_string).collect::<Vec<_>>())
-        .maybe("Search", dns.search.as_slice())
-        .maybe("Options", dns.options.as_slice());
-    BTreeMap<String, Ulimit> = |limits| limits.iter().map(ulimit).collect::<Vec<_>>();
-    Vec<Device> = |devices| devices.iter().map(device).collect::<Vec<_>>();
-    // Their keys differ, see `shape`.
-    Vec<ContentFile> = |files| files.iter().map(|file| file.name.as_str()).collect::<Vec<_>>();
-    Userns = |mode| if *mode == Userns::Auto { "auto" } else { "" };
-    Seccomp = |filter| Struct::new("Privileges").maybe("Seccomp", seccomp(filter));
+
+pub(super) fn config_files(all: &[ContentFile]) -> Vec<Struct> {
+    files(["ConfigID", "ConfigName"], all)
 }
 
 /// The files of one kind: Docker's keys, and the version and the effect of a new one.
-fn files(kind: &str, files: &[ContentFile]) -> Vec<Struct> {
+fn files([id, name]: [&'static str; 2], files: &[ContentFile]) -> Vec<Struct> {
     let file = |file: &ContentFile| {
         let place = Struct::new("ReferenceFileTarget")
             .with("Name", file.shown_target())
@@ -114,8 +86,8 @@ fn files(kind: &str, files: &[ContentFile]) -> Vec<Struct> {
         };
         Struct::new("Reference")
             .with("File", place)
-            .with(format!("{kind}ID"), file.content.to_string())
-            .with(format!("{kind}Name"), &file.name)
+            .with(id, file.content.to_string())
+            .with(name, &file.name)
             .with("Version", file.version)
             .maybe("OnChange", on_change)
     };
@@ -128,37 +100,5 @@ fn seccomp(filter: &Seccomp) -> Option<Struct> {
         Seccomp::Default => None,
         Seccomp::Unconfined => Some(mode("unconfined")),
         Seccomp::Custom(text) => Some(mode("custom").with("Profile", BASE64_STANDARD.encode(text))),
-    }
-}
-
-fn ulimit((name, given): (&String, &Ulimit)) -> Struct {
-    let limit = |value: u64| Value::Int(i64::try_from(value).unwrap_or(-1));
-    Struct::new("Ulimit").with("Name", name).with("Hard", limit(given.hard)).with("Soft", limit(given.soft))
-}
-
-fn device(device: &Device) -> Struct {
-    Struct::new("DeviceMapping")
-        .with("PathOnHost", &device.source)
-        .maybe("PathInContainer", device.target.as_str())
-        .maybe("CgroupPermissions", device.access.as_str())
-}
-
-/// The log driver, if one is set.
-pub fn log(container: Option<&ContainerSpec>) -> Struct {
-    let log = container.map(|container| container.profile.log.clone()).unwrap_or_default();
-    Struct::new("Driver").maybe("Name", log.name).maybe("Options", &log.options)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_key_of_a_profile_is_in_the_documentation() {
-        let page = include_str!("../../../docs/cli.md");
-        let row = page.lines().find(|line| line.starts_with("| ContainerSpec |")).expect("a row");
-        for key in shape(Struct::new("ContainerSpec"), &Profile::default()).names() {
-            assert!(row.contains(&format!("[{key}")), "docs/cli.md lacks {key}");
-        }
     }
 }

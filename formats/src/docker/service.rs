@@ -1,17 +1,13 @@
 //! The output for services.
 
-use super::health::{healthcheck, readiness};
-use super::profile::{limits, log, shape};
-use super::resources;
+use super::declared::{Keys as _, Shown, shown, version};
 use super::value::{Struct, Value};
-use crate::named::Named;
 use rswarm_control::NetworkId;
-use rswarm_control::model::{AffinityRule, Condition, Dependencies, Placement, Platform, Preference};
-use rswarm_control::model::{ContainerSpec, EndpointSpec, Mode, Mount, PortMode, Propagation};
-use rswarm_control::model::{HOST_NETWORK, UpdateConfig, UpdateStatus};
+use rswarm_control::model::{Affinity, AffinityRule, ContainerSpec, EndpointSpec, EnvVar, HOST_NETWORK};
 use rswarm_control::model::{
-    PortSpec, Protocol, PublishedPort, RestartPolicy, Service, ServiceSpec, TaskSpec,
+    LogDriver, Mode, Mount, Platform, PortSpec, Preference, Propagation, PublishedPort,
 };
+use rswarm_control::model::{RestartPolicy, Service, ServiceSpec, TaskSpec, UpdateConfig};
 use std::net::Ipv4Addr;
 
 /// A service, as `service inspect` shows it.
@@ -30,7 +26,7 @@ pub fn described(
         Struct::new("VirtualIP").with("NetworkID", network.to_string()).with("Addr", address)
     };
     let endpoint = Struct::new("Endpoint")
-        .with("Spec", endpoint_spec(&service.spec.endpoint))
+        .with("Spec", service.spec.endpoint.keys())
         .maybe("Ports", service.endpoint.ports.iter().map(published).collect::<Vec<_>>())
         .maybe("VirtualIPs", service.endpoint.vips.iter().map(vip).collect::<Vec<_>>());
     super::object("Service", service.id, &service.meta)
@@ -40,7 +36,7 @@ pub fn described(
         .with("Revision", service.revision)
         .maybe("Author", Some(service.author.clone()).filter(|author| !author.is_empty()))
         .maybe("JobStatus", service.spec.mode.is_job().then(|| job_status(service)))
-        .maybe("UpdateStatus", service.update_status.as_ref().map(update_status))
+        .maybe("UpdateStatus", service.update_status.shown())
 }
 
 /// A service as its user specified it, without settings that have their default value anyway. Some clients compare
@@ -64,126 +60,103 @@ pub fn sparse_spec(of: &ServiceSpec) -> Struct {
 
 /// A service as its user specified it.
 pub fn spec(spec: &ServiceSpec) -> Struct {
-    let mode = match spec.mode {
-        Mode::Replicated { replicas } => Struct::new("ServiceMode")
-            .with("Replicated", Struct::new("ReplicatedService").with("Replicas", replicas)),
-        Mode::Global => Struct::new("ServiceMode").with("Global", Struct::new("GlobalService")),
-        Mode::ReplicatedJob { completions, deadline, .. } => Struct::new("ServiceMode").with(
-            "ReplicatedJob",
-            Struct::new("ReplicatedJob")
-                .with("MaxConcurrent", spec.mode.concurrency())
-                .with("TotalCompletions", completions)
-                .maybe("Deadline", deadline),
-        ),
-        Mode::GlobalJob { deadline } => {
-            Struct::new("ServiceMode").with("GlobalJob", Struct::new("GlobalJob").maybe("Deadline", deadline))
-        }
-    };
-    Struct::new("ServiceSpec")
-        .with("Name", &spec.name)
-        .with("Labels", &spec.labels)
-        .with("TaskTemplate", task(&spec.task, &spec.endpoint))
-        .with("Mode", mode)
-        .with("UpdateConfig", update_config(&spec.update))
-        .with("RollbackConfig", update_config(&spec.rollback))
-        .with("EndpointSpec", endpoint_spec(&spec.endpoint))
-        .maybe("DependsOn", depends_on(&spec.depends_on))
+    spec.keys()
 }
 
-/// The services for which a new one waits, with Compose's names of the conditions.
-fn depends_on(services: &Dependencies) -> Value {
-    let one = |(service, condition): (&String, &Condition)| (service.clone(), condition.word().into());
-    Value::Map(services.iter().map(one).collect())
+pub(super) fn task_template(spec: &ServiceSpec) -> Struct {
+    task(&spec.task, &spec.endpoint)
 }
 
+/// The spec of a task, with what Docker keeps there and rswarm elsewhere: aliases and the log driver.
 pub(super) fn task(task: &TaskSpec, endpoint: &EndpointSpec) -> Struct {
-    let limits = Struct::new("ResourceRequirements")
-        .maybe("Limits", limits(&task.resources))
-        .maybe("Reservations", reservations(task));
-    let restart = Struct::new("RestartPolicy")
-        .with("Condition", task.restart.condition.name())
-        .with("Delay", task.restart.delay)
-        .with("MaxAttempts", task.restart.max_attempts.unwrap_or(0))
-        .maybe("Window", task.restart.window);
+    let mut shown = task.keys();
+    if !endpoint.aliases.is_empty() {
+        shown.set("Networks", joined(task, endpoint));
+    }
+    let log =
+        task.containers.first().map_or_else(|| LogDriver::default().keys(), |main| main.profile.log.keys());
+    shown.maybe("LogDriver", log).with("Runtime", "container")
+}
+
+pub(super) fn networks(task: &TaskSpec) -> Vec<Struct> {
+    joined(task, &EndpointSpec::default())
+}
+
+fn joined(task: &TaskSpec, endpoint: &EndpointSpec) -> Vec<Struct> {
     let network = |id: &NetworkId| {
         let aliases = endpoint.aliases.get(id).into_iter().flatten().cloned().collect::<Vec<_>>();
         Struct::new("NetworkAttachmentConfig").with("Target", id.to_string()).maybe("Aliases", aliases)
     };
     let host = || Struct::new("NetworkAttachmentConfig").with("Target", HOST_NETWORK);
-    let networks = task.networks.iter().map(network).chain(task.is_on_host().then(host));
-    let mut containers = task.containers.iter().map(container);
-    let main = containers.next();
-    Struct::new("TaskSpec")
-        .with("ContainerSpec", main)
-        .maybe("Sidecars", containers.collect::<Vec<_>>())
-        .maybe("Resources", limits)
-        .with("RestartPolicy", restart)
-        .maybe("Placement", placement(&task.placement))
-        .maybe("Networks", networks.collect::<Vec<_>>())
-        .with("ForceUpdate", task.force)
-        .maybe("OnNodeLoss", task.on_node_loss.map(Named::name))
-        .maybe("LogDriver", log(task.containers.first()))
-        .with("Runtime", "container")
+    task.networks.iter().map(network).chain(task.is_on_host().then(host)).collect()
 }
 
-fn reservations(task: &TaskSpec) -> Struct {
-    let generic = |(kind, count): (&String, &u64)| {
-        let amount = Struct::new("DiscreteGenericResource").with("Kind", kind).with("Value", *count);
-        Struct::new("GenericResource").with("DiscreteResourceSpec", amount)
+pub(super) fn main_container(containers: &[ContainerSpec]) -> Option<Value> {
+    containers.first().map(Shown::shown)
+}
+
+pub(super) fn sidecars(containers: &[ContainerSpec]) -> Vec<Value> {
+    containers.iter().skip(1).map(Shown::shown).collect()
+}
+
+pub(super) fn pinned_image(container: &ContainerSpec) -> String {
+    container.pinned_image()
+}
+
+pub(super) fn together(affinities: &[Affinity]) -> Vec<String> {
+    of_rule(affinities, AffinityRule::Together)
+}
+
+pub(super) fn apart(affinities: &[Affinity]) -> Vec<String> {
+    of_rule(affinities, AffinityRule::Apart)
+}
+
+fn of_rule(affinities: &[Affinity], rule: AffinityRule) -> Vec<String> {
+    affinities.iter().filter(|affinity| affinity.rule == rule).map(ToString::to_string).collect()
+}
+
+pub(super) fn ratio(permille: &u16) -> Value {
+    Value::Float(f64::from(*permille) / 1000.0)
+}
+
+pub(super) fn proxy_version(is_used: &bool) -> &'static str {
+    if *is_used { "v2" } else { "" }
+}
+
+shown! {
+    EnvVar => |env| format!("{}={}", env.name, env.value);
+    Mode => |of| mode(of);
+    Mount => |of| mount(of);
+    Platform => |of| Struct::new("Platform").with("Architecture", &of.arch).with("OS", &of.os);
+    Preference => |of| preference(of);
+}
+
+fn mode(mode: &Mode) -> Struct {
+    let (key, details) = match *mode {
+        Mode::Replicated { replicas } => {
+            ("Replicated", Struct::new("ReplicatedService").with("Replicas", replicas))
+        }
+        Mode::Global => ("Global", Struct::new("GlobalService")),
+        Mode::ReplicatedJob { completions, deadline, .. } => {
+            let job = Struct::new("ReplicatedJob").with("MaxConcurrent", mode.concurrency());
+            ("ReplicatedJob", job.with("TotalCompletions", completions).maybe("Deadline", deadline))
+        }
+        Mode::GlobalJob { deadline } => ("GlobalJob", Struct::new("GlobalJob").maybe("Deadline", deadline)),
     };
-    let generic: Vec<Struct> = task.resources.generic.iter().map(generic).collect();
-    resources(&task.resources.reservations).maybe("GenericResources", generic)
+    Struct::new("ServiceMode").with(key, details)
 }
 
-fn placement(placement: &Placement) -> Struct {
-    let spread = |preference: &Preference| match preference {
-        Preference::Spread(key) => Struct::new("PlacementPreference")
-            .with("Spread", Struct::new("SpreadOver").with("SpreadDescriptor", key.to_string())),
-        Preference::Weighted { when, weight } => Struct::new("PlacementPreference").with(
+fn preference(preference: &Preference) -> Struct {
+    let (key, details) = match preference {
+        Preference::Spread(key) => {
+            ("Spread", Struct::new("SpreadOver").with("SpreadDescriptor", key.to_string()))
+        }
+        Preference::Weighted { when, weight } => (
             "Weighted",
-            Struct::new("WeightedPreference")
-                .with("When", when.to_string())
-                .with("Weight", Value::Int((*weight).into())),
+            Struct::new("WeightedPreference").with("When", when.to_string()).with("Weight", *weight),
         ),
     };
-    let rules = |rule| {
-        let rules = placement.affinities.iter().filter(move |affinity| affinity.rule == rule);
-        rules.map(ToString::to_string).collect::<Vec<_>>()
-    };
-    let platform = |platform: &Platform| {
-        Struct::new("Platform").with("Architecture", &platform.arch).with("OS", &platform.os)
-    };
-    Struct::new("Placement")
-        .maybe("Constraints", placement.constraints.iter().map(ToString::to_string).collect::<Vec<_>>())
-        .maybe("Preferences", placement.preferences.iter().map(spread).collect::<Vec<_>>())
-        .maybe("MaxReplicas", placement.max_per_node)
-        .maybe("Platforms", placement.platforms.iter().map(platform).collect::<Vec<_>>())
-        .maybe("Affinities", rules(AffinityRule::Together))
-        .maybe("AntiAffinities", rules(AffinityRule::Apart))
-        .maybe("Tolerations", placement.tolerations.iter().map(ToString::to_string).collect::<Vec<_>>())
-        .maybe("Filling", placement.filling.map(Named::name))
-}
-
-fn container(container: &ContainerSpec) -> Struct {
-    let env: Vec<String> = container.env.iter().map(|env| format!("{}={}", env.name, env.value)).collect();
-    let shown = Struct::new("ContainerSpec")
-        .with("Image", container.pinned_image())
-        .maybe("Labels", &container.labels)
-        .maybe("Command", container.command.as_slice())
-        .maybe("Args", container.args.as_slice())
-        .maybe("Hostname", container.hostname.clone())
-        .maybe("Env", env)
-        .maybe("Dir", container.workdir.clone())
-        .maybe("User", container.user.clone())
-        .maybe("Init", container.init)
-        .maybe("StopSignal", container.stop_signal.clone())
-        .maybe("TTY", container.tty)
-        .maybe("ReadOnly", container.read_only)
-        .maybe("Mounts", container.mounts.iter().map(mount).collect::<Vec<_>>())
-        .with("StopGracePeriod", container.stop_grace)
-        .maybe("Healthcheck", healthcheck(&container.health))
-        .maybe("Readiness", readiness(container.readiness.as_ref()));
-    shape(shown, &container.profile)
+    Struct::new("PlacementPreference").with(key, details)
 }
 
 fn mount(mount: &Mount) -> Struct {
@@ -223,58 +196,14 @@ fn mount(mount: &Mount) -> Struct {
     }
 }
 
-fn update_config(config: &UpdateConfig) -> Struct {
-    Struct::new("UpdateConfig")
-        .with("Parallelism", config.parallelism)
-        .maybe("Delay", config.delay)
-        .with("FailureAction", config.failure_action.name())
-        .with("Monitor", config.monitor)
-        .with("MaxFailureRatio", Value::Float(f64::from(config.max_failure_permille) / 1000.0))
-        .with("Order", config.order.name())
-        .maybe("ProgressDeadline", config.progress_deadline)
-        .maybe("HealthyTime", config.healthy_time)
-}
-
 fn job_status(service: &Service) -> Struct {
     Struct::new("JobStatus")
-        .with("JobIteration", Struct::new("Version").with("Index", service.spec_version))
-        .with("LastExecution", Value::time_ms(service.version_since.0))
-        .maybe("ExpiredAt", service.expired_at.map(|at| Value::time_ms(at.0)))
+        .with("JobIteration", version(&service.spec_version))
+        .with("LastExecution", service.version_since.shown())
+        .maybe("ExpiredAt", service.expired_at.shown())
 }
 
-fn update_status(status: &UpdateStatus) -> Struct {
-    Struct::new("UpdateStatus")
-        .with("State", status.state.name())
-        .with("StartedAt", Value::time_ms(status.started_at.0))
-        .maybe("CompletedAt", status.completed_at.map(|at| Value::time_ms(at.0)))
-        .with("Message", &status.message)
-        .maybe("TimedOut", status.timed_out)
-        .maybe("FailedTask", status.failed_task.map(|task| task.to_string()))
-}
-
-fn endpoint_spec(spec: &EndpointSpec) -> Struct {
-    let port = |spec: &PortSpec| {
-        let PortSpec { published, target, protocol, mode, proxy_protocol } = *spec;
-        port(protocol, target, published.unwrap_or(0), mode, proxy_protocol)
-    };
-    Struct::new("EndpointSpec")
-        .with("Mode", spec.mode.name())
-        .maybe("Ports", spec.ports.iter().map(port).collect::<Vec<_>>())
-        .maybe("ClientAffinity", spec.client_affinity)
-        .maybe("AllowFrom", spec.allow.iter().map(ToString::to_string).collect::<Vec<_>>())
-        .maybe("Http", spec.http.iter().map(ToString::to_string).collect::<Vec<_>>())
-}
-
-pub(super) fn published(published: &PublishedPort) -> Struct {
-    let PublishedPort { published, target, protocol, mode, proxy_protocol } = *published;
-    port(protocol, target, published, mode, proxy_protocol)
-}
-
-fn port(protocol: Protocol, target: u16, published: u16, mode: PortMode, proxy_protocol: bool) -> Struct {
-    Struct::new("PortConfig")
-        .with("Protocol", protocol.name())
-        .with("TargetPort", target)
-        .maybe("PublishedPort", published)
-        .with("PublishMode", mode.name())
-        .maybe("ProxyProtocol", if proxy_protocol { "v2" } else { "" })
+pub(super) fn published(port: &PublishedPort) -> Struct {
+    let PublishedPort { published, target, protocol, mode, proxy_protocol } = *port;
+    PortSpec { protocol, target, published: Some(published), mode, proxy_protocol }.keys()
 }

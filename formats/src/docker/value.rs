@@ -127,6 +127,11 @@ impl Struct {
         self.fields.iter().map(|field| &*field.name)
     }
 
+    /// Whether JSON shows this field even if it is empty.
+    pub fn always_shows(&self, name: &str) -> bool {
+        self.fields.iter().any(|field| field.name == name && field.always)
+    }
+
     /// Whether every field is empty, and JSON always shows none of them.
     fn is_empty(&self) -> bool {
         self.written.is_none() && self.fields.iter().all(|field| !field.always && field.value.is_empty())

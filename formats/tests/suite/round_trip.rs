@@ -180,6 +180,9 @@ fn possible(mut spec: ServiceSpec) -> ServiceSpec {
         port.target = port.target.max(1);
         some(&mut port.published);
     }
+    for route in &mut endpoint.http {
+        (route.address, route.port) = (word(&route.address).to_ascii_lowercase(), route.port.max(1));
+    }
     for allow in &mut endpoint.allow {
         allow.from = word(&allow.from);
         allow.port = allow.port.map(|(port, protocol)| (port.max(1), protocol));
@@ -256,6 +259,7 @@ fn resources(resources: &mut TaskResources) {
         signed(&mut amount.nano_cpus);
         signed(&mut amount.memory_bytes);
     }
+    resources.generic = resources.generic.iter().map(|(kind, count)| (word(kind), count % 8 + 1)).collect();
     let bounds = &mut resources.bounds;
     bounds.pids.iter_mut().for_each(signed);
     bounds.swap = match bounds.swap {

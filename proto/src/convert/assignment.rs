@@ -14,8 +14,7 @@ messages! {
     }
     Difference = pb::AssignmentDifference {
         tasks, removed_tasks, networks, removed_networks, payloads, removed_payloads, certificates,
-        removed_certificates, gateway,
-        (=> generation)
+        removed_certificates, gateway
     }
     GatewaySettings = pb::GatewaySettings [unless default] { trusted, log }
 }

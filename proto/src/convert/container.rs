@@ -1,44 +1,9 @@
-//! Specs of tasks and their containers.
+//! Parts of mounts and limits that messages hold in another form.
 
-use super::{Invalid, OnWire, Problem, alternatives, at_most, choices, messages};
+use super::{Invalid, OnWire, Problem, nested};
 use crate::v1 as pb;
-use crate::v1::mount;
-use rswarm_control::model::{
-    Bounds, ContainerSpec, EnvVar, IoBound, Mount, OnNodeLoss, Propagation, RestartCondition, RestartPolicy,
-    Swap, TaskResources, TaskSpec, VolumeSpec,
-};
+use rswarm_control::model::{Propagation, Resources, Swap, VolumeSpec};
 use std::collections::BTreeMap;
-
-choices! {
-    OnNodeLoss = pb::OnNodeLoss { Replace, Fence, Wait }
-    RestartCondition = pb::RestartCondition { Any, OnFailure, None }
-}
-
-messages! {
-    TaskSpec = pb::TaskSpec { containers, resources, restart, placement, networks, force, on_node_loss }
-    TaskResources = pb::TaskResources [or default] { limits, reservations, generic, bounds }
-    Bounds = pb::Bounds [unless default] {
-        pids, (swap => swap_bytes), io_weight, io, huge_pages, layer_bytes;
-        |bounds| at_most(1000, "io_weight", bounds.io_weight)
-    }
-    IoBound = pb::IoBound { device, read_bps, write_bps }
-    RestartPolicy = pb::RestartPolicy [or default] {
-        condition, (delay => delay_ns), max_attempts, (window => window_ns)
-    }
-    ContainerSpec = pb::ContainerSpec {
-        name, image, image_digest, command, args, env, labels, hostname, user, workdir, mounts, stop_signal,
-        (stop_grace => stop_grace_ns), read_only, init, tty, health, readiness, profile
-    }
-    EnvVar = pb::EnvVar { name, value }
-}
-
-alternatives! {
-    Mount = pb::Mount { kind: mount::Kind {
-        Bind { source, target, read_only, propagation }
-        Volume { source, target, read_only, no_copy, (spec => labels, options) }
-        Tmpfs { target, size_bytes, mode, exec }
-    } }
-}
 
 /// Docker's name; empty for the default.
 impl OnWire<String> for Propagation {
@@ -84,5 +49,21 @@ impl OnWire<Option<u64>> for Swap {
             Some(u64::MAX) => Self::Unlimited,
             Some(bytes) => Self::Bytes(bytes),
         })
+    }
+}
+
+// Reading them cannot fail.
+nested! { Resources = pb::Resources [or default]; }
+
+impl From<&Resources> for pb::Resources {
+    fn from(resources: &Resources) -> Self {
+        let Resources { nano_cpus, memory_bytes } = *resources;
+        Self { nano_cpus, memory_bytes }
+    }
+}
+
+impl From<pb::Resources> for Resources {
+    fn from(wire: pb::Resources) -> Self {
+        Self { nano_cpus: wire.nano_cpus, memory_bytes: wire.memory_bytes }
     }
 }

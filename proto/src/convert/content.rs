@@ -1,26 +1,10 @@
 //! Secrets, configs and credentials, and their bytes.
 
-use super::{Invalid, OnWire, choices, messages};
+use super::{Invalid, OnWire};
 use crate::v1 as pb;
 use bytes::Bytes;
-use rswarm_control::admission::ContentSpec;
-use rswarm_control::model::{Acme, ChallengeAnswer, OnChange, Opaque, Payload};
-use rswarm_control::model::{Content, ContentFile, ContentKind, ContentVersion};
+use rswarm_control::model::{OnChange, Opaque};
 use std::fmt;
-
-choices! { ContentKind = pb::ContentKind { Config, Secret, Credential } }
-
-messages! {
-    Content = pb::Content { id, meta, kind, name, labels, template, versions, declaration }
-    ContentVersion = pb::ContentVersion { payload, size, (created_at => created_at_ms) }
-    Payload = pb::Payload { id, number, (added_at => added_at_ms), bytes }
-    Acme = pb::Acme { email, server }
-    ChallengeAnswer = pb::ChallengeAnswer { host, token, text, by_tls }
-    ContentSpec = pb::CreateContentRequest { kind, name, labels, template, payload }
-    ContentFile = pb::ContentFile {
-        content, name, version, payload, target, uid, gid, mode, template, (on_change => signal_on_change)
-    }
-}
 
 impl OnWire<Bytes> for Opaque {
     fn to_wire(&self) -> Bytes {

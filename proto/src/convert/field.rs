@@ -23,14 +23,6 @@ pub(crate) fn field<M: OnWire<W>, W>(name: &str, wire: W) -> Result<M, Invalid> 
     M::from_wire(wire).map_err(|error| error.within(name))
 }
 
-/// Reads a value from one or more fields of a message. If there are several, its type names the invalid one.
-pub(crate) fn fields<M: OnWire<W>, W>(names: &[&str], wire: W) -> Result<M, Invalid> {
-    match names {
-        [name] => field(name, wire),
-        _ => M::from_wire(wire),
-    }
-}
-
 /// Types that messages hold as they are.
 macro_rules! plain {
     ($($type:ty),+) => {$(

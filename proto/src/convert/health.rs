@@ -1,21 +1,8 @@
 //! Health checks, readiness probes, and their results.
 
-use super::{Invalid, OnWire, field, messages, nested, required};
+use super::{Invalid, OnWire, field, nested, required};
 use crate::v1 as pb;
-use rswarm_control::model::{Health, HealthCheck, HealthSpec, HealthTest, HttpProbe, Probe, Readiness};
-
-messages! {
-    HealthSpec = pb::HealthSpec [or default] {
-        (test => probe, disabled), (interval => interval_ns), (timeout => timeout_ns), retries,
-        (start_period => start_period_ns), (start_interval => start_interval_ns)
-    }
-    HealthCheck = pb::HealthCheck {
-        probe, (interval => interval_ns), (timeout => timeout_ns), retries, (start_period => start_period_ns),
-        (start_interval => start_interval_ns)
-    }
-    Readiness = pb::Readiness { probe, (interval => interval_ns), (timeout => timeout_ns), retries }
-    HttpProbe = pb::probe::Http { path, port }
-}
+use rswarm_control::model::{Health, HealthTest, Probe};
 
 nested! { Probe = pb::Probe; }
 

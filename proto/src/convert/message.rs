@@ -4,43 +4,35 @@
 /// Writes both conversions between structs and their messages:
 ///
 /// ```text
-/// Model = pb::Message { field, (field => other_name), (field => first, second), (=> only_in_message) }
+/// Model = pb::Message { field, field [other_name], field [first, second] }
 /// ```
 ///
-/// A closure after the fields checks or completes the object that was read.
+/// A closure after the fields checks or completes the object that was read. Further fields of the message stay
+/// empty.
 ///
 /// If a message is missing in another one, that is an error; with `[or default]`, it means the default. With
 /// `[unless default]`, the default is not sent either.
 macro_rules! messages {
     ($(
         $model:ident = $wire:ty $([or $default:ident])? $([unless $unset:ident])? {
-            $($($same:ident)? $(($field:ident => $($part:ident),+))? $((=> $unused:ident))?),+
-            $(; $check:expr)?
+            $($field:ident $([$($part:ident),*])?),+ $(; $check:expr)?
         }
     )*) => {$(
-        #[allow(unused_parens, clippy::double_parens, reason = "most fields have one part")]
         impl From<&$model> for $wire {
             fn from(value: &$model) -> Self {
-                let $model { $($($same,)? $($field,)?)* } = value;
-                $($(let ($($part),+) = $crate::convert::OnWire::to_wire($field);)?)*
-                Self { $(
-                    $($same: $crate::convert::OnWire::to_wire($same),)?
-                    $($($part,)+)?
-                    $($unused: Default::default(),)?
-                )* }
+                let $model { $($field),+ } = value;
+                let mut wire = Self::default();
+                $($crate::convert::put!(wire, $field $($($part)*)?);)+
+                wire
             }
         }
 
-        #[allow(unused_parens, unused_mut, clippy::double_parens, reason = "most fields have one part")]
         impl TryFrom<$wire> for $model {
             type Error = $crate::Invalid;
 
             fn try_from(wire: $wire) -> Result<Self, $crate::Invalid> {
-                let mut value = Self { $(
-                    $($same: $crate::convert::field(stringify!($same), wire.$same)?,)?
-                    $($field: $crate::convert::fields(&[$(stringify!($part)),+], ($(wire.$part),+))?,)?
-                )* };
-                $($crate::convert::complete(&mut value, $check)?;)?
+                let value = Self { $($field: $crate::convert::take!(wire, $field $($($part)*)?)),+ };
+                $(let value = $crate::convert::complete(value, $check)?;)?
                 Ok(value)
             }
         }
@@ -49,6 +41,34 @@ macro_rules! messages {
     )*};
 }
 pub(crate) use messages;
+
+/// Puts a field into a message: under its own name, another one, or several.
+macro_rules! put {
+    ($wire:ident, $field:ident) => {
+        $crate::convert::put!($wire, $field $field)
+    };
+    ($wire:ident, $field:ident $part:ident) => {
+        $wire.$part = $crate::convert::OnWire::to_wire($field)
+    };
+    ($wire:ident, $field:ident $($part:ident)+) => {
+        ($($wire.$part),+) = $crate::convert::OnWire::to_wire($field)
+    };
+}
+pub(crate) use put;
+
+/// Takes a field out of a message. If it has several parts, its type names the invalid one.
+macro_rules! take {
+    ($wire:ident, $field:ident) => {
+        $crate::convert::take!($wire, $field $field)
+    };
+    ($wire:ident, $field:ident $part:ident) => {
+        $crate::convert::field(stringify!($part), $wire.$part)?
+    };
+    ($wire:ident, $field:ident $($part:ident)+) => {
+        $crate::convert::OnWire::from_wire(($($wire.$part),+))?
+    };
+}
+pub(crate) use take;
 
 /// Makes fields of types that have both conversions to a message. `[or default]` and `[unless default]` are as
 /// in [`messages`].
@@ -85,59 +105,6 @@ macro_rules! nested {
     )*};
 }
 pub(crate) use nested;
-
-/// Writes both conversions between an enum and a message with one of several alternatives:
-///
-/// ```text
-/// Model = pb::Message { kind: module::Kind { Variant(message) Other { field, (field => other_name) } } }
-/// ```
-///
-/// The names of the alternatives, and of their messages in `module`, are those of the variants.
-macro_rules! alternatives {
-    ($model:ident = $wire:ty { $kind:ident: $module:ident::$kinds:ident { $(
-        $variant:ident
-        $(($whole:ident))?
-        $({ $($($same:ident)? $(($field:ident => $($part:ident),+))?),+ })?
-    )* } }) => {
-        #[allow(unused_parens, clippy::double_parens, reason = "most fields have one part")]
-        impl From<&$model> for $wire {
-            fn from(value: &$model) -> Self {
-                let kind = match value {$(
-                    $($model::$variant($whole) => {
-                        $module::$kinds::$variant($crate::convert::OnWire::to_wire($whole))
-                    })?
-                    $($model::$variant { $($($same,)? $($field,)?)* } => {
-                        $($(let ($($part),+) = $crate::convert::OnWire::to_wire($field);)?)*
-                        $module::$kinds::$variant($module::$variant {
-                            $($($same: $crate::convert::OnWire::to_wire($same),)? $($($part,)+)?)*
-                        })
-                    })?
-                )*};
-                Self { $kind: Some(kind) }
-            }
-        }
-
-        #[allow(unused_parens, unused_variables, clippy::double_parens, reason = "some have no field")]
-        impl TryFrom<$wire> for $model {
-            type Error = $crate::Invalid;
-
-            fn try_from(wire: $wire) -> Result<Self, $crate::Invalid> {
-                Ok(match $crate::convert::required(stringify!($kind), wire.$kind)? {$(
-                    $($module::$kinds::$variant($whole) => {
-                        Self::$variant($crate::convert::OnWire::from_wire($whole)?)
-                    })?
-                    $($module::$kinds::$variant(wire) => Self::$variant { $(
-                        $($same: $crate::convert::field(stringify!($same), wire.$same)?,)?
-                        $($field: $crate::convert::fields(&[$(stringify!($part)),+], ($(wire.$part),+))?,)?
-                    )* },)?
-                )*})
-            }
-        }
-
-        $crate::convert::nested! { $model = $wire; }
-    };
-}
-pub(crate) use alternatives;
 
 /// Writes both conversions between enums without data and their generated counterparts. In a message, zero
 /// stands for a value that is not set; with `[or default]`, it means the default.

@@ -1,11 +1,12 @@
 //! Conversions between messages and the model. Conversion to the model checks everything and names the
-//! invalid field; conversion to a message cannot fail. Each object has one list of its fields, from which
-//! both directions follow, and a new field does not compile until it has a place in a message.
+//! invalid field; conversion to a message cannot fail. Both directions follow from the declaration of a stored type,
+//! or from one list of fields here, and a new field does not compile until it has a place in a message.
 
 mod assignment;
 mod brief;
 mod container;
 mod content;
+mod declared;
 mod field;
 mod health;
 mod insight;
@@ -21,14 +22,12 @@ mod table;
 mod task;
 
 pub use brief::{Tasks, brief_service, brief_tasks, service_bytes};
-pub(crate) use field::{OnWire, by_key, field, fields};
-pub(crate) use message::{alternatives, choices, messages, nested, pair};
+pub(crate) use field::{OnWire, by_key, field};
+pub(crate) use message::{choices, messages, nested, pair, put, take};
 pub use news::{part, piece, pieces};
 pub use task::report;
 pub(crate) use task::{task, task_without_spec};
 
-use crate::v1 as pb;
-use rswarm_control::model::{Meta, Resources};
 use std::convert::Infallible;
 use std::fmt;
 
@@ -104,29 +103,8 @@ pub(crate) fn at_most(max: u16, field: &str, value: impl Into<u16>) -> Result<()
 
 /// Checks an object that was read from a message, or completes it.
 pub(crate) fn complete<M>(
-    value: &mut M,
+    mut value: M,
     check: impl FnOnce(&mut M) -> Result<(), Invalid>,
-) -> Result<(), Invalid> {
-    check(value)
+) -> Result<M, Invalid> {
+    check(&mut value).map(|()| value)
 }
-
-messages! {
-    Meta = pb::Meta [or default] {
-        number, version, (created_at => created_at_ms), (updated_at => updated_at_ms)
-    }
-}
-
-impl From<&Resources> for pb::Resources {
-    fn from(resources: &Resources) -> Self {
-        let Resources { nano_cpus, memory_bytes } = *resources;
-        Self { nano_cpus, memory_bytes }
-    }
-}
-
-impl From<pb::Resources> for Resources {
-    fn from(wire: pb::Resources) -> Self {
-        Self { nano_cpus: wire.nano_cpus, memory_bytes: wire.memory_bytes }
-    }
-}
-
-nested! { Resources = pb::Resources [or default]; }

@@ -1,15 +1,9 @@
-//! Networks and subnets.
+//! Subnets.
 
-use super::{Invalid, Problem, messages, nested};
+use super::{Invalid, Problem, nested};
 use crate::v1 as pb;
-use rswarm_control::model::{Network, Subnet};
+use rswarm_control::model::Subnet;
 use std::net::Ipv4Addr;
-
-messages! {
-    Network = pb::Network {
-        id, meta, name, vni, subnet, gateway, mtu, labels, attachable, internal, isolated, declaration
-    }
-}
 
 nested! { Subnet = pb::Subnet; }
 

@@ -16,14 +16,13 @@ use std::net::Ipv4Addr;
 choices! { TrafficState = pb::TableStanding { Routed, Serving, Draining } }
 
 messages! {
-    NodesNews = pb::NodesNews { whole, (places => nodes), gone }
-    NodeEntry = pb::TableNode { id, addr, status, without_http, (=> number) }
+    NodesNews = pb::NodesNews { whole, places [nodes], gone }
+    NodeEntry = pb::TableNode { id, addr, status, without_http }
     SectionNews = pb::SectionNews {
-        whole, network, services, services_gone, rows, turned, (rows_gone => gone), answers, answers_gone,
-        (=> part)
+        whole, network, services, services_gone, rows, turned, rows_gone [gone], answers, answers_gone
     }
     ServiceAccess = pb::TableService {
-        name, aliases, vip, client_affinity, ports, allow, http, http_labels, (=> id)
+        name, aliases, vip, client_affinity, ports, allow, http, http_labels
     }
 }
 

@@ -1,19 +1,8 @@
 //! Placement rules.
 
-use super::{Invalid, OnWire, Problem, choices, field, messages, nested};
+use super::{Invalid, OnWire, Problem, field, nested};
 use crate::v1 as pb;
-use rswarm_control::model::{Affinity, AffinityRule, Filling, Placement, Platform};
-
-choices! {
-    AffinityRule = pb::AffinityRule { Together, Apart }
-    Filling = pb::Filling [or default] { Spread, BinPack }
-}
-
-messages! {
-    Placement = pb::Placement [or default] {
-        constraints, platforms, max_per_node, tolerations, affinities, preferences, filling
-    }
-}
+use rswarm_control::model::{Affinity, Platform};
 
 nested! { Affinity = pb::Affinity; Platform = pb::Platform; }
 

@@ -1,26 +1,9 @@
-//! Further options of containers. Their list is the declaration of [`Profile`].
+//! Options of containers that messages hold in another form.
 
-use super::{Invalid, OnWire, field, messages, pair};
+use super::{Invalid, OnWire, field, pair};
 use crate::v1 as pb;
-use rswarm_control::model::{ApiSocket, Device, DnsConfig, LogDriver, Profile, Seccomp, Ulimit, Userns};
-use rswarm_control::profile_fields;
+use rswarm_control::model::{ApiSocket, DnsConfig, Seccomp, Userns};
 use std::net::IpAddr;
-
-macro_rules! conversions {
-    ($(
-        $(#[$doc:meta])+
-        $field:ident: $type:ty, level $level:literal, wire [$($wire:ident),+] $(, json $key:literal)?;
-    )+) => {
-        messages! { Profile = pb::Profile [unless default] { $(($field => $($wire),+)),+ } }
-    };
-}
-profile_fields!(conversions);
-
-messages! {
-    Ulimit = pb::Ulimit { soft, hard }
-    Device = pb::Device { source, target, access }
-    LogDriver = pb::LogDriver [unless default] { name, options }
-}
 
 pair!((String, IpAddr) = pb::HostEntry { name, address });
 

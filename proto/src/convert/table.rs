@@ -10,7 +10,7 @@ use rswarm_control::{NetworkId, TaskId};
 use std::net::Ipv4Addr;
 
 messages! {
-    Route = pb::Route { node, service, (=> address) }
+    Route = pb::Route { node, service }
     // Services without a virtual IP are listed separately, and their zero is ignored.
     ServiceEntry = pb::ServiceEntry {
         service, name, aliases, vip, client_affinity, backends, draining, allow

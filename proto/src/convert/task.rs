@@ -1,28 +1,11 @@
 //! Tasks, and the reports of nodes about them.
 
-use super::{Invalid, OnWire, choices, field, messages, nested, pair, required};
+use super::{Invalid, OnWire, field, nested, pair, required};
 use crate::v1 as pb;
-use rswarm_control::model::{
-    Actor, Claims, Desired, Observed, Slot, Step, Task, TaskSpec, TaskStatus, Transition,
-};
+use rswarm_control::model::{Actor, Claims, Slot, Step, Task, TaskSpec, TaskStatus};
 use rswarm_control::{NetworkId, NodeId, Report};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-
-choices! {
-    Desired = pb::Desired { Ready, Running, Shutdown, Remove }
-    Observed = pb::Observed {
-        New, Pending, Assigned, Accepted, Preparing, Ready, Starting, Running, Completed, Shutdown, Failed,
-        Rejected, Orphaned,
-    }
-}
-
-messages! {
-    TaskStatus = pb::TaskStatus [or default] {
-        (at => at_ms), (running_at => running_at_ms), message, error, exit_code, pid, health, unready
-    }
-    Transition = pb::Transition { (to => observed, desired), (at => at_ms), index, (by => by_node), why }
-}
 
 pair!((NetworkId, Ipv4Addr) = pb::Attachment { network, address });
 

@@ -12,7 +12,7 @@ use crate::v1::store::record::{
 };
 use prost::Message;
 use rswarm_control::model::{Cluster, Service, TaskSpec};
-use rswarm_control::{ServiceId, Snapshot, State, Timestamp};
+use rswarm_control::{ServiceId, Snapshot, State, Timestamp, each_table};
 use std::collections::HashMap;
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -54,67 +54,28 @@ pub enum SnapshotError {
 /// # Errors
 /// If `to` fails, or an object is larger than [`RECORD_BYTES_MAX`].
 pub fn write_snapshot(state: &State, to: &mut dyn Write) -> io::Result<()> {
-    let Snapshot {
-        index,
-        clock,
-        next_number,
-        next_raft,
-        cluster,
-        nodes,
-        removed_nodes,
-        volumes,
-        services,
-        networks,
-        gateways,
-        contents,
-        payloads,
-        certificates,
-        releases,
-        tasks,
-        requests,
-        events,
-        forgotten,
-    } = state.snapshot();
+    let snapshot = state.snapshot();
+    let Snapshot { index, clock, next_number, next_raft, forgotten, .. } = snapshot;
     to.write_all(&MAGIC)?;
     let mut to = Records { to, written: 0, buffer: Vec::new() };
     to.put(What::Head(Head { index, clock_ms: clock.0, next_number, next_raft }))?;
-    if let Some(cluster) = cluster {
-        to.put(What::Cluster(cluster.as_ref().into()))?;
+    if let Some(cluster) = &snapshot.cluster {
+        to.put(What::Cluster(cluster.to_wire()))?;
     }
-    for node in nodes {
-        to.put(What::Node(node.as_ref().into()))?;
-    }
-    for (node, at) in removed_nodes {
+    put_objects(&snapshot, &mut to)?;
+    for (node, at) in snapshot.removed_nodes {
         to.put(What::RemovedNode(RemovedNode { node: node.to_wire(), at_ms: at.0 }))?;
     }
-    for (node, names) in volumes {
+    for (node, names) in snapshot.volumes {
         to.put(What::Volumes(Volumes { node: node.to_wire(), names: names.to_wire() }))?;
     }
-    for network in networks {
-        to.put(What::Network(network.as_ref().into()))?;
-    }
-    for (node, network, address) in gateways {
+    for (node, network, address) in snapshot.gateways {
         let (node, network) = (node.to_wire(), network.to_wire());
         to.put(What::Gateway(Gateway { node, network, address: address.to_wire() }))?;
     }
-    for payload in payloads {
-        to.put(What::Payload(payload.to_wire()))?;
-    }
-    for content in contents {
-        to.put(What::Content(content.to_wire()))?;
-    }
-    for certificate in certificates {
-        to.put(What::Certificate(certificate.to_wire()))?;
-    }
-    for release in releases {
-        to.put(What::Release(release.to_wire()))?;
-    }
     let mut specs = Specs::default();
-    for service in services {
-        to.put(What::Service(service.as_ref().into()))?;
-        specs.of_service(&service);
-    }
-    for task in tasks {
+    snapshot.services.iter().for_each(|service| specs.of_service(service));
+    for task in snapshot.tasks {
         let key = (task.service, task.spec_version);
         if !specs.0.get(&key).is_some_and(|known| Arc::ptr_eq(known, &task.spec) || *known == task.spec) {
             to.put(What::Spec(SharedSpec {
@@ -126,11 +87,11 @@ pub fn write_snapshot(state: &State, to: &mut dyn Write) -> io::Result<()> {
         }
         to.put(What::Task(task_without_spec(&task)))?;
     }
-    for (request, at, answer) in requests {
+    for (request, at, answer) in snapshot.requests {
         to.put(What::Request(Request { request: request.to_wire(), at_ms: at.0, answer: answer.to_wire() }))?;
     }
     to.put(What::Forgotten(Forgotten { index: forgotten }))?;
-    for event in events {
+    for event in snapshot.events {
         to.put(What::Happened(Happened { event: event.to_wire() }))?;
     }
     let records = to.written;
@@ -170,60 +131,68 @@ pub fn read_snapshot(from: &mut dyn Read) -> Result<State, SnapshotError> {
     unreachable!("a snapshot of 2^64 records cannot be read")
 }
 
-fn take(snapshot: &mut Snapshot, specs: &mut Specs, what: What) -> Result<(), Invalid> {
-    match what {
-        What::Head(Head { index, clock_ms, next_number, next_raft }) => {
-            snapshot.index = index;
-            snapshot.clock = Timestamp(clock_ms);
-            snapshot.next_number = next_number;
-            snapshot.next_raft = next_raft;
+macro_rules! records {
+    ($(
+        $(#[$doc:meta])+
+        $table:ident: $key:ty => $kind:ident $([record $record:ident])? $([key $field:ident])? $([put $put:ident])?,
+    )+) => {
+        /// Writes the objects of all tables that have a record of their own.
+        fn put_objects(snapshot: &Snapshot, to: &mut Records) -> io::Result<()> {
+            $($(for object in &snapshot.$table {
+                to.put(What::$record(object.to_wire()))?;
+            })?)+
+            Ok(())
         }
-        What::Cluster(cluster) => snapshot.cluster = Some(Arc::new(Cluster::try_from(cluster)?)),
-        What::Node(node) => snapshot.nodes.push(Arc::new(node.try_into()?)),
-        What::RemovedNode(RemovedNode { node, at_ms }) => {
-            snapshot.removed_nodes.push((field("node", node)?, Timestamp(at_ms)));
+
+        fn take(snapshot: &mut Snapshot, specs: &mut Specs, what: What) -> Result<(), Invalid> {
+            let is_service = matches!(what, What::Service(_));
+            match what {
+                $($(What::$record(object) => snapshot.$table.push(OnWire::from_wire(object)?),)?)+
+                What::Head(Head { index, clock_ms, next_number, next_raft }) => {
+                    snapshot.index = index;
+                    snapshot.clock = Timestamp(clock_ms);
+                    snapshot.next_number = next_number;
+                    snapshot.next_raft = next_raft;
+                }
+                What::Cluster(cluster) => snapshot.cluster = Some(Arc::new(Cluster::try_from(cluster)?)),
+                What::RemovedNode(RemovedNode { node, at_ms }) => {
+                    snapshot.removed_nodes.push((field("node", node)?, Timestamp(at_ms)));
+                }
+                What::Volumes(Volumes { node, names }) => {
+                    snapshot.volumes.push((field("node", node)?, field("names", names)?));
+                }
+                What::Gateway(Gateway { node, network, address }) => {
+                    snapshot.gateways.push((
+                        field("node", node)?,
+                        field("network", network)?,
+                        field("address", address)?,
+                    ));
+                }
+                What::Spec(SharedSpec { service, spec_version, spec }) => {
+                    specs.0.insert((field("service", service)?, spec_version), field("spec", spec)?);
+                }
+                What::Task(wire) => {
+                    let service: ServiceId = field("service", wire.service.clone())?;
+                    let spec = specs.0.get(&(service, wire.spec_version));
+                    let spec = spec.ok_or_else(|| Invalid::new("spec", Problem::Missing))?;
+                    snapshot.tasks.push(Arc::new(task(wire, spec.clone())?));
+                }
+                What::Request(Request { request, at_ms, answer }) => {
+                    let (request, answer) = (field("request", request)?, field("answer", answer)?);
+                    snapshot.requests.push((request, Timestamp(at_ms), answer));
+                }
+                What::Forgotten(Forgotten { index }) => snapshot.forgotten = index,
+                What::Happened(Happened { event }) => snapshot.events.push(field("event", event)?),
+                What::End(_) => {}
+            }
+            if let Some(service) = snapshot.services.last().filter(|_| is_service) {
+                specs.of_service(service);
+            }
+            Ok(())
         }
-        What::Volumes(Volumes { node, names }) => {
-            snapshot.volumes.push((field("node", node)?, field("names", names)?));
-        }
-        What::Network(network) => snapshot.networks.push(Arc::new(network.try_into()?)),
-        What::Gateway(Gateway { node, network, address }) => {
-            snapshot.gateways.push((
-                field("node", node)?,
-                field("network", network)?,
-                field("address", address)?,
-            ));
-        }
-        What::Payload(payload) => snapshot.payloads.push(field("payload", payload)?),
-        What::Content(content) => snapshot.contents.push(field("content", content)?),
-        What::Certificate(certificate) => {
-            snapshot.certificates.push(field("certificate", certificate)?);
-        }
-        What::Release(release) => snapshot.releases.push(field("release", release)?),
-        What::Service(service) => {
-            let service = Service::try_from(service)?;
-            specs.of_service(&service);
-            snapshot.services.push(Arc::new(service));
-        }
-        What::Spec(SharedSpec { service, spec_version, spec }) => {
-            specs.0.insert((field("service", service)?, spec_version), field("spec", spec)?);
-        }
-        What::Task(wire) => {
-            let service: ServiceId = field("service", wire.service.clone())?;
-            let spec = specs.0.get(&(service, wire.spec_version));
-            let spec = spec.ok_or_else(|| Invalid::new("spec", Problem::Missing))?;
-            snapshot.tasks.push(Arc::new(task(wire, spec.clone())?));
-        }
-        What::Request(Request { request, at_ms, answer }) => {
-            let (request, answer) = (field("request", request)?, field("answer", answer)?);
-            snapshot.requests.push((request, Timestamp(at_ms), answer));
-        }
-        What::Forgotten(Forgotten { index }) => snapshot.forgotten = index,
-        What::Happened(Happened { event }) => snapshot.events.push(field("event", event)?),
-        What::End(_) => {}
-    }
-    Ok(())
+    };
 }
+each_table!(records);
 
 /// The task specs read so far, by service and `spec_version`.
 #[derive(Default)]

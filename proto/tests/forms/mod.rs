@@ -130,17 +130,20 @@ fn forms_of_proposals_are_read_for_good() {
     }
 }
 
+/// The records of a snapshot. Only the order among those of one kind has a meaning.
+fn by_kind(snapshot: &[u8]) -> BTreeMap<&'static str, Vec<&[u8]>> {
+    let (mut rest, mut found) = (&snapshot[8..], BTreeMap::<_, Vec<_>>::new());
+    while let Some((length, behind)) = rest.split_first_chunk::<4>() {
+        let (record, behind) = behind.split_at(u32::from_le_bytes(*length) as usize);
+        found.entry(kind("store.Record", record)).or_default().push(record);
+        rest = behind;
+    }
+    found
+}
+
 #[test]
 fn forms_of_snapshots_are_read_for_good() {
-    let records = |bytes: &[u8]| -> BTreeSet<&'static str> {
-        let (mut rest, mut found) = (&bytes[8..], BTreeSet::new());
-        while let Some((length, behind)) = rest.split_first_chunk::<4>() {
-            let (record, behind) = behind.split_at(u32::from_le_bytes(*length) as usize);
-            found.insert(kind("store.Record", record));
-            rest = behind;
-        }
-        found
-    };
+    let records = |bytes: &[u8]| -> BTreeSet<&'static str> { by_kind(bytes).into_keys().collect() };
     let wanted: BTreeSet<&str> = kinds("store.Record").into_values().collect();
     let has: BTreeSet<&str> = stored("snapshot").iter().flat_map(|(_, _, bytes)| records(bytes)).collect();
     if has != wanted {
@@ -161,7 +164,7 @@ fn forms_of_snapshots_are_read_for_good() {
             read_snapshot(&mut &*bytes).unwrap_or_else(|error| panic!("{name} of {version}: {error}"));
         let mut again = Vec::new();
         write_snapshot(&state, &mut again).expect("a vector takes everything");
-        assert!(again == bytes, "snapshot {name} of {version} says something else today");
+        assert!(by_kind(&again) == by_kind(&bytes), "snapshot {name} of {version} says something else today");
     }
 }
 

@@ -2,6 +2,7 @@
 
 #[macro_use]
 mod sample;
+mod declared;
 mod model;
 mod state;
 mod tables;

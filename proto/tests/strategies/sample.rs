@@ -71,6 +71,7 @@ macro_rules! choices {
 
 samples! {
     bool = any::<bool>();
+    u8 = any::<u8>();
     u16 = any::<u16>();
     u32 = any::<u32>();
     u64 = any::<u64>();

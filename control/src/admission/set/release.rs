@@ -17,11 +17,11 @@ pub fn find_release<'a>(state: &'a State, owner: &str, to: Option<u64>) -> Resul
         return Err(Refused::NotFound(format!("{owner} has no releases to return to")));
     };
     let Some(to) = to else {
-        return releases.iter().nth_back(1).ok_or_else(|| {
+        return releases.iter().copied().nth_back(1).ok_or_else(|| {
             Refused::FailedPrecondition(format!("{owner} has no release before {}", current.number))
         });
     };
-    releases.iter().find(|release| release.number == to).ok_or_else(|| {
+    releases.iter().copied().find(|release| release.number == to).ok_or_else(|| {
         let known: Vec<_> = releases.iter().map(|release| release.number.to_string()).collect();
         Refused::NotFound(format!("{owner} does not remember release {to}; it has {}", known.join(", ")))
     })
@@ -36,7 +36,7 @@ pub(super) fn record(
     now: Timestamp,
 ) -> Release {
     let mut set = set.clone();
-    let last = before.releases_of(&set.owner).last();
+    let last = before.releases_of(&set.owner).pop();
     if let Some(last) = last.filter(|_| !set.prune) {
         add_unnamed(&mut set, &last.set, after);
     }

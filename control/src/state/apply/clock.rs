@@ -2,7 +2,6 @@
 //! times of these minutes would lie in the future for hours, and delays would end that much later.
 
 use super::Turn;
-use crate::model::Meta;
 use crate::state::{Snapshot, State};
 use crate::time::Timestamp;
 use std::sync::Arc;
@@ -18,79 +17,14 @@ impl Turn {
 /// Moves every time after `now` back: those until the snapshot's clock to `now`, and later ones by as much as the clock.
 fn set_back(mut snapshot: Snapshot, now: Timestamp) -> Snapshot {
     let clock = snapshot.clock;
-    let back = move |at: &mut Timestamp| *at = (*at).min(now.after(at.since(clock)));
-    let meta = move |meta: &mut Meta| {
-        back(&mut meta.created_at);
-        back(&mut meta.updated_at);
-    };
-    back(&mut snapshot.clock);
-    snapshot.removed_nodes.iter_mut().for_each(|(_, at)| back(at));
-    snapshot.requests.iter_mut().for_each(|(_, at, _)| back(at));
-    each(snapshot.events.iter_mut(), |event| back(&mut event.at));
-    each(snapshot.releases.iter_mut(), |release| back(&mut release.at));
-    each(snapshot.payloads.iter_mut(), |payload| back(&mut payload.added_at));
-    each(snapshot.networks.iter_mut(), |network| meta(&mut network.meta));
-    each(snapshot.cluster.iter_mut(), |cluster| {
-        meta(&mut cluster.meta);
-        cluster.settings.rebalance_since.iter_mut().for_each(back);
-        cluster.rotation.iter_mut().for_each(|rotation| back(&mut rotation.began_at));
-    });
-    each(snapshot.nodes.iter_mut(), |node| {
-        meta(&mut node.meta);
-        back(&mut node.status_since);
-    });
-    each(snapshot.contents.iter_mut(), |content| {
-        meta(&mut content.meta);
-        content.versions.values_mut().for_each(|version| back(&mut version.created_at));
-    });
-    each(snapshot.certificates.iter_mut(), |known| {
-        // The end of a certificate and the advice about its renewal are by the authority's clock.
-        back(&mut known.issued_at);
-        known.ordered.iter_mut().for_each(back);
-        if let Some(failure) = &mut known.failure {
-            back(&mut failure.since);
-            back(&mut failure.at);
-            back(&mut failure.retry_at);
-        }
-    });
-    each(snapshot.services.iter_mut(), |service| {
-        meta(&mut service.meta);
-        back(&mut service.spec_since);
-        back(&mut service.version_since);
-        service.expired_at.iter_mut().for_each(back);
-        for revision in &mut service.previous {
-            back(&mut revision.since);
-            back(&mut revision.replaced_at);
-        }
-        if let Some(status) = &mut service.update_status {
-            back(&mut status.started_at);
-            back(&mut status.since);
-            status.completed_at.iter_mut().for_each(back);
-        }
-        service.rebalance.iter_mut().for_each(|rebalance| back(&mut rebalance.since));
-    });
-    each(snapshot.tasks.iter_mut(), |task| {
-        meta(&mut task.meta);
-        back(&mut task.start_at);
-        back(&mut task.status.at);
-        task.status.running_at.iter_mut().for_each(back);
-        task.history.iter_mut().for_each(|step| back(&mut step.at));
-    });
-    snapshot
-}
-
-/// Changes objects; those that stay the same stay shared with earlier states.
-fn each<'a, T: Clone + PartialEq + 'a>(
-    objects: impl Iterator<Item = &'a mut Arc<T>>,
-    change: impl Fn(&mut T),
-) {
-    for object in objects {
-        let mut changed = T::clone(object);
-        change(&mut changed);
-        if changed != **object {
-            *object = Arc::new(changed);
-        }
+    let certificates = snapshot.certificates.clone();
+    snapshot.times(&|at| *at = (*at).min(now.after(at.since(clock))));
+    // The end of a certificate and the advice about its renewal are by the authority's clock.
+    for (moved, before) in snapshot.certificates.iter_mut().zip(certificates) {
+        let moved = Arc::make_mut(moved);
+        (moved.expires_at, moved.renew_at) = (before.expires_at, before.renew_at);
     }
+    snapshot
 }
 
 #[cfg(test)]

@@ -29,9 +29,8 @@ impl Turn {
         let first = self.content_version(content.current().1.payload)?;
         let (versions, declaration) = (BTreeMap::from([(1, first)]), None);
         let content = Content { meta, versions, declaration, ..content.clone() };
-        self.state.content_names.insert((content.kind, content.name.clone()), content.id);
         self.event(Object::Content(content.id), EventKind::Created);
-        self.state.contents.insert(content.id, Arc::new(content));
+        self.state.put_content(Arc::new(content));
         Ok(())
     }
 

@@ -17,6 +17,6 @@ impl Turn {
     }
 
     pub(super) fn drop_releases(&mut self, owner: &str) {
-        self.state.releases.remove(owner);
+        self.state.keep_releases(owner, 0);
     }
 }

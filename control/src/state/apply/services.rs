@@ -34,9 +34,8 @@ impl Turn {
             held: !service.spec.depends_on.is_empty(),
             ..service.clone()
         };
-        self.state.index_service(&service);
         self.event(Object::Service(service.id), EventKind::Created);
-        self.state.services.insert(service.id, Arc::new(service));
+        self.state.put_service(Arc::new(service));
         Ok(())
     }
 
@@ -176,11 +175,8 @@ impl Turn {
         if let Some(other) = clash {
             return stale(format!("network {} was there first", other.name));
         }
-        self.state.network_names.insert(network.name.clone(), network.id);
         self.event(Object::Network(network.id), EventKind::Created);
-        self.state
-            .networks
-            .insert(network.id, Arc::new(Network { meta, declaration: None, ..network.clone() }));
+        self.state.put_network(Arc::new(Network { meta, declaration: None, ..network.clone() }));
         Ok(())
     }
 

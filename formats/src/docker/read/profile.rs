@@ -7,7 +7,6 @@ use base64::prelude::BASE64_STANDARD;
 use rswarm_control::ContentId;
 use rswarm_control::model::{ContentFile, OnChange};
 use rswarm_control::model::{Device, DnsConfig, LogDriver, Profile, Seccomp, Ulimit, Userns};
-use rswarm_control::profile_fields;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -15,10 +14,9 @@ use std::net::IpAddr;
 const OWN: [&str; 5] = ["Devices", "ShmSize", "UsernsMode", "Domainname", "NewPrivileges"];
 
 macro_rules! read {
-    ($(
-        $(#[$doc:meta])+
-        $field:ident: $type:ty, level $level:literal, wire [$($wire:ident),+] $(, json $key:literal)?;
-    )+) => {
+    (struct Profile $level:tt $wire:tt $kind:tt {$(
+        $field:ident $own:tt $max:tt $parts:tt [$($key:literal $(by $function:ident)?)? $(elsewhere)?]
+    ),+}) => {
         /// Reads the options that have a key. The log driver and the networks stand beside the container in
         /// Docker's JSON.
         pub(super) fn profile(from: &mut Fields, before: &Profile) -> Profile {
@@ -33,7 +31,7 @@ macro_rules! read {
         }
     };
 }
-profile_fields!(read);
+rswarm_control::Profile!(read);
 
 fn value<T: Read + Clone>(from: &mut Fields, key: &str, before: &T) -> T {
     if OWN.contains(&key) { from.kept(key, before, T::read) } else { T::read(from, key) }

@@ -47,7 +47,7 @@ impl Control {
         let before = self.fresh().await?;
         let repeated = is_repeated(&before, once);
         // The first attempt has made a release, and the one to which it returned may be forgotten since.
-        let former = match before.releases_of(&owner).last().filter(|_| repeated) {
+        let former = match before.releases_of(&owner).pop().filter(|_| repeated) {
             Some(current) => current,
             None => find_release(&before, &owner, Some(to).filter(|to| *to != 0)).map_err(refused)?,
         };

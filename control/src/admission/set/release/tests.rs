@@ -45,7 +45,7 @@ fn runs(testbed: &Testbed) -> (String, String, Option<u32>) {
 }
 
 fn releases(testbed: &Testbed) -> Vec<(u64, Option<u64>)> {
-    let releases = testbed.state.releases_of("shop").iter();
+    let releases = testbed.state.releases_of("shop").into_iter();
     releases.map(|release| (release.number, release.rollback_to)).collect()
 }
 

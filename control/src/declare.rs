@@ -1,0 +1,122 @@
+//! The declaration of a stored type: plain Rust, with notes in brackets. Everything else about its fields follows
+//! from it:
+//!
+//! | what | where |
+//! |---|---|
+//! | the [level](crate::level) that a value needs, and the times in it | `field.rs` |
+//! | both conversions to its message | `proto/src/convert/declared.rs` |
+//! | its keys in `inspect` | `formats/src/docker/declared.rs` |
+//! | values for property tests | `proto/tests/strategies/declared.rs` |
+//! | the test that a new field has a new level | `proto/tests/levels/` |
+//! | the manual's table of keys | `formats/tests/suite/manual_keys.rs` |
+//!
+//! ```text
+//! declare! {
+//!     pub struct Bounds [level 3] [wire Bounds, unless default] [json "Limit"] {
+//!         pub io_weight: u16 [max 1000] [json "BlkioWeight"],
+//!         pub layer_bytes: Option<u64> [level 5] [wire layer_size] [json "StorageBytes"],
+//!     }
+//! }
+//! ```
+//!
+//! Notes stand in the order of this table.
+//!
+//! | note | of a type | of a field or a variant |
+//! |---|---|---|
+//! | `level 5` | the level from which daemons know the type. `, and f` adds a function for values that came later | its own level, if it is not the type's. `0` for a variant that an absent field means, and for a field that older daemons may drop |
+//! | `max 1000` | | the greatest valid number |
+//! | `wire …` | its message, if the conversion is not written by hand. `, or default` if an absent message means the default; `, unless default` if that is not sent either; `, kind: module::Kind` for a `oneof` | its fields in the message, if they have other names |
+//! | `json …` | its name in errors of templates. Each field then needs this note | `"Key"`, left out when empty, or `always "Key"`; `by f` makes the value of the field, `from f` of the whole object. `flat` for the keys of the field's own type, `elsewhere` for none |
+//!
+//! Other crates get a declaration from a macro with the type's name: `Bounds!(m)` calls their macro `m` with
+//!
+//! ```text
+//! struct NAME [LEVEL] [WIRE] [JSON] { FIELD [LEVEL] [MAX] [WIRE] [JSON], … }
+//! enum NAME [LEVEL] [WIRE] { VARIANT [LEVEL] (CONTENT) { FIELD [LEVEL] [WIRE], … }, … }
+//! ```
+//!
+//! Brackets are empty where a note is absent. [`each_declared!`](crate::each_declared) does so for all types.
+
+macro_rules! declare {
+    (
+        $(#[$meta:meta])*
+        pub struct $name:ident [level $level:literal $(, and $later:path)?]
+        $([wire $($wire:tt)+])? $([json $kind:literal])? {$(
+            $(#[$doc:meta])*
+            pub $field:ident: $type:ty
+            $([level $own:literal])? $([max $max:literal])? $([wire $($part:ident),+])? $([json $($key:tt)+])?,
+        )+}
+    ) => {
+        $(#[$meta])*
+        pub struct $name { $($(#[$doc])* pub $field: $type,)+ }
+
+        impl $crate::field::Field for $name {
+            fn needs(&self) -> u32 {
+                let fields = [$($crate::field::since([$($own,)? $level][0], &self.$field)),+];
+                fields.into_iter().fold(0, u32::max)$(.max($later(self)))?
+            }
+
+            fn times(&mut self, visit: &dyn Fn(&mut $crate::time::Timestamp)) {
+                $(self.$field.times(visit);)+
+            }
+        }
+
+        #[doc(hidden)]
+        #[macro_export]
+        macro_rules! $name {
+            ($use:ident) => {
+                $use! { struct $name [$level] [$($($wire)+)?] [$($kind)?] {
+                    $($field [$($own)?] [$($max)?] [$($($part),+)?] [$($($key)+)?]),+
+                } }
+            };
+        }
+    };
+    (
+        $(#[$meta:meta])*
+        pub enum $name:ident [level $level:literal $(, and $later:path)?] $([wire $($wire:tt)+])? {$(
+            $(#[$doc:meta])*
+            $variant:ident $(= $word:literal)? $(($content:ident: $inner:ty))? $({$(
+                $(#[$field_doc:meta])*
+                $field:ident: $type:ty $([level $field_level:literal])? $([wire $($part:ident),+])?
+            ),+ $(,)?})? $([level $own:literal])?,
+        )+}
+    ) => {
+        $(#[$meta])*
+        pub enum $name { $($(#[$doc])* $variant $(($inner))? $({ $($(#[$field_doc])* $field: $type),+ })?,)+ }
+
+        with_words! { $name { $($($variant = $word,)?)+ } }
+
+        impl $crate::field::Field for $name {
+            fn needs(&self) -> u32 {
+                let needed: u32 = match self {$(
+                    Self::$variant { $(0: $content)? $($($field),+)? } => {
+                        let own: u32 = [$($own,)? $level][0];
+                        own $(.max($content.needs()))?
+                            $($(.max($crate::field::since([$($field_level,)? own][0], $field)))+)?
+                    }
+                )+};
+                needed$(.max($later(self)))?
+            }
+
+            #[allow(unused_variables, reason = "some enums have no data")]
+            fn times(&mut self, visit: &dyn Fn(&mut $crate::time::Timestamp)) {
+                match self {$(
+                    Self::$variant { $(0: $content)? $($($field),+)? } => {
+                        $($content.times(visit);)?
+                        $($($field.times(visit);)+)?
+                    }
+                )+}
+            }
+        }
+
+        #[doc(hidden)]
+        #[macro_export]
+        macro_rules! $name {
+            ($use:ident) => {
+                $use! { enum $name [$level] [$($($wire)+)?] {$(
+                    $variant [$($own)?] ($($content)?) { $($($field [$($field_level)?] [$($($part),+)?]),+)? }
+                ),+} }
+            };
+        }
+    };
+}

@@ -1,0 +1,137 @@
+//! The level that a part of a stored object needs, and the times in it. For a type with fields both follow from its
+//! declaration, see `declare.rs`.
+
+use crate::ids::{ClusterId, ContentId, NetworkId, NodeId, PayloadId, RaftId, ServiceId, TaskId};
+use crate::time::Timestamp;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The level of a value that every daemon knows.
+pub(crate) const KNOWN: u32 = 1;
+
+/// A type that stored objects contain.
+pub(crate) trait Field {
+    /// The [level](crate::level) from which daemons know all of the value. It is zero for an unset value, which is
+    /// the same as an absent field.
+    fn needs(&self) -> u32;
+
+    /// Visits each time in the value.
+    fn times(&mut self, _visit: &dyn Fn(&mut Timestamp)) {}
+}
+
+/// The level that the value needs in a field of this level.
+pub(crate) fn since(level: u32, value: &impl Field) -> u32 {
+    match value.needs() {
+        0 => 0,
+        own => own.max(level),
+    }
+}
+
+/// Types without parts of their own level. Those `with default` are unset if they have that value.
+macro_rules! values {
+    (with default: $($type:ty),+) => {$(
+        impl $crate::field::Field for $type {
+            fn needs(&self) -> u32 {
+                if *self == Self::default() { 0 } else { $crate::field::KNOWN }
+            }
+        }
+    )+};
+    ($($type:ty),+) => {$(
+        impl $crate::field::Field for $type {
+            fn needs(&self) -> u32 {
+                $crate::field::KNOWN
+            }
+        }
+    )+};
+}
+values!(with default: bool, i32, u8, u16, u32, u64, String, Box<str>, Duration);
+values!(IpAddr, Ipv4Addr, ClusterId, ContentId, NetworkId, NodeId, PayloadId, RaftId, ServiceId, TaskId);
+
+impl Field for Timestamp {
+    fn needs(&self) -> u32 {
+        self.0.needs()
+    }
+
+    fn times(&mut self, visit: &dyn Fn(&mut Timestamp)) {
+        visit(self);
+    }
+}
+
+/// The level of a collection, which is set if it has an element, whatever its value.
+fn of_all<'a, T: Field + 'a>(elements: impl IntoIterator<Item = &'a T>) -> u32 {
+    elements.into_iter().map(|element| element.needs().max(KNOWN)).max().unwrap_or(0)
+}
+
+impl<T: Field> Field for Option<T> {
+    fn needs(&self) -> u32 {
+        of_all(self)
+    }
+
+    fn times(&mut self, visit: &dyn Fn(&mut Timestamp)) {
+        self.iter_mut().for_each(|value| value.times(visit));
+    }
+}
+
+impl<T: Field> Field for Vec<T> {
+    fn needs(&self) -> u32 {
+        of_all(self)
+    }
+
+    fn times(&mut self, visit: &dyn Fn(&mut Timestamp)) {
+        self.iter_mut().for_each(|value| value.times(visit));
+    }
+}
+
+impl<T: Field> Field for BTreeSet<T> {
+    fn needs(&self) -> u32 {
+        of_all(self)
+    }
+}
+
+impl<K: Field, V: Field> Field for BTreeMap<K, V> {
+    fn needs(&self) -> u32 {
+        of_all(self.keys()).max(of_all(self.values()))
+    }
+
+    fn times(&mut self, visit: &dyn Fn(&mut Timestamp)) {
+        self.values_mut().for_each(|value| value.times(visit));
+    }
+}
+
+impl<A: Field, B: Field> Field for (A, B) {
+    fn needs(&self) -> u32 {
+        self.0.needs().max(self.1.needs())
+    }
+
+    fn times(&mut self, visit: &dyn Fn(&mut Timestamp)) {
+        self.0.times(visit);
+        self.1.times(visit);
+    }
+}
+
+impl<T: Field> Field for Box<T> {
+    fn needs(&self) -> u32 {
+        T::needs(self)
+    }
+
+    fn times(&mut self, visit: &dyn Fn(&mut Timestamp)) {
+        T::times(self, visit);
+    }
+}
+
+impl<T: Field + Clone + PartialEq> Field for Arc<T> {
+    fn needs(&self) -> u32 {
+        T::needs(self)
+    }
+
+    /// A value that stays the same stays shared.
+    fn times(&mut self, visit: &dyn Fn(&mut Timestamp)) {
+        let mut changed = T::clone(self);
+        changed.times(visit);
+        if changed != **self {
+            *self = Arc::new(changed);
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! Puts objects into their tables, and keeps the indexes that are derived from them.
+
+use super::{Owner, State};
+use crate::model::{Content, Network, Service, Task};
+use std::sync::Arc;
+
+impl State {
+    pub(super) fn put_network(&mut self, network: Arc<Network>) {
+        self.network_names.insert(network.name.clone(), network.id);
+        self.networks.insert(network.id, network);
+    }
+
+    pub(super) fn put_content(&mut self, content: Arc<Content>) {
+        self.content_names.insert((content.kind, content.name.clone()), content.id);
+        self.contents.insert(content.id, content);
+    }
+
+    pub(super) fn put_service(&mut self, service: Arc<Service>) {
+        self.index_service(&service);
+        self.services.insert(service.id, service);
+    }
+
+    pub(super) fn restore_task(&mut self, task: Arc<Task>) {
+        self.index_task(&task);
+        self.put_task(task);
+    }
+
+    pub(super) fn index_service(&mut self, service: &Service) {
+        self.service_names.insert(service.spec.name.clone(), service.id);
+        for (network, vip) in &service.endpoint.vips {
+            self.take_address(*network, *vip, Owner::Service(service.id));
+        }
+    }
+
+    pub(super) fn unindex_service(&mut self, service: &Service) {
+        self.service_names.remove(&service.spec.name);
+        for (network, vip) in &service.endpoint.vips {
+            self.addresses.remove(&(*network, *vip));
+        }
+    }
+
+    /// Stores a new or changed task in all maps that contain whole tasks.
+    pub(super) fn put_task(&mut self, task: Arc<Task>) {
+        if task.is_live() && task.node.is_none() {
+            self.unplaced.insert(task.id, task.clone());
+        } else {
+            self.unplaced.remove(&task.id);
+        }
+        self.tasks_by_service.entry(task.service).or_default().insert(task.id, task.clone());
+        self.tasks.insert(task.id, task);
+    }
+
+    pub(super) fn index_task(&mut self, task: &Task) {
+        if let Some(node) = task.node {
+            self.tasks_by_node.entry(node).or_default().insert(task.id);
+        }
+        if task.is_live() {
+            for (network, address) in &task.addresses {
+                self.take_address(*network, *address, Owner::Task(task.id));
+            }
+        }
+    }
+
+    /// Releases the addresses of a task that has ended.
+    pub(super) fn release_addresses(&mut self, task: &Task) {
+        for (network, address) in &task.addresses {
+            if self.owner_of(*network, *address) == Some(Owner::Task(task.id)) {
+                self.addresses.remove(&(*network, *address));
+            }
+        }
+    }
+
+    pub(super) fn unindex_task(&mut self, task: &Task) {
+        self.release_addresses(task);
+        self.tasks.remove(&task.id);
+        self.unplaced.remove(&task.id);
+        if let Some(tasks) = self.tasks_by_service.get_mut(&task.service) {
+            tasks.remove(&task.id);
+            if tasks.is_empty() {
+                self.tasks_by_service.remove(&task.service);
+            }
+        }
+        if let Some(node) = task.node
+            && let Some(tasks) = self.tasks_by_node.get_mut(&node)
+        {
+            tasks.remove(&task.id);
+            if tasks.is_empty() {
+                self.tasks_by_node.remove(&node);
+            }
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! The kinds of objects in the state. A kind is one row here. From it follow its table, the list of all its objects,
+//! its part of a snapshot in memory and on disk, and its values in property tests.
+
+/// Lists the kinds for the macro `$use`, in the order in which a snapshot is written and restored.
+///
+/// A row has the table's name, the type of its keys, the [declared](crate::each_declared) type of its objects, and
+///
+/// - `record`: its alternative of `Record` in `store.proto`, unless it is written in a way of its own;
+/// - `key`: the field of an object that is its key, or `put`: the method that stores an object and indexes it.
+#[macro_export]
+macro_rules! each_table {
+    ($use:ident) => {
+        $use! {
+            /// All nodes, by id.
+            nodes: NodeId => Node [record Node] [key id],
+            /// All networks, by id.
+            networks: NetworkId => Network [record Network] [put put_network],
+            /// The bytes of all versions of contents, and those that no content refers to yet, by id.
+            payloads: PayloadId => Payload [record Payload] [key id],
+            /// All secrets, configs and credentials, by id.
+            contents: ContentId => Content [record Content] [put put_content],
+            /// The certificates that the cluster has ordered, by host.
+            certificates: String => HostCertificate [record Certificate] [key host],
+            /// The last releases of sets, by owner and number.
+            releases: (String, u64) => Release [record Release] [put put_release],
+            /// All services, by id.
+            services: ServiceId => Service [record Service] [put put_service],
+            /// All tasks, by id.
+            tasks: TaskId => Task [put restore_task],
+        }
+    };
+}

@@ -1,0 +1,139 @@
+//! The keys that follow from the declarations of stored types (`control/src/declare.rs`), and the output for the
+//! types that many fields have. The functions that declarations name are in the modules of their subjects.
+
+use super::health::readiness;
+use super::profile::*;
+use super::service::*;
+use super::value::{Struct, Value};
+use crate::named::Named;
+use rswarm_control::model::*;
+use rswarm_control::{TaskId, Timestamp, each_declared};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+/// A type whose declaration has keys.
+pub trait Keys {
+    /// The name of its structure in errors.
+    const KIND: &'static str;
+
+    /// Adds its keys to a structure.
+    fn add_to(&self, shown: Struct) -> Struct;
+
+    /// The structure with all its keys.
+    fn keys(&self) -> Struct {
+        self.add_to(Struct::new(Self::KIND))
+    }
+}
+
+/// A type that declared fields have.
+pub(super) trait Shown {
+    fn shown(&self) -> Value;
+}
+
+macro_rules! keys {
+    (struct $name:ident $level:tt $wire:tt [$kind:literal] {
+        $($field:ident $own:tt $max:tt $parts:tt $json:tt),+
+    }) => {
+        impl Keys for $name {
+            const KIND: &'static str = $kind;
+
+            fn add_to(&self, mut shown: Struct) -> Struct {
+                $(key!(shown, self.$field $json);)+
+                shown
+            }
+        }
+
+        impl Shown for $name {
+            fn shown(&self) -> Value {
+                self.keys().into()
+            }
+        }
+    };
+    ($($without_keys:tt)+) => {};
+}
+
+/// Adds the keys of one field.
+macro_rules! key {
+    ($shown:ident, $of:tt.$field:ident []) => {
+        compile_error!(concat!("the declaration of `", stringify!($field), "` needs a note such as [json \"Key\"]"))
+    };
+    ($shown:ident, $of:tt.$field:ident [elsewhere]) => {};
+    ($shown:ident, $of:tt.$field:ident [flat]) => { $shown = $of.$field.add_to($shown) };
+    ($shown:ident, $of:tt.$field:ident [$($($always:ident)? $key:literal $($how:ident $function:ident)?),+]) => {
+        $($shown = add!($shown $($always)?, $key, value!($of.$field $($how $function)?));)+
+    };
+}
+
+macro_rules! add {
+    ($shown:ident always, $key:expr, $value:expr) => {
+        $shown.with($key, $value)
+    };
+    ($shown:ident, $key:expr, $value:expr) => {
+        $shown.maybe($key, $value)
+    };
+}
+
+macro_rules! value {
+    ($of:tt.$field:ident) => {
+        $of.$field.shown()
+    };
+    ($of:tt.$field:ident by $function:ident) => {
+        $function(&$of.$field)
+    };
+    ($of:tt.$field:ident from $function:ident) => {
+        $function($of)
+    };
+}
+
+each_declared!(keys);
+
+/// Gives types their output.
+macro_rules! shown {
+    ($($($type:ty),+ => |$value:ident| $shown:expr;)+) => {$($(
+        impl $crate::docker::declared::Shown for $type {
+            fn shown(&self) -> Value {
+                let $value = self;
+                Value::from($shown)
+            }
+        }
+    )+)+};
+}
+pub(super) use shown;
+
+shown! {
+    bool, i32, u16, u32, u64, Duration => |value| *value;
+    String => |text| text;
+    Timestamp => |at| Value::time_ms(at.0);
+    Allow, Constraint, HttpRoute, IpAddr, TaskId, Toleration => |value| value.to_string();
+    EndpointMode, FailureAction, Filling, OnNodeLoss, PortMode => |value| value.name();
+    Protocol, RestartCondition, UpdateOrder, UpdateState => |value| value.name();
+    Condition => |condition| condition.word();
+}
+
+impl<T: Shown> Shown for Option<T> {
+    fn shown(&self) -> Value {
+        self.as_ref().map_or(Value::Nil, T::shown)
+    }
+}
+
+impl<T: Shown> Shown for Vec<T> {
+    fn shown(&self) -> Value {
+        Value::List(self.iter().map(T::shown).collect())
+    }
+}
+
+impl<T: Shown> Shown for BTreeMap<String, T> {
+    fn shown(&self) -> Value {
+        Value::Map(self.iter().map(|(key, value)| (key.clone(), value.shown())).collect())
+    }
+}
+
+/// For a template, Docker's unset numbers are zero.
+fn or_zero<T: Shown + Copy + Default>(number: &Option<T>) -> Value {
+    number.unwrap_or_default().shown()
+}
+
+pub(super) fn version(index: &u64) -> Struct {
+    Struct::new("Version").with("Index", *index)
+}
