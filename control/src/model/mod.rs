@@ -9,6 +9,7 @@ mod container;
 mod content;
 mod declaration;
 mod dependency;
+mod endpoint;
 mod generic;
 mod health;
 mod http;
@@ -24,6 +25,7 @@ mod stop_grace;
 mod subnet;
 mod task;
 mod transition;
+mod update;
 mod volume;
 
 pub use access::{Allow, NotAllow};
@@ -42,6 +44,7 @@ pub use content::{
 };
 pub use declaration::{Declaration, STACK_LABEL};
 pub use dependency::{Condition, Dependencies, circle_through};
+pub use endpoint::{Endpoint, EndpointMode, EndpointSpec, PortMode, PortSpec, Protocol, PublishedPort};
 pub use generic::{Claims, Need, NotGeneric, Stock, Stocks, stock_texts, stocks};
 pub use health::{Health, HealthCheck, HealthSpec, HealthTest, HttpProbe, Probe, Readiness};
 pub use http::{HttpRoute, NotAnHttpRoute};
@@ -55,14 +58,13 @@ pub use profile::{
     is_namespaced,
 };
 pub use rswarm_routes::{AddressBlock, GatewaySettings};
-pub use service::{Endpoint, EndpointMode, EndpointSpec, FailureAction, Mode, PortMode, PortSpec};
-pub use service::{Protocol, PublishedPort, Revision, Service, ServiceSpec, UpdateConfig, UpdateOrder};
-pub use service::{Rebalance, UpdateState, UpdateStatus};
+pub use service::{Mode, Rebalance, Revision, Service, ServiceSpec};
 pub use set::{ContentSpec, DeclaredService, DeclaredSet, Joined, NetworkSpec, Release};
 pub use signal::signal_number;
 pub use subnet::{NotASubnet, Subnet};
 pub use task::{Desired, Observed, Slot, Task, TaskStatus};
 pub use transition::{Actor, Step, Transition};
+pub use update::{FailureAction, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus};
 pub use volume::{FileSystem, VOLUMES_MAX, VolumeSpec, is_volume_name};
 
 use crate::time::Timestamp;

@@ -1,10 +1,10 @@
 //! Services, as users specify them and as the cluster runs them.
 
-use super::{Allow, ContainerSpec, Declaration, Dependencies, HttpRoute, Labels, Meta, TaskSpec};
+use super::{ContainerSpec, Declaration, Dependencies, Endpoint, EndpointMode, EndpointSpec, Labels, Meta};
+use super::{TaskSpec, UpdateConfig, UpdateStatus};
 use crate::ids::{ContentId, NetworkId, ServiceId, TaskId};
 use crate::time::Timestamp;
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -105,6 +105,14 @@ impl Service {
         (!deadline.is_zero() && !self.held).then(|| self.version_since.after(deadline))
     }
 
+    /// The networks on which other services can resolve its name.
+    pub fn named_on(&self) -> Vec<NetworkId> {
+        match self.spec.endpoint.mode {
+            EndpointMode::Vip => self.endpoint.vips.keys().copied().collect(),
+            EndpointMode::Dnsrr => self.spec.task.networks.clone(),
+        }
+    }
+
     /// Whether the current spec has been rolled out completely.
     pub fn is_settled(&self) -> bool {
         self.update_status.as_ref().is_none_or(|status| status.state.is_complete())
@@ -152,7 +160,7 @@ declare! {
         /// How tasks are replaced when `task` changes.
         pub update: UpdateConfig [json always "UpdateConfig"],
         /// How tasks are replaced when `task` returns to an earlier spec. The failure action here is never
-        /// [`FailureAction::Rollback`].
+        /// [`Rollback`](super::FailureAction::Rollback).
         pub rollback: UpdateConfig [json always "RollbackConfig"],
         /// How the service is reached.
         pub endpoint: EndpointSpec [json always "EndpointSpec"],
@@ -265,252 +273,6 @@ impl Mode {
     /// Whether tasks run to completion, and are not replaced after that.
     pub fn is_job(&self) -> bool {
         matches!(self, Self::ReplicatedJob { .. } | Self::GlobalJob { .. })
-    }
-}
-
-declare! {
-    /// The settings for replacing tasks by newer ones.
-    #[derive(Clone, Debug, PartialEq, Eq)]
-    pub struct UpdateConfig [level 1] [wire UpdateConfig, or default] [json "UpdateConfig"] {
-        /// Number of slots replaced at a time; 0 means all.
-        pub parallelism: u32 [json always "Parallelism"],
-        /// Delay after one slot before the next is replaced.
-        pub delay: Duration [wire delay_ns] [json "Delay"],
-        /// The action when new tasks fail.
-        pub failure_action: FailureAction [json always "FailureAction"],
-        /// A new task that ends within this time has failed. The first slots of an update are observed for this
-        /// long before any other is replaced, and so are the last before the update is complete.
-        pub monitor: Duration [wire monitor_ns] [json always "Monitor"],
-        /// Share of the replaced slots, in thousandths, that may fail before the failure action.
-        pub max_failure_permille: u16 [max 1000] [json always "MaxFailureRatio" by ratio],
-        /// Whether the old or the new task comes first.
-        pub order: UpdateOrder [json always "Order"],
-        /// Time without any slot starting to run after which the update is paused, or rolled back if that is its
-        /// failure action; zero means no limit.
-        pub progress_deadline: Duration [wire progress_deadline_ns] [json "ProgressDeadline"],
-        /// Time that a new task must run before its slot counts as replaced.
-        pub healthy_time: Duration [wire healthy_time_ns] [json "HealthyTime"],
-    }
-}
-
-impl Default for UpdateConfig {
-    fn default() -> Self {
-        Self {
-            parallelism: 1,
-            delay: Duration::ZERO,
-            monitor: Duration::from_secs(5),
-            order: UpdateOrder::StopFirst,
-            failure_action: FailureAction::Pause,
-            max_failure_permille: 0,
-            progress_deadline: Duration::from_secs(600),
-            healthy_time: Duration::ZERO,
-        }
-    }
-}
-
-impl UpdateConfig {
-    /// Time after a new task has started to run before the next slot is replaced.
-    pub fn rest(&self) -> Duration {
-        self.delay.max(self.healthy_time)
-    }
-}
-
-declare! {
-    /// The order of an old task and its successor.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-    pub enum UpdateOrder [level 1] [wire UpdateOrder] {
-        /// The old task has ended before the new one starts.
-        StopFirst,
-        /// The new task runs before the old one is stopped.
-        StartFirst,
-    }
-}
-
-declare! {
-    /// The action when an update fails.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-    pub enum FailureAction [level 1] [wire FailureAction] {
-        /// The update is paused.
-        Pause,
-        /// The update continues.
-        Continue,
-        /// The service returns to its earlier spec.
-        Rollback,
-    }
-}
-
-declare! {
-    /// The status of an update.
-    #[derive(Clone, Debug, PartialEq, Eq)]
-    pub struct UpdateStatus [level 1] [wire UpdateStatus] [json "UpdateStatus"] {
-        /// The update's state.
-        pub state: UpdateState [json always "State"],
-        /// When the update began.
-        pub started_at: Timestamp [wire started_at_ms] [json always "StartedAt"],
-        /// When the update was last resumed, or began. Earlier failures do not count.
-        pub since: Timestamp [wire since_ms] [json elsewhere],
-        /// When the update was completed, if it was.
-        pub completed_at: Option<Timestamp> [wire completed_at_ms] [json "CompletedAt"],
-        /// A message for people.
-        pub message: String [json always "Message"],
-        /// Whether the update is paused because it made no progress within its deadline.
-        pub timed_out: bool [json "TimedOut"],
-        /// The new task whose failure caused the pause or the automatic rollback.
-        pub failed_task: Option<TaskId> [json "FailedTask"],
-        /// Whether the cluster began this rollback by itself.
-        pub automatic: bool [json elsewhere],
-    }
-}
-
-declare! {
-    /// The state of an update or a rollback.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-    pub enum UpdateState [level 1] [wire UpdateState] {
-        /// Some slots are still to be replaced.
-        Updating = "updating",
-        /// The update was paused by a failure or by a user, until it is resumed or the task spec changes.
-        Paused = "paused",
-        /// Every slot runs the current spec.
-        Completed = "completed",
-        /// Some slots still have to return to the earlier spec.
-        RollbackStarted = "rolling back",
-        /// The rollback was paused.
-        RollbackPaused = "rollback paused",
-        /// Every slot runs the earlier spec.
-        RollbackCompleted = "rolled back",
-    }
-}
-
-impl UpdateState {
-    /// Whether slots are being replaced.
-    pub fn is_moving(self) -> bool {
-        matches!(self, Self::Updating | Self::RollbackStarted)
-    }
-
-    /// Whether it is paused.
-    pub fn is_paused(self) -> bool {
-        matches!(self, Self::Paused | Self::RollbackPaused)
-    }
-
-    /// Whether it is complete.
-    pub fn is_complete(self) -> bool {
-        matches!(self, Self::Completed | Self::RollbackCompleted)
-    }
-
-    /// Whether it is a rollback.
-    pub fn is_rollback(self) -> bool {
-        matches!(self, Self::RollbackStarted | Self::RollbackPaused | Self::RollbackCompleted)
-    }
-}
-
-declare! {
-    /// How a service is reached.
-    #[derive(Clone, Debug, Default, PartialEq, Eq)]
-    pub struct EndpointSpec [level 1] [wire EndpointSpec, or default] [json "EndpointSpec"] {
-        /// The result of resolving the service's name.
-        pub mode: EndpointMode [json always "Mode"],
-        /// The ports to publish.
-        pub ports: Vec<PortSpec> [json "Ports"],
-        /// Whether all connections of a client to the virtual IPs go to the same task, as long as it accepts any.
-        pub client_affinity: bool [level 4] [json "ClientAffinity"],
-        /// The services whose tasks may connect to tasks of this one. If empty, all on the same network may,
-        /// unless the network is isolated.
-        pub allow: Vec<Allow> [level 4] [json "AllowFrom"],
-        /// Further names of the service on networks that it joins. Services may share an alias, which then
-        /// resolves to all of them.
-        pub aliases: BTreeMap<NetworkId, BTreeSet<String>> [level 5] [json elsewhere],
-        /// The requests over HTTP that the service answers on every node.
-        pub http: Vec<HttpRoute> [level 6] [json "Http"],
-    }
-}
-
-declare! {
-    /// The result of resolving a service's name.
-    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-    pub enum EndpointMode [level 1] [wire EndpointMode] {
-        /// One virtual IP for each network.
-        #[default]
-        Vip,
-        /// The addresses of the service's tasks, in a different order each time.
-        Dnsrr [level 4],
-    }
-}
-
-declare! {
-    /// A port to publish.
-    #[derive(Clone, Debug, PartialEq, Eq)]
-    pub struct PortSpec [level 1] [wire PortSpec] [json "PortConfig"] {
-        /// TCP or UDP.
-        pub protocol: Protocol [json always "Protocol"],
-        /// Port in the container.
-        pub target: u16 [json always "TargetPort"],
-        /// Port on the nodes; `None` takes a free one of 30000 to 32767.
-        pub published: Option<u16> [json "PublishedPort" by or_zero],
-        /// Whether every node answers on the port, or only those with a task.
-        pub mode: PortMode [json always "PublishMode"],
-        /// Whether each connection begins with a header of the PROXY protocol, version 2, that contains the
-        /// client's address.
-        pub proxy_protocol: bool [level 4] [json "ProxyProtocol" by proxy_version],
-    }
-}
-
-declare! {
-    /// A transport protocol.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-    #[allow(missing_docs, reason = "the names say it")]
-    pub enum Protocol [level 1] [wire Protocol] {
-        Tcp = "tcp",
-        Udp = "udp",
-    }
-}
-
-declare! {
-    /// The nodes that answer on a published port.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-    pub enum PortMode [level 1] [wire PortMode] {
-        /// Every node, for any of the service's tasks.
-        Ingress,
-        /// The node of each task, for that task.
-        Host,
-    }
-}
-
-impl Service {
-    /// The networks on which other services can resolve its name.
-    pub fn named_on(&self) -> Vec<NetworkId> {
-        match self.spec.endpoint.mode {
-            EndpointMode::Vip => self.endpoint.vips.keys().copied().collect(),
-            EndpointMode::Dnsrr => self.spec.task.networks.clone(),
-        }
-    }
-}
-
-declare! {
-    /// A service's addresses and ports, as allocated.
-    #[derive(Clone, Debug, Default, PartialEq, Eq)]
-    pub struct Endpoint [level 1] [wire Endpoint, or default] {
-        /// The virtual IP on each of the service's networks.
-        pub vips: BTreeMap<NetworkId, Ipv4Addr>,
-        /// The published ports, in the order of the spec.
-        pub ports: Vec<PublishedPort>,
-    }
-}
-
-declare! {
-    /// A published port, as allocated.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-    pub struct PublishedPort [level 1] [wire PublishedPort] {
-        /// Port on the nodes.
-        pub published: u16,
-        /// Port in the container.
-        pub target: u16,
-        /// TCP or UDP.
-        pub protocol: Protocol,
-        /// Whether every node answers on the port, or only those with a task.
-        pub mode: PortMode,
-        /// Whether each connection begins with a header of the PROXY protocol, version 2, that contains the
-        /// client's address.
-        pub proxy_protocol: bool [level 4],
     }
 }
 

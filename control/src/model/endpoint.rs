@@ -1,0 +1,107 @@
+//! The names, addresses and ports at which a service is reached.
+
+use super::{Allow, HttpRoute};
+use crate::ids::NetworkId;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+declare! {
+    /// How a service is reached.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct EndpointSpec [level 1] [wire EndpointSpec, or default] [json "EndpointSpec"] {
+        /// The result of resolving the service's name.
+        pub mode: EndpointMode [json always "Mode"],
+        /// The ports to publish.
+        pub ports: Vec<PortSpec> [json "Ports"],
+        /// Whether all connections of a client to the virtual IPs go to the same task, as long as it accepts any.
+        pub client_affinity: bool [level 4] [json "ClientAffinity"],
+        /// The services whose tasks may connect to tasks of this one. If empty, all on the same network may,
+        /// unless the network is isolated.
+        pub allow: Vec<Allow> [level 4] [json "AllowFrom"],
+        /// Further names of the service on networks that it joins. Services may share an alias, which then
+        /// resolves to all of them.
+        pub aliases: BTreeMap<NetworkId, BTreeSet<String>> [level 5] [json elsewhere],
+        /// The requests over HTTP that the service answers on every node.
+        pub http: Vec<HttpRoute> [level 6] [json "Http"],
+    }
+}
+
+declare! {
+    /// The result of resolving a service's name.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub enum EndpointMode [level 1] [wire EndpointMode] {
+        /// One virtual IP for each network.
+        #[default]
+        Vip,
+        /// The addresses of the service's tasks, in a different order each time.
+        Dnsrr [level 4],
+    }
+}
+
+declare! {
+    /// A port to publish.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct PortSpec [level 1] [wire PortSpec] [json "PortConfig"] {
+        /// TCP or UDP.
+        pub protocol: Protocol [json always "Protocol"],
+        /// Port in the container.
+        pub target: u16 [json always "TargetPort"],
+        /// Port on the nodes; `None` takes a free one of 30000 to 32767.
+        pub published: Option<u16> [json "PublishedPort" by or_zero],
+        /// Whether every node answers on the port, or only those with a task.
+        pub mode: PortMode [json always "PublishMode"],
+        /// Whether each connection begins with a header of the PROXY protocol, version 2, that contains the
+        /// client's address.
+        pub proxy_protocol: bool [level 4] [json "ProxyProtocol" by proxy_version],
+    }
+}
+
+declare! {
+    /// A transport protocol.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+    #[allow(missing_docs, reason = "the names say it")]
+    pub enum Protocol [level 1] [wire Protocol] {
+        Tcp = "tcp",
+        Udp = "udp",
+    }
+}
+
+declare! {
+    /// The nodes that answer on a published port.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum PortMode [level 1] [wire PortMode] {
+        /// Every node, for any of the service's tasks.
+        Ingress,
+        /// The node of each task, for that task.
+        Host,
+    }
+}
+
+declare! {
+    /// A service's addresses and ports, as allocated.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct Endpoint [level 1] [wire Endpoint, or default] {
+        /// The virtual IP on each of the service's networks.
+        pub vips: BTreeMap<NetworkId, Ipv4Addr>,
+        /// The published ports, in the order of the spec.
+        pub ports: Vec<PublishedPort>,
+    }
+}
+
+declare! {
+    /// A published port, as allocated.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+    pub struct PublishedPort [level 1] [wire PublishedPort] {
+        /// Port on the nodes.
+        pub published: u16,
+        /// Port in the container.
+        pub target: u16,
+        /// TCP or UDP.
+        pub protocol: Protocol,
+        /// Whether every node answers on the port, or only those with a task.
+        pub mode: PortMode,
+        /// Whether each connection begins with a header of the PROXY protocol, version 2, that contains the
+        /// client's address.
+        pub proxy_protocol: bool [level 4],
+    }
+}

@@ -1,0 +1,140 @@
+//! The settings and the status of updates, which replace the tasks of a service.
+
+use crate::ids::TaskId;
+use crate::time::Timestamp;
+use std::time::Duration;
+
+declare! {
+    /// The settings for replacing tasks by newer ones.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct UpdateConfig [level 1] [wire UpdateConfig, or default] [json "UpdateConfig"] {
+        /// Number of slots replaced at a time; 0 means all.
+        pub parallelism: u32 [json always "Parallelism"],
+        /// Delay after one slot before the next is replaced.
+        pub delay: Duration [wire delay_ns] [json "Delay"],
+        /// The action when new tasks fail.
+        pub failure_action: FailureAction [json always "FailureAction"],
+        /// A new task that ends within this time has failed. The first slots of an update are observed for this
+        /// long before any other is replaced, and so are the last before the update is complete.
+        pub monitor: Duration [wire monitor_ns] [json always "Monitor"],
+        /// Share of the replaced slots, in thousandths, that may fail before the failure action.
+        pub max_failure_permille: u16 [max 1000] [json always "MaxFailureRatio" by ratio],
+        /// Whether the old or the new task comes first.
+        pub order: UpdateOrder [json always "Order"],
+        /// Time without any slot starting to run after which the update is paused, or rolled back if that is its
+        /// failure action; zero means no limit.
+        pub progress_deadline: Duration [wire progress_deadline_ns] [json "ProgressDeadline"],
+        /// Time that a new task must run before its slot counts as replaced.
+        pub healthy_time: Duration [wire healthy_time_ns] [json "HealthyTime"],
+    }
+}
+
+impl Default for UpdateConfig {
+    fn default() -> Self {
+        Self {
+            parallelism: 1,
+            delay: Duration::ZERO,
+            monitor: Duration::from_secs(5),
+            order: UpdateOrder::StopFirst,
+            failure_action: FailureAction::Pause,
+            max_failure_permille: 0,
+            progress_deadline: Duration::from_secs(600),
+            healthy_time: Duration::ZERO,
+        }
+    }
+}
+
+impl UpdateConfig {
+    /// Time after a new task has started to run before the next slot is replaced.
+    pub fn rest(&self) -> Duration {
+        self.delay.max(self.healthy_time)
+    }
+}
+
+declare! {
+    /// The order of an old task and its successor.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub enum UpdateOrder [level 1] [wire UpdateOrder] {
+        /// The old task has ended before the new one starts.
+        StopFirst,
+        /// The new task runs before the old one is stopped.
+        StartFirst,
+    }
+}
+
+declare! {
+    /// The action when an update fails.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub enum FailureAction [level 1] [wire FailureAction] {
+        /// The update is paused.
+        Pause,
+        /// The update continues.
+        Continue,
+        /// The service returns to its earlier spec.
+        Rollback,
+    }
+}
+
+declare! {
+    /// The status of an update.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct UpdateStatus [level 1] [wire UpdateStatus] [json "UpdateStatus"] {
+        /// The update's state.
+        pub state: UpdateState [json always "State"],
+        /// When the update began.
+        pub started_at: Timestamp [wire started_at_ms] [json always "StartedAt"],
+        /// When the update was last resumed, or began. Earlier failures do not count.
+        pub since: Timestamp [wire since_ms] [json elsewhere],
+        /// When the update was completed, if it was.
+        pub completed_at: Option<Timestamp> [wire completed_at_ms] [json "CompletedAt"],
+        /// A message for people.
+        pub message: String [json always "Message"],
+        /// Whether the update is paused because it made no progress within its deadline.
+        pub timed_out: bool [json "TimedOut"],
+        /// The new task whose failure caused the pause or the automatic rollback.
+        pub failed_task: Option<TaskId> [json "FailedTask"],
+        /// Whether the cluster began this rollback by itself.
+        pub automatic: bool [json elsewhere],
+    }
+}
+
+declare! {
+    /// The state of an update or a rollback.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum UpdateState [level 1] [wire UpdateState] {
+        /// Some slots are still to be replaced.
+        Updating = "updating",
+        /// The update was paused by a failure or by a user, until it is resumed or the task spec changes.
+        Paused = "paused",
+        /// Every slot runs the current spec.
+        Completed = "completed",
+        /// Some slots still have to return to the earlier spec.
+        RollbackStarted = "rolling back",
+        /// The rollback was paused.
+        RollbackPaused = "rollback paused",
+        /// Every slot runs the earlier spec.
+        RollbackCompleted = "rolled back",
+    }
+}
+
+impl UpdateState {
+    /// Whether slots are being replaced.
+    pub fn is_moving(self) -> bool {
+        matches!(self, Self::Updating | Self::RollbackStarted)
+    }
+
+    /// Whether it is paused.
+    pub fn is_paused(self) -> bool {
+        matches!(self, Self::Paused | Self::RollbackPaused)
+    }
+
+    /// Whether it is complete.
+    pub fn is_complete(self) -> bool {
+        matches!(self, Self::Completed | Self::RollbackCompleted)
+    }
+
+    /// Whether it is a rollback.
+    pub fn is_rollback(self) -> bool {
+        matches!(self, Self::RollbackStarted | Self::RollbackPaused | Self::RollbackCompleted)
+    }
+}
