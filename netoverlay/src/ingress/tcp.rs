@@ -53,6 +53,13 @@ pub(super) enum Unreachable {
     Refused,
 }
 
+/// A failed attempt to reach a task.
+struct Missed {
+    why: String,
+    /// Whether there was no connection to the task's node.
+    was_away: bool,
+}
+
 /// The other end of a client's connection.
 enum Upstream {
     Here(TcpStream),
@@ -250,14 +257,15 @@ impl Ingress {
         let (give_up, back_by) = (Instant::now() + GIVE_UP, Instant::now() + BACK_WITHIN);
         let mut trying = FuturesUnordered::new();
         let mut next_at = Instant::now();
-        let mut errors = Vec::new();
+        let mut errors: Vec<Missed> = Vec::new();
         loop {
             if trying.is_empty() || Instant::now() >= next_at {
                 if let Some(backend) = waiting.pop_front() {
                     trying.push(self.reach(published, backend, call));
                     next_at = Instant::now() + NEXT_AFTER;
                 } else if trying.is_empty() {
-                    if self.may_be_back(published, &mut news, back_by).await {
+                    let was_away = errors.iter().any(|error| error.was_away);
+                    if self.may_be_back(published, was_away, &mut news, back_by).await {
                         waiting = order();
                         errors.clear();
                         continue;
@@ -265,7 +273,7 @@ impl Ingress {
                     return Err(if errors.is_empty() {
                         format!("service {} has no task that takes connections", published.service)
                     } else {
-                        errors.join("; ")
+                        errors.into_iter().map(|error| error.why).collect::<Vec<_>>().join("; ")
                     });
                 }
             }
@@ -288,9 +296,12 @@ impl Ingress {
         port: &PublishedPort,
         backend: Backend,
         call: Call,
-    ) -> Result<(Backend, Upstream), String> {
+    ) -> Result<(Backend, Upstream), Missed> {
         let target = SocketAddrV4::new(backend.address, port.target_port);
-        let error = |why: &dyn std::fmt::Display| format!("{target} on {}: {why}", backend.node);
+        let error = |why: &dyn std::fmt::Display| Missed {
+            why: format!("{target} on {}: {why}", backend.node),
+            was_away: false,
+        };
         let mut upstream = if backend.node == self.node {
             let task = self.connector.connect(port.network, call.from, target).await;
             Upstream::Here(task.map_err(|source| error(&source))?)
@@ -298,7 +309,10 @@ impl Ingress {
             let (network, client) = (port.network, call.from);
             let request = Request { protocol: Protocol::Tcp, network, target, client };
             let stream = self.ask(&backend.node, request).await;
-            Upstream::There(stream.map_err(|source| error(&source))?)
+            Upstream::There(stream.map_err(|source| {
+                let was_away = matches!(source, Unreachable::Open(OpenError::NotConnected));
+                Missed { was_away, ..error(&source) }
+            })?)
         };
         if port.proxy_protocol {
             // Sent at once, because a task that speaks first waits for this header.
@@ -309,15 +323,22 @@ impl Ingress {
     }
 
     /// Whether a node with a task of this port is disconnected, as during a restart, and the view changes
-    /// before `by`.
-    async fn may_be_back(&self, port: &PublishedPort, news: &mut watch::Receiver<View>, by: Instant) -> bool {
+    /// before `by`. It may have come back since the attempt: then it `was_away`, or the view has changed already.
+    async fn may_be_back(
+        &self,
+        port: &PublishedPort,
+        was_away: bool,
+        news: &mut watch::Receiver<View>,
+        by: Instant,
+    ) -> bool {
         // The data thread is not asked on behalf of clients that no other node could serve.
         if port.backends.iter().all(|backend| backend.node == self.node) {
             return false;
         }
         let peers = self.mesh.status().await;
         let is_away = |node: &NodeId| peers.iter().any(|peer| peer.node == *node && !peer.connected);
-        port.backends.iter().any(|backend| is_away(&backend.node))
+        let is_news = Instant::now() < by && news.has_changed().is_ok_and(|changed| changed);
+        (was_away || is_news || port.backends.iter().any(|backend| is_away(&backend.node)))
             && timeout_at(by, news.changed()).await.is_ok_and(|changed| changed.is_ok())
     }
 
