@@ -142,8 +142,13 @@ async fn wait_for(member: &mut Member, wanted: Event) -> Instant {
 async fn packets_sent_before_there_is_a_connection_arrive() {
     let authority = Authority::new();
     let (a, b) = (start(&authority, "a"), start(&authority, "b"));
-    let (at_a, at_b) = (device(&a.mesh), device(&b.mesh));
-    introduce(&[&a, &b]);
+    let at_b = device(&b.mesh);
+    // A mesh takes commands in their order: `b` knows `a` before that dials, and `a` has routes for the packet.
+    let table = table(&[("a", a.mesh.listen()), ("b", b.mesh.listen())]);
+    for member in [&b, &a] {
+        member.mesh.route(Routes::new(&table, &member.id));
+    }
+    let at_a = device(&a.mesh);
     let there = packet([10, 50, 0, 10], [10, 50, 0, 11], &[1; 1380]);
     rustix::io::write(&at_a, &there).unwrap();
     assert_eq!(read(&at_b).await, there);

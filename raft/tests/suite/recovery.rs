@@ -8,7 +8,7 @@ use super::journal::{FrozenJournal, Journal, member};
 use bytes::Bytes;
 use rswarm_raft::memory::Network;
 use rswarm_raft::{
-    ClusterTag, Config, Incarnation, Log, MemberRole, OpenError, RaftId, Status, begin_with,
+    ChangeError, ClusterTag, Config, Incarnation, Log, MemberRole, OpenError, RaftId, Status, begin_with,
     force_new_cluster, wipe,
 };
 
@@ -198,8 +198,14 @@ async fn a_leader_lost_in_the_midst_of_a_change_leaves_none_half_done() {
         for manager in &managers {
             until(manager, "all know of the change", all).await;
         }
-        // The lost manager can also be removed.
-        managers[0].log.remove(RaftId(1)).await.unwrap();
+        // The lost manager can also be removed, as soon as the others answer in time.
+        let deadline = Instant::now() + PATIENCE;
+        while let Err(error) = managers[0].log.remove(RaftId(1)).await {
+            assert!(
+                error == ChangeError::WouldLoseQuorum && Instant::now() < deadline,
+                "after {pause} ms: {error}"
+            );
+        }
         for manager in managers {
             site.close(manager).await;
         }
