@@ -94,7 +94,11 @@ impl AskedTasks {
 
     /// The tasks themselves, by id.
     pub fn of<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a Arc<Task>> {
-        state.tasks().filter(move |task| self.has(task))
+        // The tasks of one service are found without a look at all others.
+        let only = self.services.first().filter(|_| self.services.len() == 1);
+        let all = only.is_none().then(|| state.tasks()).into_iter().flatten();
+        all.chain(only.into_iter().flat_map(|service| state.tasks_of(*service)))
+            .filter(move |task| self.has(task))
     }
 
     fn has(&self, task: &Task) -> bool {
