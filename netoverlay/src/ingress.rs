@@ -1,6 +1,6 @@
 //! Published ports: this node listens on each of them and picks a task. A TCP client's connection is joined to
 //! one that the task's node makes from the client's own address (`tcp`). Datagrams follow in `udp`, and the
-//! messages between nodes in `word`; `measure` finds the throughput between two nodes.
+//! messages between nodes in `stream_header`; `measure` finds the throughput between two nodes.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
