@@ -45,7 +45,7 @@ pub enum Check {
     Facts(fn(&Scene<'_>) -> Finding),
     /// When faults have ended and the cluster has come to rest.
     Rest(fn(&Scene<'_>) -> Finding),
-    /// By whoever runs the cluster.
+    /// By the code that runs the cluster.
     Watched,
 }
 
@@ -113,7 +113,7 @@ invariants! {
     IDS_NEVER_REPEAT = "ids never repeat",
         "No object gets an id that another object has had.", Check::Watched;
     STATES_MOVE_FORWARD = "states move forward",
-        "What is observed and what is desired of a task only moves forward.", Check::Step(forward);
+        "The observed and the desired state of a task only move forward.", Check::Step(forward);
     PLACED_WELL = "placed well",
         "A task is assigned only to a node that is ready, active and meets its constraints, and to its own if it has one.", Check::Step(placed);
     RULES_ARE_KEPT = "rules are kept",

@@ -74,17 +74,17 @@ impl PlanBuilder {
     }
 
     /// Requests another turn at `until`, and records what waits for it.
-    pub(crate) fn hold(&mut self, whom: HoldSubject, until: Timestamp, why: HoldReason) {
+    pub(crate) fn hold(&mut self, subject: HoldSubject, until: Timestamp, why: HoldReason) {
         self.wake_at(until);
-        let hold = Hold { whom, until: Some(until), why };
+        let hold = Hold { subject, until: Some(until), why };
         if !self.holds.contains(&hold) {
             self.holds.push(hold);
         }
     }
 
     /// Records an object that waits for something other than time.
-    pub(crate) fn hold_back(&mut self, whom: HoldSubject, why: HoldReason) {
-        let hold = Hold { whom, until: None, why };
+    pub(crate) fn hold_back(&mut self, subject: HoldSubject, why: HoldReason) {
+        let hold = Hold { subject, until: None, why };
         if !self.holds.contains(&hold) {
             self.holds.push(hold);
         }
@@ -171,7 +171,7 @@ impl fmt::Debug for Memory {
 /// A decision to wait, with its reason, which [`explain`](crate::explain) shows to users.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Hold {
-    pub(crate) whom: HoldSubject,
+    pub(crate) subject: HoldSubject,
     /// When the decision is made again at the latest.
     pub(crate) until: Option<Timestamp>,
     pub(crate) why: HoldReason,

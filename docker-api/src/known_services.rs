@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_shown_makes_another_key() {
+    fn each_shown_value_changes_the_key() {
         let known = KnownServices::on(&BTreeMap::new());
         let service = pb::Service { id: "one".into(), revision: 1, ..Default::default() };
         let status = pb::ServiceStatus { running: 1, ..Default::default() };

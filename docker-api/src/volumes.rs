@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_dockers_command_line_sends_is_read() {
+    fn requests_of_dockers_command_line_are_read() {
         let json =
             json!({ "Driver": "local", "DriverOpts": { "type": "tmpfs" }, "Labels": null, "Name": "data" });
         let request = request(&json).expect("it is a volume");

@@ -107,7 +107,7 @@ pub const ALL: &[Drill] = &[
     ),
     drill(
         "overlapping-faults",
-        "Whatever befalls two nodes at once, nothing acknowledged is lost, and all is well when it is over.",
+        "With any faults on two nodes at once, no acknowledged write is lost, and the cluster recovers afterwards.",
         any_two,
         overlap::overlapping_faults,
     ),

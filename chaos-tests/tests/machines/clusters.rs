@@ -311,7 +311,7 @@ fn a_minority_refuses_writes_and_heals() {
             Ok(true)
         })?;
         println!("healed: one cluster again after {took:.2?}");
-        ensure!(write(&leader, "again")?.code == 0, "who was cut off takes writes again");
+        ensure!(write(&leader, "again")?.code == 0, "the manager that was cut off takes writes again");
         cluster.runs("n1", "web", 3, 20)?;
         cluster.answers(&others, 8080, 10)?;
 

@@ -55,7 +55,7 @@ fn is(testbed: &Testbed, signer: &str, trusted: &str) -> bool {
 }
 
 #[test]
-fn nobody_has_a_certificate_that_another_does_not_trust() {
+fn no_node_has_a_certificate_that_another_does_not_trust() {
     let (mut testbed, nodes) = testbed();
     let before = authority(&testbed);
     assert_eq!(testbed.words(&next(&testbed, "new")), "done");

@@ -114,7 +114,7 @@ impl Outcome {
     /// matters. Reservations and times do not.
     pub fn moved(&self, now: &Self) -> Option<String> {
         if let Some(other) = other(&self.differences, &now.differences) {
-            return Some(format!("what it changes is no longer the same: {other}"));
+            return Some(format!("its changes are no longer the same: {other}"));
         }
         let then: BTreeMap<&str, &SlotPlacement> =
             self.places.iter().map(|place| (place.name.as_str(), place)).collect();

@@ -144,5 +144,5 @@ fn a_plan_names_changes_made_since() {
     testbed.scale("web", 4);
     let (now, _) = simulate(&testbed.state, &ask, testbed.now).expect("valid");
     let moved = planned.moved(&now).expect("it matters");
-    assert!(moved.starts_with("what it changes is no longer the same"), "{moved}");
+    assert!(moved.starts_with("its changes are no longer the same"), "{moved}");
 }

@@ -128,7 +128,7 @@ pub enum TrafficState {
 
 /// A difference that does not fit the directory it is applied to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("what is said to have changed is not known")]
+#[error("a difference names an unknown entry")]
 pub struct Mismatch;
 
 impl Directory {

@@ -62,7 +62,7 @@ pub struct Past {
     /// The index of the log entry that caused it; 0 if no longer known.
     pub index: u64,
     /// The object: a task's id, or a service's name.
-    pub whom: String,
+    pub subject: String,
     /// The event.
     pub what: String,
     /// The author of the change, or the observer.
@@ -94,8 +94,8 @@ struct Asked<'a> {
 
 impl Asked<'_> {
     /// The decisions to wait that the next turn would make about an object.
-    fn holds(&self, whom: HoldSubject) -> impl Iterator<Item = &Hold> {
-        self.holds.iter().filter(move |hold| hold.whom == whom)
+    fn holds(&self, subject: HoldSubject) -> impl Iterator<Item = &Hold> {
+        self.holds.iter().filter(move |hold| hold.subject == subject)
     }
 
     fn hostname(&self, node: NodeId) -> String {

@@ -63,8 +63,8 @@ impl Asked<'_> {
                 found.extend(of);
             }
             if found.is_empty() {
-                let whom = HoldSubject::Slot(task.service, task.slot);
-                found.extend(self.holds(whom).map(|hold| Wait {
+                let subject = HoldSubject::Slot(task.service, task.slot);
+                found.extend(self.holds(subject).map(|hold| Wait {
                     who: task.name(),
                     what: words(hold.why).into(),
                     since: Some(node.meta.updated_at),
@@ -124,5 +124,5 @@ fn reserved(node: &Node, live: &[&Arc<Task>]) -> String {
 }
 
 fn past(node: &Node, at: crate::time::Timestamp, index: u64, what: String, why: &str) -> Past {
-    Past { at, index, whom: node.hostname.clone(), what, by: "managers".into(), why: why.to_owned() }
+    Past { at, index, subject: node.hostname.clone(), what, by: "managers".into(), why: why.to_owned() }
 }

@@ -87,7 +87,7 @@ impl Asked<'_> {
         let revision = |number: u64, at, by: &str| Past {
             at,
             index: 0,
-            whom: service.spec.name.clone(),
+            subject: service.spec.name.clone(),
             what: format!("revision {number}"),
             by: if by.is_empty() { "somebody".into() } else { by.into() },
             why: String::new(),
@@ -100,7 +100,7 @@ impl Asked<'_> {
             let latest = Past {
                 at: status.completed_at.unwrap_or(service.meta.updated_at),
                 index: service.meta.version,
-                whom: service.spec.name.clone(),
+                subject: service.spec.name.clone(),
                 what: status.state.word().into(),
                 by: "managers".into(),
                 why: status.message.clone(),

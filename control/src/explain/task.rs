@@ -214,8 +214,8 @@ impl Asked<'_> {
             (Actor::Node, Some(node)) => self.hostname(node),
             (Actor::Node, None) | (Actor::Managers, _) => "managers".into(),
         };
-        let (at, index, whom, why) = (step.at, step.index, task.id.to_string(), step.why.to_string());
-        Past { at, index, whom, what, by, why }
+        let (at, index, subject, why) = (step.at, step.index, task.id.to_string(), step.why.to_string());
+        Past { at, index, subject, what, by, why }
     }
 }
 

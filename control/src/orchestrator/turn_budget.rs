@@ -72,7 +72,7 @@ mod tests {
             testbed.tick();
             [first, second, few].map(|service| testbed.tasks(service).len())
         };
-        assert_eq!(turn(), [0, 62, 10], "whoever waits for few waits for a short turn");
+        assert_eq!(turn(), [0, 62, 10], "a service with few tasks waits for a short turn");
         assert_eq!(turn(), [0, 562, 10]);
         assert_eq!(turn(), [362, 700, 10]);
         assert_eq!(turn(), [800, 700, 10]);

@@ -1,4 +1,4 @@
-//! The comments of the whole workspace name their subjects: client, node, task, packet.
+//! The comments, messages and test names of the whole workspace name their subjects: client, node, task, packet.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -31,6 +31,38 @@ fn comments_name_their_subjects() {
     }
     found.sort();
     assert!(found.is_empty(), "name the subject (client, node, task, …) in:\n{}", found.join("\n"));
+}
+
+#[test]
+fn messages_and_functions_name_their_subjects() {
+    let mut found = Vec::new();
+    for (path, source) in sources().into_iter().filter(|(path, _)| !path.ends_with(file!())) {
+        let lines = (1..).zip(source.lines()).filter(|(_, line)| is_unnamed(line));
+        found.extend(lines.map(|(number, _)| format!("{}:{number}", path.display())));
+    }
+    found.sort();
+    assert!(found.is_empty(), "name the subject (client, node, task, …) in:\n{}", found.join("\n"));
+}
+
+#[test]
+fn only_the_beginnings_of_messages_and_names_are_searched() {
+    for line in
+        ["warn!(\"whoever asks waits\")", "\"Who has left\"", "fn what_is_sent_is_read()", "fn who_waits()"]
+    {
+        assert!(is_unnamed(line), "{line}");
+    }
+    for line in ["with(\"Who\", name)", "\"decides who may\"", "fn whole_lines()", "fn what(&self)"] {
+        assert!(!is_unnamed(line), "{line}");
+    }
+}
+
+/// Whether a text or a function's name in the line begins with a word that stands for its subject.
+fn is_unnamed(line: &str) -> bool {
+    let line = line.to_lowercase();
+    let begins = |word: &str| line.contains(&format!("\"{word} ")) || line.contains(&format!("fn {word}_"));
+    UNNAMED.iter().any(|word| begins(&word.to_lowercase()))
+        || line.contains("fn what_")
+        || line.contains("fn whatever_")
 }
 
 #[test]

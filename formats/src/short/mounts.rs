@@ -56,13 +56,13 @@ pub fn mount(text: &str) -> Result<Mount, String> {
     let target = target.ok_or("target= is missing: the path in the container")?;
     absolute(&target)?;
     if (no_copy || spec != VolumeSpec::default()) && !matches!(kind, Some("volume") | None) {
-        return Err("what begins with volume- is for type=volume".into());
+        return Err("options that begin with volume- are for type=volume".into());
     }
     if propagation.is_some() && kind != Some("bind") {
         return Err("bind-propagation= is for type=bind".into());
     }
     if (size_bytes.is_some() || mode.is_some() || exec) && kind != Some("tmpfs") {
-        return Err("what begins with tmpfs- is for type=tmpfs".into());
+        return Err("options that begin with tmpfs- are for type=tmpfs".into());
     }
     let mount = match kind {
         // As in Docker, a mount without a type is a volume.

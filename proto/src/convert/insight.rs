@@ -123,8 +123,8 @@ impl From<Choice> for pb::explanation::Choice {
 
 impl From<Past> for pb::explanation::Past {
     fn from(past: Past) -> Self {
-        let Past { at, index, whom, what, by, why } = past;
-        Self { at_ms: at.0, index, whom, what, by, why }
+        let Past { at, index, subject, what, by, why } = past;
+        Self { at_ms: at.0, index, whom: subject, what, by, why }
     }
 }
 

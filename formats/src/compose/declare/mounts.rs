@@ -54,7 +54,7 @@ pub(super) const BIND: &[Key<Entry>] = &[
         Applied(|from, into| into.propagation = from.parsed(propagation).unwrap_or_default()),
         "",
     ),
-    ("recursive", Only(&["enabled"]), "what is mounted below the path is always included; leave it out"),
+    ("recursive", Only(&["enabled"]), "mounts below the path are always included; leave it out"),
     ("selinux", Noted, "there are no SELinux labels here"),
 ];
 

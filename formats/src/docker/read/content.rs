@@ -33,7 +33,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_dockers_command_line_sends_is_read() {
+    fn requests_of_dockers_command_line_are_read() {
         let json = json!({ "Name": "app_conf", "Labels": { "a": "b" }, "Data": "bGlzdGVuIDgwCg==",
                            "Templating": { "Name": "golang", "Options": null } });
         let (draft, notes) = read::content(&json, ContentKind::Config).expect("it is a config");

@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn what_dockers_command_line_sends_is_read() {
+    fn requests_of_dockers_command_line_are_read() {
         let json = json!({
             "Name": "web",
             "Labels": { "tier": "front" },
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_model_lacks_is_refused_with_its_place() {
+    fn a_key_that_the_model_lacks_is_refused_with_its_place() {
         for (part, value, why) in [
             (
                 "/TaskTemplate/ContainerSpec/Runtime",

@@ -187,7 +187,7 @@ fn serve_udp(container: &Netns, name: &'static str) {
 }
 
 /// Sends datagrams until a task answers; returns its name and how long that took.
-fn who_answers(socket: &UdpSocket) -> (String, Duration) {
+fn answering_task(socket: &UdpSocket) -> (String, Duration) {
     let begun = Instant::now();
     socket.set_read_timeout(Some(Duration::from_millis(50))).unwrap();
     while begun.elapsed() < Duration::from_secs(10) {
@@ -232,7 +232,7 @@ fn a_client_by_udp_stays_with_its_task_and_moves_at_once_when_that_leaves() {
         let clients: Vec<UdpSocket> = (0..6).map(|at| udp_client(at % 3)).collect();
         let ask = |clients: Vec<UdpSocket>| async {
             let asked = move || {
-                let answers: Vec<_> = clients.iter().map(who_answers).collect();
+                let answers: Vec<_> = clients.iter().map(answering_task).collect();
                 (clients, answers)
             };
             tokio::task::spawn_blocking(asked).await.unwrap()
@@ -282,7 +282,7 @@ fn a_flow_of_datagrams_leaves_a_node_that_is_silent() {
         let (machines, _containers, _) = udp_affinity().await;
         let client = udp_client(0);
         let (client, first) = tokio::task::spawn_blocking(move || {
-            let first = who_answers(&client).0;
+            let first = answering_task(&client).0;
             (client, first)
         })
         .await
@@ -292,7 +292,7 @@ fn a_flow_of_datagrams_leaves_a_node_that_is_silent() {
         let client = if gone == 0 { udp_client(1) } else { client };
         let stays = usize::from(gone == 0);
         let client = tokio::task::spawn_blocking(move || {
-            assert_eq!(who_answers(&client).0, first);
+            assert_eq!(answering_task(&client).0, first);
             client
         })
         .await
@@ -304,7 +304,7 @@ fn a_flow_of_datagrams_leaves_a_node_that_is_silent() {
             status.peers.iter().any(|peer| peer.suspect && peer.node == id(gone))
         })
         .await;
-        let (who, _) = tokio::task::spawn_blocking(move || who_answers(&client)).await.unwrap();
+        let (who, _) = tokio::task::spawn_blocking(move || answering_task(&client)).await.unwrap();
         assert_ne!(who, gone.to_string());
         assert!(begun.elapsed() < Duration::from_millis(1500), "{:?}", begun.elapsed());
         purge(machines).await;

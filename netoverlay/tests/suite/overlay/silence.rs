@@ -82,7 +82,7 @@ fn a_conversation_outlives_a_silence_and_ends_when_the_managers_give_the_node_up
                 tokio::task::spawn_blocking(move || (greeting(&mut stream), stream)).await.unwrap();
             stream = back;
             if is_given_up {
-                let why = answer.expect_err("who is gone does not answer").kind();
+                let why = answer.expect_err("a node that is gone does not answer").kind();
                 assert_eq!(why, io::ErrorKind::ConnectionReset, "and the client hears of it");
             } else {
                 assert_eq!(answer.unwrap(), "asked in the silence");

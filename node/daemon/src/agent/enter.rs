@@ -238,8 +238,8 @@ async fn relay(
             }
         });
     }
-    let whom = InputTarget::Beside(execution.pid());
-    feeding.spawn(forward_input(executor, id, whom, streams.stdin, streams.terminal, input, sink.clone()));
+    let target = InputTarget::Beside(execution.pid());
+    feeding.spawn(forward_input(executor, id, target, streams.stdin, streams.terminal, input, sink.clone()));
     let ended = tokio::select! {
         ended = execution.wait() => ended,
         () = sink.closed() => return,

@@ -32,7 +32,7 @@ pub enum InputTarget {
 pub async fn forward_input(
     executor: Arc<Executor>,
     id: String,
-    whom: InputTarget,
+    target: InputTarget,
     stdin: Option<pipe::Sender>,
     terminal: Option<Arc<Terminal>>,
     mut input: Streaming<pb::EnterInput>,
@@ -40,7 +40,7 @@ pub async fn forward_input(
 ) {
     let (queue, pieces) = mpsc::unbounded_channel();
     let room = Arc::new(Semaphore::new(ROOM));
-    let writing = write(&executor, &id, whom, stdin, terminal.clone(), pieces, sink);
+    let writing = write(&executor, &id, target, stdin, terminal.clone(), pieces, sink);
     let hearing = async {
         // When this future ends, the queue closes, and the writer ends after the remaining pieces.
         let queue = queue;
@@ -61,7 +61,7 @@ pub async fn forward_input(
                     }
                 }
                 Some(Input::Signal(signal)) => {
-                    let sent = match whom {
+                    let sent = match target {
                         InputTarget::First => executor.kill(&id, signal).await,
                         InputTarget::Beside(pid) => executor.signal(&id, pid, signal).await,
                     };
@@ -86,7 +86,7 @@ enum Piece {
 async fn write(
     executor: &Executor,
     id: &str,
-    whom: InputTarget,
+    target: InputTarget,
     mut stdin: Option<pipe::Sender>,
     terminal: Option<Arc<Terminal>>,
     mut pieces: mpsc::UnboundedReceiver<Piece>,
@@ -96,7 +96,7 @@ async fn write(
     while let Some(piece) = pieces.recv().await {
         let Piece::Data(bytes, room) = piece else {
             let fed = stdin.take().is_some();
-            if let (InputTarget::First, true) = (whom, fed)
+            if let (InputTarget::First, true) = (target, fed)
                 && let Err(error) = executor.close_stdin(id).await
             {
                 tracing::debug!(%error, "the end of the input did not arrive");

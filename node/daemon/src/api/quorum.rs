@@ -53,14 +53,14 @@ pub fn without_leader(voters: &[Voter], leaderless: Duration) -> Advice {
     problems.push(GOES_ON.into());
     let names: Vec<&str> = missing.iter().map(|voter| voter.name.as_str()).collect();
     let back = needed - here;
-    let whom = match (names.as_slice(), back) {
+    let wanted = match (names.as_slice(), back) {
         ([one], _) => (*one).to_owned(),
         (all, back) if back == all.len() => all.join(" and "),
         (all, back) => format!("{back} of {}", all.join(", ")),
     };
     let cures = vec![
         format!(
-            "bring back {whom}: start the machine, or its daemon (`systemctl start rswarm`), or mend the network \
+            "bring back {wanted}: start the machine, or its daemon (`systemctl start rswarm`), or mend the network \
              between; the cluster then goes on by itself"
         ),
         MOVED.into(),
@@ -149,13 +149,13 @@ mod tests {
 
     #[test]
     fn all_managers_that_are_needed_are_named() {
-        let whom = |missing: &[Option<u64>]| {
+        let wanted = |missing: &[Option<u64>]| {
             let words = without_leader(&voters(missing), Duration::from_secs(9));
             words.cures[0].split(':').next().unwrap_or_default().to_owned()
         };
-        assert_eq!(whom(&[None, Some(9)]), "bring back n2");
-        assert_eq!(whom(&[None, Some(9), Some(9), Some(9), Some(9)]), "bring back 2 of n2, n3, n4, n5");
-        assert_eq!(whom(&[None, Some(9), Some(9), Some(9)]), "bring back 2 of n2, n3, n4");
+        assert_eq!(wanted(&[None, Some(9)]), "bring back n2");
+        assert_eq!(wanted(&[None, Some(9), Some(9), Some(9), Some(9)]), "bring back 2 of n2, n3, n4, n5");
+        assert_eq!(wanted(&[None, Some(9), Some(9), Some(9)]), "bring back 2 of n2, n3, n4");
     }
 
     #[test]

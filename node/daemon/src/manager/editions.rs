@@ -235,11 +235,11 @@ impl EditionPublisher {
             });
             due.size += parts.values().map(|part| part.len() as u64).sum::<u64>();
             due.affected = std::mem::take(&mut due.affected).with(&affected);
-            let whom = (affected.clone(), !parts.is_empty());
+            let to_wake = (affected.clone(), !parts.is_empty());
             editions.kept.push_back(Arc::new(Edition { number, affected, parts }));
             editions.forget();
             editions.latest = Latest::new(number, state.clone());
-            whom
+            to_wake
         };
         let hurried = std::mem::take(&mut due.hurried);
         tracing::debug!(index = state.index(), size = due.size, hurried = hurried.len(), "an edition");
@@ -303,7 +303,7 @@ mod tests {
         let broken = tokio::task::spawn_blocking(|| std::panic::resume_unwind(Box::new("a bug"))).await;
         tables.put_out(broken, &first.state, &session_progress, &mut Due::default());
         let (latest, editions) = tables.since(first.number + 1);
-        assert!(editions.is_none(), "who had the one before is told everything");
+        assert!(editions.is_none(), "a node with the edition before gets everything");
         assert!(tables.since(latest.number).1.is_some_and(|editions| editions.is_empty()));
         tables.put_out(empty(), &first.state, &session_progress, &mut Due::default());
         assert!(tables.since(latest.number).1.is_some_and(|editions| editions.len() == 1));

@@ -352,14 +352,18 @@ mod tests {
         session_progress.taken(A, 1, 6);
         let began = Instant::now();
         session_progress.rested(0).await;
-        assert_eq!(began.elapsed(), Duration::ZERO, "who was not woken does not keep others waiting");
+        assert_eq!(
+            began.elapsed(),
+            Duration::ZERO,
+            "a session that was not woken does not keep others waiting"
+        );
         session_progress.settled(6, began, nobody).await;
         assert_eq!(began.elapsed(), PATIENCE, "but it does not route as of this entry yet");
 
         session_progress.wake(&AffectedNodes::default());
         wakes[1].woken().await;
         assert!(!wakes[1].take_hurry());
-        assert!(wakes[0].woken().now_or_never().is_none(), "who has looked is not woken again");
+        assert!(wakes[0].woken().now_or_never().is_none(), "a session that has looked is not woken again");
         session_progress.seen(B, 1, 6, true);
         session_progress.taken(B, 1, 6);
         let began = Instant::now();
@@ -491,7 +495,7 @@ mod tests {
         session_progress.seen(A, 1, 5, false);
         tokio::time::sleep(PATIENCE / 2).await;
         session_progress.settled(5, Instant::now(), nobody).await;
-        assert_eq!(began.elapsed(), PATIENCE, "who has not come by then is not expected any more");
+        assert_eq!(began.elapsed(), PATIENCE, "a node that has not come by then is no longer expected");
     }
 
     #[tokio::test(start_paused = true)]

@@ -106,7 +106,7 @@ impl Recovered {
                 let after = after.id.map(LogId::from);
                 let next = after.map_or(Ok(0), behind)?;
                 if next > self.next {
-                    return Err(Malformed("what was never written is taken back"));
+                    return Err(Malformed("a truncation removes entries that were never written"));
                 }
                 self.next = next;
                 self.last = after;
@@ -115,9 +115,7 @@ impl Recovered {
                 }
                 // Without an entry before it, the truncation may end within the part that a snapshot covers.
                 if self.entries.back().is_some_and(|entry| Some(entry.log_id) != after) {
-                    return Err(Malformed(
-                        "what is taken back begins behind an entry that was never written",
-                    ));
+                    return Err(Malformed("a truncation begins behind an entry that was never written"));
                 }
             }
             Kind::Purge(upto) => {
