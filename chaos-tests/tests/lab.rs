@@ -45,6 +45,19 @@ fn nodes_reach_each_other_and_a_partition_cuts_them() -> Result<()> {
 }
 
 #[test]
+fn nodes_do_not_probe_the_resolver_of_this_machine() -> Result<()> {
+    let Some(base) = workplace() else { return Ok(()) };
+    let lab = Lab::up(&options(&base, "egress", 1))?;
+    expect_heard(&lab, "n1", "n1")?;
+    // The daemon is the second process of a node.
+    for environ in ["/proc/2/environ", "/proc/self/environ"] {
+        let variables = lab.node("n1").exec(&["cat", environ])?.ok()?;
+        ensure!(variables.split('\0').any(|variable| variable == "RSWARM_EGRESS_TARGET=none"), "{environ}");
+    }
+    Ok(())
+}
+
+#[test]
 fn a_link_is_cut_in_one_direction() -> Result<()> {
     let Some(base) = workplace() else { return Ok(()) };
     let lab = Lab::up(&options(&base, "oneway", 2))?;

@@ -452,6 +452,8 @@ pub(super) fn environment() -> Vec<(OsString, OsString)> {
         ("PATH".into(), path.into()),
         ("HOME".into(), "/root".into()),
         ("RSWARM_SOCKET".into(), SOCKET.into()),
+        // Nodes see this machine's resolv.conf, and a lab must send nothing to that resolver.
+        ("RSWARM_EGRESS_TARGET".into(), "none".into()),
     ])
     .collect()
 }

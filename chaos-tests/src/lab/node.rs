@@ -213,6 +213,10 @@ impl Caller {
         };
         let mut command = Command::new(program);
         command.arg("--socket").arg(socket).args(arguments);
+        if matches!(self, Self::Node { .. }) {
+            // The command runs on this machine, so `init` and `join` would probe this machine's resolver.
+            command.env("RSWARM_EGRESS_TARGET", "none");
+        }
         finish(command, spoken(arguments, name), bound)
     }
 }
