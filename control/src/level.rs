@@ -13,7 +13,7 @@
 //! | 3 | health events, rebalancing, [profiles](crate::model::Profile) of containers, [bounds](crate::model::Bounds) of tasks, limits changed while a task runs |
 //! | 4 | isolated networks, allow lists, services without a virtual IP, client affinity, the PROXY protocol |
 //! | 5 | [rotation](crate::authority) of the root certificate, aliases, more limits and [volumes](crate::model::VolumeSpec) |
-//! | 6 | see `docs/upgrades.md` |
+//! | 6, 7 | see `docs/upgrades.md` |
 //!
 //! Workers need not understand the log, but an older one would silently leave out options of a container that
 //! it does not know. So a task with such options is only placed on nodes that report the level for it
@@ -29,7 +29,7 @@ use crate::model::{Description, Node, ServiceSpec, TaskSpec};
 /// The level that every daemon understands.
 pub const OLDEST: u32 = KNOWN;
 /// The level that this program understands.
-pub const LATEST: u32 = 6;
+pub const LATEST: u32 = 7;
 /// The level from which answers to requests are stored.
 pub const REQUESTS: u32 = 2;
 /// The level from which results of health checks are events.
