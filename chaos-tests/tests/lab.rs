@@ -12,7 +12,9 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use rswarm_chaos::lab::{Capacity, Disk, Lab, Link, Options, PROCESSOR_MIN, Power, traces};
+use rswarm_chaos::lab::{
+    Backend, Capacity, Disk, HostService, Lab, Link, Options, PROCESSOR_MIN, Power, traces,
+};
 use tempfile::TempDir;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_lab-stand-in");
@@ -522,10 +524,20 @@ fn a_node_that_cannot_boot_says_why() -> Result<()> {
 fn impossible_labs_are_refused() -> Result<()> {
     let Some(base) = workplace() else { return Ok(()) };
     let good = options(&base, "fine", 3);
+    let debian =
+        Options { backend: Backend::Debian { memory_mib: 1024 }, daemon_command: None, ..good.clone() };
+    let two_firewalls = vec![(None, HostService::Ufw), (Some("n2".into()), HostService::Firewalld)];
     for (bad, why) in [
         (Options { name: "../x".into(), ..good.clone() }, "cannot name a lab"),
         (Options { nodes: 0, ..good.clone() }, "1 to 200 nodes"),
         (Options { managers: 4, ..good.clone() }, "1 to 3 can be managers"),
+        (Options { services: vec![(None, HostService::Ufw)], ..good.clone() }, "needs Debian nodes"),
+        (Options { disks: vec![(None, 1 << 30)], ..debian.clone() }, "do not support --disk"),
+        (
+            Options { services: vec![(Some("n9".into()), HostService::Ufw)], ..debian.clone() },
+            "no node \"n9\"",
+        ),
+        (Options { services: two_firewalls, ..debian.clone() }, "n2 can enable only one"),
         (Options { base: "/run/labs".into(), ..good.clone() }, "cannot lie in"),
         (Options { program: "/no/such/rswarm".into(), ..good.clone() }, "/no/such/rswarm"),
     ] {

@@ -326,7 +326,12 @@ impl Run {
     fn open(&self, nodes: u8, managers: u8, disk: Option<u64>) -> Result<Lab> {
         let base = lab::base_directory();
         if let Some(name) = &self.lab {
-            return Lab::open(&base, name);
+            let lab = Lab::open(&base, name)?;
+            anyhow::ensure!(
+                !lab.backend()?.is_debian(),
+                "drills cannot run on lab \"{name}\", where systemd controls the daemons: use a lab without --distro"
+            );
+            return Ok(lab);
         }
         let program = own_program()?;
         let disks = disk.map(|size| (None, size)).into_iter().collect();

@@ -65,6 +65,8 @@ enum Verb {
     Start(OnNodes),
     /// Reset a node: it restarts at once, without a shutdown
     Reset(OnNodes),
+    /// Reboot Debian nodes one after another with `systemctl reboot`, and wait for each to return
+    Reboot(OnNodes),
     /// Cut the links between groups of nodes; nodes not named are one more group
     Partition {
         #[command(flatten)]
@@ -144,9 +146,24 @@ struct Up {
     /// Kind of nodes: namespaces of this kernel, or virtual machines under QEMU with kernels of their own
     #[arg(long, value_enum, default_value_t = Kernels::Namespaces)]
     backend: Kernels,
-    /// Memory of each virtual machine [default: 512m]
+    /// Memory of each virtual machine [default: 512m, or 1g with --distro]
     #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
     memory: Option<u64>,
+    /// Boot a real distribution with systemd in each virtual machine; needs --backend vm
+    #[arg(long, value_enum)]
+    distro: Option<Distro>,
+    /// Enable ufw, firewalld, nftables or docker on a node, or on every node; needs --distro
+    #[arg(long, value_name = "[NODE:]SERVICE", value_parser = host_service)]
+    enable: Vec<(Option<String>, lab::HostService)>,
+    /// Only boot the nodes, and leave `rswarm init` and `rswarm join` to you
+    #[arg(long, conflicts_with_all = ["demo", "managers", "zones", "label"])]
+    no_cluster: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Distro {
+    /// The Debian release in this machine's apt sources
+    Debian,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -222,6 +239,7 @@ impl Command {
             Verb::Resume(on) => on.each(out, "goes on", Lab::resume)?,
             Verb::Start(on) => on.each(out, "is on", Lab::start)?,
             Verb::Reset(on) => on.each(out, "is on again", Lab::reset)?,
+            Verb::Reboot(on) => on.each(out, "has rebooted", Lab::reboot)?,
             Verb::Partition { lab, groups } => {
                 let groups: Vec<Vec<String>> =
                     groups.iter().map(|group| group.split(',').map(String::from).collect()).collect();
@@ -301,6 +319,8 @@ impl Up {
             disks: self.disk.clone(),
             capacities: self.capacity.clone(),
             backend: self.backend()?,
+            services: self.enable.clone(),
+            forms_cluster: !self.no_cluster,
             ..Options::new(own_program()?)
         };
         let painted = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
@@ -318,6 +338,11 @@ impl Up {
             false => None,
         };
 
+        if self.no_cluster {
+            let steps = self.first_steps(&lab.status()?)?;
+            lab.keep();
+            return Ok(out.write_all(steps.as_bytes())?);
+        }
         let first = lab.node("n1");
         let mut words = first.rswarm(&["node", "ls"])?.ok()?;
         if self.demo {
@@ -331,16 +356,31 @@ impl Up {
 
     fn backend(&self) -> Result<Backend> {
         match (self.backend, self.memory) {
+            (Kernels::Namespaces, _) if self.distro.is_some() => bail!("--distro needs --backend vm"),
             (Kernels::Namespaces, None) => Ok(Backend::Namespaces),
             (Kernels::Namespaces, Some(_)) => {
                 bail!("--memory is that of machines; name them by --backend vm")
             }
             (Kernels::Vm, memory) => {
-                let mib = memory.map_or(u64::from(lab::vm::MEMORY), |bytes| bytes >> 20);
+                let default = if self.distro.is_some() { lab::vm::debian::MEMORY } else { lab::vm::MEMORY };
+                let mib = memory.map_or(u64::from(default), |bytes| bytes >> 20);
                 let memory_mib = u32::try_from(mib).context("no machine has so much memory")?;
-                Ok(Backend::Vm { memory_mib })
+                Ok(match self.distro {
+                    Some(Distro::Debian) => Backend::Debian { memory_mib },
+                    None => Backend::Vm { memory_mib },
+                })
             }
         }
+    }
+
+    /// The commands that form a cluster in a lab without one.
+    fn first_steps(&self, lab: &Status) -> Result<String> {
+        let address = lab.nodes.first().and_then(|node| node.address).context("n1 has no address")?;
+        let exec = format!("rswarm lab exec{} n1 -- rswarm", self.lab.flag());
+        Ok(format!(
+            "The nodes are up and in no cluster. Next:\n  {exec} init --advertise-addr {address}\n  \
+             {exec} join-token manager   # prints the command for the other nodes\n"
+        ))
     }
 
     /// The URL to open, what is missing, and commands to try.
@@ -402,6 +442,12 @@ fn of_node(text: &str) -> (Option<String>, &str) {
 fn disk(text: &str) -> Result<(Option<String>, u64), String> {
     let (node, size) = of_node(text);
     Ok((node, parse_bytes(size)?))
+}
+
+/// A service of Debian nodes: `ufw`, or `n2:docker`.
+fn host_service(text: &str) -> Result<(Option<String>, lab::HostService), String> {
+    let (node, service) = of_node(text);
+    Ok((node, service.parse()?))
 }
 
 /// The capacity of a node: `2,1g`, or `n2:0.5,512m`.
@@ -549,6 +595,7 @@ mod tests {
             "resume n1",
             "start n1",
             "reset n1",
+            "reboot n1",
             "partition n1 n2",
             "link n1 n2 --loss 5%",
             "link all",

@@ -41,6 +41,8 @@ const XATTR: &str = "RSWARM.xattr.";
 const XATTR_MAX: usize = 64 << 10;
 /// The size of the pieces in which holes are looked for.
 const PIECE: usize = 64 << 10;
+const NO_DEBIAN: &str =
+    "labs of Debian nodes cannot be saved or loaded: their disks depend on a base image on the same machine";
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Manifest {
@@ -97,6 +99,7 @@ impl Lab {
                 self.name
             );
         }
+        ensure!(!record.backend.is_debian(), "{NO_DEBIAN}");
         let moves = |node: &&NodeRecord| {
             node.init.is_some_and(|init| init.is_alive() && !self.is_paused(record.backend, node, init))
         };
@@ -168,6 +171,7 @@ impl Lab {
         let mut archive = Archive::new(decoder(file)?);
         let mut entries = archive.entries().context("it is no archive").with_context(|| not_a_lab(from))?;
         let manifest = manifest(&mut entries).with_context(|| not_a_lab(from))?;
+        ensure!(!manifest.backend.is_debian(), "{NO_DEBIAN}");
         manifest.backend.check()?;
         let mut lab = Self::with_directory(base, name)?;
         let lock = lab.lock()?;

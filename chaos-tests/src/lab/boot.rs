@@ -41,6 +41,9 @@ impl Lab {
             .with_context(|| format!("cannot find the program {}", options.program.display()))?;
         let mut record = Record::new(&options.name, program, options.daemon_command.clone())?;
         record.backend = options.backend;
+        if record.backend.is_debian() {
+            vm::debian::link_image(&self.directory, progress, interrupted)?;
+        }
         record.nodes = (1..=options.nodes)
             .map(|number| NodeRecord {
                 name: format!("n{number}"),
@@ -48,6 +51,7 @@ impl Lab {
                 manager: number <= options.managers,
                 disk: options.disk_of(&format!("n{number}")),
                 capacity: options.capacity_of(&format!("n{number}")),
+                services: options.services_of(&format!("n{number}")),
                 ..NodeRecord::default()
             })
             .collect();
@@ -65,11 +69,15 @@ impl Lab {
     pub(super) fn connect(&self, record: &mut Record) -> Result<()> {
         let groups = self.groups();
         groups.create()?;
+        let arguments = [self.directory.as_os_str()];
+        let log = self.directory.join("switch.log");
+        if record.backend.is_debian() && !record.private_network.is_some_and(Process::is_alive) {
+            let command = vm::debian::network::PRIVATE;
+            record.private_network = Some(spawn(&record.program, command, &arguments, Stdio::null(), &log)?);
+        }
         if record.switch.is_some_and(Process::is_alive) {
             return Ok(());
         }
-        let arguments = [self.directory.as_os_str()];
-        let log = self.directory.join("switch.log");
         let switch = spawn(&record.program, machine::SWITCH, &arguments, Stdio::null(), &log)?;
         record.switch = Some(switch);
         self.lay_cable(record, switch)
@@ -107,7 +115,7 @@ impl Lab {
             let own = self.directory.join(name);
             if record.backend.is_vm() {
                 record::private_directory(&own)?;
-                vm::prepare_node(&own, record.node(name)?)?;
+                vm::prepare_node(&own, record.node(name)?, record.backend)?;
             } else {
                 let state = own.join("state");
                 record::private_directory(&state)?;
@@ -167,7 +175,8 @@ impl Lab {
         self.begin(record, names, progress, interrupted)
     }
 
-    /// Starts the daemons of nodes that are on, as soon as the nodes take orders.
+    /// Starts the daemons of nodes that are on, as soon as the nodes take orders. On Debian nodes, systemd
+    /// starts them.
     pub(super) fn begin(
         &self,
         record: &Record,
@@ -177,6 +186,9 @@ impl Lab {
     ) -> Result<()> {
         if record.backend.is_vm() {
             self.await_boots(record, names, progress, interrupted)?;
+        }
+        if record.backend.is_debian() {
+            return Ok(());
         }
         for name in names {
             let init = running(record.node(name)?)?;
@@ -194,12 +206,18 @@ impl Lab {
         interrupted: &AtomicBool,
     ) -> Result<()> {
         let (told, said) = mpsc::channel();
-        let end = Instant::now() + vm::BOOT_PATIENCE;
+        let is_debian = record.backend.is_debian();
+        let timeout = if is_debian { vm::debian::TIMEOUT } else { vm::BOOT_PATIENCE };
+        let end = Instant::now() + timeout;
         for name in names {
             let (init, name, told) = (running(record.node(name)?)?, name.clone(), told.clone());
+            let lab = Self { name: self.name.clone(), directory: self.directory.clone(), owned: false };
             // This thread is not joined: it ends with the machine.
             thread::spawn(move || {
-                let booted = order_within(init, "booted", vm::BOOT_PATIENCE);
+                let booted = order_within(init, "booted", timeout).and_then(|booted| match is_debian {
+                    true => Ok(format!("{booted}; systemd is {}", vm::debian::finish_boot(&lab, &name)?)),
+                    false => Ok(booted),
+                });
                 let _ = told.send((name, booted));
             });
         }
@@ -217,7 +235,7 @@ impl Lab {
                     left -= 1;
                 }
                 Err(RecvTimeoutError::Timeout) if Instant::now() < end => {}
-                Err(_) => bail!("machines have not booted within {:?}", vm::BOOT_PATIENCE),
+                Err(_) => bail!("machines have not booted within {timeout:?}"),
             }
         }
         Ok(())

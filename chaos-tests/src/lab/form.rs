@@ -15,7 +15,7 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 
 use super::{
-    Lab, Options, PATIENCE, Progress, Ran,
+    Backend, Lab, Options, PATIENCE, Progress, Ran,
     machine::SOCKET,
     orders::{order, tail},
     running, vm,
@@ -156,11 +156,19 @@ impl Lab {
     }
 
     fn run(&self, node: &str, words: &[&str]) -> Result<String> {
-        let ran = self.node(node).call(words, COMMAND).and_then(Ran::ok);
-        ran.with_context(|| self.last_words(node))
+        let ran = match self.backend()?.is_debian() {
+            // `init` and `join` install and start the daemon, so they have to run in the node.
+            true => self.node(node).rswarm_within(words, vm::debian::TIMEOUT),
+            false => self.node(node).call(words, COMMAND),
+        };
+        ran.and_then(Ran::ok).with_context(|| self.last_words(node))
     }
 
     pub(super) fn await_daemon(&self, name: &str, interrupted: &AtomicBool) -> Result<()> {
+        if self.backend()?.is_debian() {
+            // Its daemon does not run before `init` or `join`.
+            return Ok(());
+        }
         let init = running(self.record()?.node(name)?)?;
         let socket = format!("/proc/{}/root{SOCKET}", init.pid);
         let is_vm = self.record()?.backend.is_vm();
@@ -185,7 +193,10 @@ impl Lab {
 
     /// The end of a daemon's log, for an error: the log itself is removed with the lab.
     fn last_words(&self, node: &str) -> String {
-        let log = tail(&self.node(node).log(), 15);
+        let log = match self.backend().is_ok_and(Backend::is_debian) {
+            true => self.node(node).journal(15).unwrap_or_else(|error| format!("{error:#}")),
+            false => tail(&self.node(node).log(), 15),
+        };
         if log.is_empty() {
             format!("{node}'s log is empty")
         } else {

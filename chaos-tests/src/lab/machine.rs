@@ -67,6 +67,9 @@ pub(super) const CLOCK_FILE: &str = "clock";
 /// The directory that holds `rswarm`, inside the node.
 const BIN: &str = "/run/lab/bin";
 
+/// The search path of root on an ordinary system.
+pub(super) const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
 /// The namespaces of a node. It has no control group namespace, because the daemon is given the path of its
 /// containers' groups.
 const NAMESPACES: CloneFlags = CloneFlags::CLONE_NEWNS
@@ -91,6 +94,8 @@ pub fn dispatch() -> Option<ExitCode> {
         SWITCH => switch(&arguments),
         ENTER => enter(&arguments),
         vm::agent::AGENT => vm::agent::serve(),
+        vm::debian::guest::GUEST => vm::debian::guest::serve(),
+        vm::debian::network::PRIVATE => vm::debian::network::hold(&arguments),
         disks::FILL => disks::obey(&arguments),
         status::CONTAINERS => status::tell_containers(),
         rootless::GROUND => rootless::hold_ground(&arguments),
@@ -144,7 +149,7 @@ fn init(arguments: &[OsString]) -> Result<ExitCode> {
 
 /// Closes the files inherited from the caller: a lock among them must not be held for as long as the lab
 /// exists.
-fn close_inherited() -> Result<()> {
+pub(super) fn close_inherited() -> Result<()> {
     let open = fs::read_dir("/proc/self/fd").context("cannot list open files")?;
     let numbers = open.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
     // Collected first: the descriptor of this listing is among them, and closed by then.
@@ -447,7 +452,7 @@ pub(super) fn kept_environment() -> Vec<(String, String)> {
 /// The environment of programs in a node: empty, apart from the variables that control rswarm.
 pub(super) fn environment() -> Vec<(OsString, OsString)> {
     let kept = kept_environment().into_iter().map(|(name, value)| (name.into(), value.into()));
-    let path = format!("{BIN}:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin");
+    let path = format!("{BIN}:{SYSTEM_PATH}");
     kept.chain([
         ("PATH".into(), path.into()),
         ("HOME".into(), "/root".into()),

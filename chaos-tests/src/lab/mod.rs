@@ -30,6 +30,7 @@ pub mod vm;
 mod wire;
 
 use std::{
+    collections::BTreeSet,
     fs,
     os::unix::{ffi::OsStrExt, fs::MetadataExt},
     path::{Path, PathBuf},
@@ -37,7 +38,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use nix::fcntl::Flock;
 
 pub use archive::saved_name;
@@ -52,7 +53,7 @@ pub use record::{Capacity, Cut, NODES_MAX, Subnet, Worse, base_directory};
 use record::{NodeRecord, Record};
 pub use remove::traces;
 pub use status::{NodeStatus, Power, Status, containers_among};
-pub use vm::Backend;
+pub use vm::{Backend, debian::HostService};
 
 /// Time for a process to die, a node to boot, or a daemon to obey.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -77,6 +78,10 @@ pub struct Options {
     pub capacities: Vec<(Option<String>, Capacity)>,
     /// The kind of the nodes.
     pub backend: Backend,
+    /// The services that Debian nodes enable, on one node or, without a name, on all nodes.
+    pub services: Vec<(Option<String>, HostService)>,
+    /// Whether the nodes form a cluster. If not, `rswarm init` and `rswarm join` are left to the caller.
+    pub forms_cluster: bool,
     /// The `rswarm` binary. It must call [`dispatch`] first of all.
     pub program: PathBuf,
     /// The directory that holds labs; not below `/run`, `/proc`, `/sys` or `/dev`.
@@ -98,6 +103,8 @@ impl Options {
             disks: Vec::new(),
             capacities: Vec::new(),
             backend: Backend::default(),
+            services: Vec::new(),
+            forms_cluster: true,
             program: program.into(),
             base: base_directory(),
             daemon_command: None,
@@ -110,6 +117,40 @@ impl Options {
 
     fn capacity_of(&self, name: &str) -> Option<Capacity> {
         said_of(&self.capacities, name)
+    }
+
+    fn services_of(&self, name: &str) -> BTreeSet<HostService> {
+        let own = self.services.iter().filter(|(node, _)| node.as_deref().is_none_or(|node| node == name));
+        own.map(|(_, service)| *service).collect()
+    }
+
+    /// Rejects the settings that the kind of nodes does not support.
+    fn check_backend(&self) -> Result<()> {
+        if !self.backend.is_debian() {
+            ensure!(
+                self.services.is_empty(),
+                "--enable needs Debian nodes: add --backend vm --distro debian"
+            );
+            return Ok(());
+        }
+        ensure!(
+            self.disks.is_empty(),
+            "Debian nodes do not support --disk; `rswarm lab disk --full` fills one"
+        );
+        ensure!(
+            self.capacities.is_empty(),
+            "Debian nodes do not support --capacity; --memory sets their size"
+        );
+        ensure!(
+            self.daemon_command.is_none(),
+            "Debian nodes cannot run another command in place of the daemon"
+        );
+        for name in (1..=self.nodes).map(|number| format!("n{number}")) {
+            let firewalls =
+                self.services_of(&name).into_iter().filter(|service| *service != HostService::Docker);
+            ensure!(firewalls.count() <= 1, "{name} can enable only one of ufw, firewalld and nftables");
+        }
+        Ok(())
     }
 
     fn check(&self) -> Result<()> {
@@ -125,11 +166,12 @@ impl Options {
         }
         let disks = self.disks.iter().filter_map(|(node, _)| node.as_ref());
         let capacities = self.capacities.iter().filter_map(|(node, _)| node.as_ref());
-        for node in self.labels.iter().map(|(node, _)| node).chain(disks).chain(capacities) {
+        let services = self.services.iter().filter_map(|(node, _)| node.as_ref());
+        for node in self.labels.iter().map(|(node, _)| node).chain(disks).chain(capacities).chain(services) {
             let number = node.strip_prefix('n').and_then(|number| number.parse().ok());
             if !number.is_some_and(|number| (1..=self.nodes).contains(&number)) {
                 bail!(
-                    "there will be no node \"{node}\" to give a label, a disk or a capacity; they are n1 to n{}",
+                    "there will be no node \"{node}\" to give a label, disk, capacity or service; they are n1 to n{}",
                     self.nodes
                 );
             }
@@ -148,6 +190,7 @@ impl Options {
                 );
             }
         }
+        self.check_backend()?;
         require_root()?;
         self.backend.check()
     }
@@ -207,7 +250,7 @@ impl Lab {
         lab.owned = true;
         lab.build(options, progress, interrupted)?;
         drop(lock);
-        if options.daemon_command.is_none() {
+        if options.forms_cluster && options.daemon_command.is_none() {
             lab.form(progress, interrupted)?;
             lab.label(options)?;
         }

@@ -16,7 +16,11 @@ use anyhow::{Context, Result, bail};
 use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
 
-use super::{links::Link, process::Process, vm::Backend};
+use super::{
+    links::Link,
+    process::Process,
+    vm::{Backend, debian::HostService},
+};
 
 /// Raised when a program can no longer read the records of older ones.
 const FORMAT: u32 = 1;
@@ -48,6 +52,9 @@ pub(super) struct Record {
     /// The kind of the nodes.
     #[serde(default)]
     pub backend: Backend,
+    /// The process that holds the private network of Debian nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub private_network: Option<Process>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -62,6 +69,9 @@ pub(super) struct NodeRecord {
     /// The capacity that it reports, if that is not this machine's.
     #[serde(default)]
     pub capacity: Option<Capacity>,
+    /// The services that a Debian node enables on its first boot.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub services: BTreeSet<HostService>,
     /// Its first process, from power on to power off.
     pub init: Option<Process>,
     /// How often it was switched on.
@@ -171,6 +181,7 @@ impl Record {
         if record.boot != boot()? {
             record.boot = boot()?;
             record.switch = None;
+            record.private_network = None;
             record.nodes.iter_mut().for_each(|node| node.init = None);
         }
         Ok(Some(record))

@@ -9,7 +9,7 @@ use super::{
     Lab, PATIENCE, disks, machine,
     process::{self, Process},
     record::Record,
-    rootless, wire,
+    rootless, vm, wire,
 };
 
 impl Lab {
@@ -39,7 +39,7 @@ impl Lab {
             record.switch.into_iter().chain(record.nodes.iter().filter_map(|node| node.init))
         });
         let directory = self.directory.as_os_str().as_bytes();
-        let found = [machine::SWITCH, machine::INIT, machine::ENTER]
+        let found = [machine::SWITCH, machine::INIT, machine::ENTER, vm::debian::network::PRIVATE]
             .map(|command| process::with_arguments(&[command.as_bytes(), directory]));
         for switch in &found[0] {
             // A switch that has ended in the meantime has taken its cable along. In a user namespace both ends

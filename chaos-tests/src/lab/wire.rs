@@ -210,7 +210,7 @@ pub(super) fn pass(switch: Process, ports: &[Port], passing: &Passing<'_>, subne
 
 /// Runs `work` with the links of a namespace, on a thread of its own, because the caller may be inside a
 /// runtime already.
-fn on_links<T, W, F>(namespace: &Netns, work: W) -> Result<T>
+pub(super) fn on_links<T, W, F>(namespace: &Netns, work: W) -> Result<T>
 where
     T: Send,
     W: FnOnce(Links) -> F + Send,
@@ -230,7 +230,7 @@ fn here() -> Result<Netns> {
     Ok(Netns::current()?)
 }
 
-fn network_of(process: Process) -> Result<Netns> {
+pub(super) fn network_of(process: Process) -> Result<Netns> {
     let namespace = Netns::open(Path::new(&format!("/proc/{}/ns/net", process.pid)))?;
     if !process.is_alive() {
         return Err(anyhow!("process {} has ended, and its network with it", process.pid));

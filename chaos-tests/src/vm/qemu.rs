@@ -181,7 +181,7 @@ pub(crate) fn option(path: &Path) -> String {
     path.display().to_string().replace(',', ",,")
 }
 
-/// Starts the emulator; returns it, and the lines of its console.
+/// Starts a command, such as the emulator; returns its process and the lines of its output.
 pub(crate) fn start(mut command: Command) -> Result<(Child, mpsc::Receiver<String>)> {
     let (reader, writer) = std::io::pipe().context("cannot make a pipe")?;
     let child = command
@@ -189,7 +189,7 @@ pub(crate) fn start(mut command: Command) -> Result<(Child, mpsc::Receiver<Strin
         .stdout(writer.try_clone().context("cannot share a pipe")?)
         .stderr(writer)
         .spawn()
-        .with_context(|| format!("cannot run {PROGRAM}"))?;
+        .with_context(|| format!("cannot run {}", command.get_program().display()))?;
     // The command holds ends of the pipe, so that its end would never be seen.
     drop(command);
     let (lines, heard) = mpsc::channel();

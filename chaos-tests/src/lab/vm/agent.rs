@@ -5,6 +5,7 @@
 //! requested socket, or to a command: then it consists of pieces, each behind its kind and length.
 
 use std::{
+    ffi::OsString,
     io::{ErrorKind, Read, Write},
     net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream},
     os::{
@@ -147,20 +148,28 @@ pub(super) fn join(one: impl Stream, other: impl Stream) -> Result<()> {
 pub(in crate::lab) fn serve() -> Result<ExitCode> {
     let key = std::env::var(KEY).context("no key was given")?;
     let socket = std::io::stdin().as_fd().try_clone_to_owned().context("no socket was given")?;
-    let listener = TcpListener::from(socket);
+    accept(&TcpListener::from(socket), &key, &environment())
+}
+
+/// Serves clients until the process ends. Their commands run with `environment`.
+pub(super) fn accept(
+    listener: &TcpListener,
+    key: &str,
+    environment: &[(OsString, OsString)],
+) -> Result<ExitCode> {
     loop {
         let (stream, _) = listener.accept().context("cannot accept connections")?;
-        let key = key.clone();
+        let (key, environment) = (key.to_owned(), environment.to_vec());
         // An error ends only its own connection.
         thread::spawn(move || {
-            if let Err(error) = answer(stream, &key) {
+            if let Err(error) = answer(stream, &key, &environment) {
                 eprintln!("{AGENT}: {error:#}");
             }
         });
     }
 }
 
-fn answer(stream: TcpStream, key: &str) -> Result<()> {
+fn answer(stream: TcpStream, key: &str, environment: &[(OsString, OsString)]) -> Result<()> {
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(PATIENCE))?;
     // Read byte by byte, because everything after the two lines belongs to the request.
@@ -170,7 +179,7 @@ fn answer(stream: TcpStream, key: &str) -> Result<()> {
     match serde_json::from_str(&request).context("no such request")? {
         Request::Orders => join(stream, UnixStream::connect(ORDERS)?),
         Request::Daemon => join(stream, UnixStream::connect(SOCKET)?),
-        Request::Run(words) => run(&stream, &words),
+        Request::Run(words) => run(&stream, &words, environment),
         Request::Reach(address, millis) => {
             let reached = crate::lab::node::reach(address, Duration::from_millis(millis));
             let word = match reached {
@@ -197,10 +206,15 @@ pub(super) fn line(mut from: impl Read) -> Result<String> {
     }
 }
 
-fn run(stream: &TcpStream, words: &[String]) -> Result<()> {
+fn run(stream: &TcpStream, words: &[String], environment: &[(OsString, OsString)]) -> Result<()> {
     let [program, arguments @ ..] = words else { bail!("an empty command") };
     let mut command = Command::new(program);
-    command.args(arguments).env_clear().envs(environment()).current_dir("/root").process_group(0);
+    command
+        .args(arguments)
+        .env_clear()
+        .envs(environment.iter().cloned())
+        .current_dir("/root")
+        .process_group(0);
     let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
     let mut child = match spawned {
         Ok(child) => child,
@@ -348,7 +362,7 @@ mod tests {
             for _ in 0..3 {
                 send(&stream, Kind::Input, b"something").unwrap();
             }
-            let server = thread::spawn(move || answer(listener.accept().unwrap().0, "key"));
+            let server = thread::spawn(move || answer(listener.accept().unwrap().0, "key", &environment()));
             let ended = loop {
                 let (kind, piece) = receive(&stream).unwrap();
                 if kind == Kind::Ended {
@@ -374,7 +388,7 @@ mod tests {
             said
         });
         let (stream, _) = listener.accept().unwrap();
-        assert!(answer(stream, "key").is_err());
+        assert!(answer(stream, "key", &[]).is_err());
         assert_eq!(asked.join().unwrap(), "");
     }
 }

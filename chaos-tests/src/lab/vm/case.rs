@@ -6,7 +6,7 @@ use std::{
     collections::BTreeMap,
     fs::{self, File},
     io::{BufRead, BufReader, Read, Write},
-    net::{Shutdown, TcpStream},
+    net::{Ipv4Addr, Shutdown, TcpStream},
     ops::ControlFlow,
     os::{
         fd::OwnedFd,
@@ -19,7 +19,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use nix::{
     mount::{MsFlags, mount},
     sched::{CloneFlags, setns, unshare},
@@ -28,8 +28,9 @@ use rswarm_netoverlay::device::{netns::Netns, tun};
 use serde_json::json;
 
 use super::{
-    Backend, DOOR,
+    DOOR,
     agent::{self, Request},
+    debian::network,
     emulator::{DISK, FACTS, MONITOR, Parts, break_disk},
     inside::{Facts, READY},
     monitor,
@@ -48,6 +49,8 @@ use crate::{
 const PATIENCE: Duration = Duration::from_secs(20);
 /// The machine's facts fill a disk of this size, in bytes.
 const FACTS_LEN: usize = 128 << 10;
+/// The kernel's last message before a reboot.
+const REBOOTING: &str = "reboot: Restarting system";
 
 /// Boots a machine, and stays until it is off.
 pub(in crate::lab) fn hold(
@@ -56,9 +59,11 @@ pub(in crate::lab) fn hold(
     node: &NodeRecord,
     groups: &Groups,
 ) -> Result<ExitCode> {
-    let Backend::Vm { memory_mib } = record.backend else { bail!("this lab has no machines") };
+    let memory_mib = record.backend.memory_mib().context("this lab has no machines")?;
     let subnet = record.subnet.context("the lab has no network yet")?;
     let switch = record.switch.context("the lab has no switch yet")?;
+    let is_debian = record.backend.is_debian();
+    let private = is_debian.then(|| network::private_namespace(record)).transpose()?;
     leave_caller()?;
     groups.enter()?;
     let network = File::open(format!("/proc/{}/ns/net", switch.pid)).context("the switch is gone")?;
@@ -81,12 +86,16 @@ pub(in crate::lab) fn hold(
         environment: kept_environment(),
     };
     write_facts(&facts)?;
-    let cable = lay_cable(&node.name)?;
+    let mut cables = vec![open_tap(&Netns::current()?, &node.name)?];
+    if let Some(private) = private {
+        cables.extend(network::plug(&private, &node.name)?);
+    }
     let listen = |path| UnixListener::bind(path).with_context(|| format!("cannot listen on {path}"));
     let doors = [(ORDERS, listen(ORDERS)?), (SOCKET, listen(SOCKET)?), (DOOR, listen(DOOR)?)];
     announce_ready()?;
     let case = Arc::new(Case {
         own: own.clone(),
+        agent_address: if is_debian { network::AGENT_ADDRESS } else { facts.address },
         facts,
         calls: Mutex::default(),
         state: Mutex::default(),
@@ -98,7 +107,7 @@ pub(in crate::lab) fn hold(
         thread::spawn(move || case.serve(path, &listener));
     }
     let pid = &case.emulator;
-    let parts = Parts { lab: directory, own: &own, memory_mib, number: node.number, cable, pid };
+    let parts = Parts { lab: directory, own: &own, memory_mib, is_debian, number: node.number, cables, pid };
     parts.run(&mut |line, accelerated| case.hear(line, accelerated))?;
     eprintln!("the machine is off");
     Ok(ExitCode::SUCCESS)
@@ -133,15 +142,16 @@ fn write_facts(facts: &Facts) -> Result<()> {
     fs::write(FACTS, text).with_context(|| format!("cannot write {FACTS}"))
 }
 
-/// Makes the machine's network device, whose other end is the switch's port.
-fn lay_cable(port: &str) -> Result<OwnedFd> {
+/// Creates the host's end of one of the machine's network devices.
+pub(super) fn open_tap(namespace: &Netns, name: &str) -> Result<OwnedFd> {
     let options = tun::Options { persist: false, offload: false, ethernet: true, ..tun::Options::default() };
-    tun::open(&Netns::current()?, port, options)?.pop().context("a device has a queue")
+    tun::open(namespace, name, options)?.pop().context("a device has a queue")
 }
 
 struct Case {
     own: PathBuf,
     facts: Facts,
+    agent_address: Ipv4Addr,
     /// Open connections to the machine, and the number of the next one.
     calls: Mutex<(u64, BTreeMap<u64, TcpStream>)>,
     state: Mutex<State>,
@@ -154,11 +164,19 @@ struct State {
     /// How long the machine took to boot, once it is up, and whether its processor is KVM's.
     up: Option<(Duration, bool)>,
     is_paused: bool,
+    /// How often the machine has rebooted or was reset.
+    reboots: u64,
+}
+
+impl State {
+    fn restart(&mut self) {
+        *self = Self { reboots: self.reboots + 1, ..Self::default() };
+    }
 }
 
 impl Default for State {
     fn default() -> Self {
-        Self { began: Instant::now(), up: None, is_paused: false }
+        Self { began: Instant::now(), up: None, is_paused: false, reboots: 0 }
     }
 }
 
@@ -173,6 +191,13 @@ impl Case {
         match line {
             UP => state.up = None,
             READY => state.up = Some((state.began.elapsed(), accelerated)),
+            _ if line.ends_with(REBOOTING) => {
+                state.restart();
+                self.hang_up();
+                if let Err(error) = self.refresh_facts() {
+                    eprintln!("{error:#}");
+                }
+            }
             // A machine that panics during its boot would stay like that for ever. After the boot it does
             // stay, as real machines do.
             _ if state.up.is_none() && line.contains("Kernel panic") => return ControlFlow::Break(()),
@@ -180,6 +205,11 @@ impl Case {
         }
         self.changed.notify_all();
         ControlFlow::Continue(())
+    }
+
+    /// Gives the next boot the current clock offset.
+    fn refresh_facts(&self) -> Result<()> {
+        write_facts(&Facts { clock_ms: clock_of(&self.own), ..self.facts.clone() })
     }
 
     fn serve(self: Arc<Self>, path: &str, listener: &UnixListener) {
@@ -204,7 +234,7 @@ impl Case {
 
     fn call(&self, request: &str) -> Result<TcpStream> {
         ensure!(self.state().up.is_some(), "the machine is still booting");
-        agent::call(self.facts.address, &self.facts.key, request, PATIENCE)
+        agent::call(self.agent_address, &self.facts.key, request, PATIENCE)
             .context("the machine does not answer")
     }
 
@@ -248,6 +278,7 @@ impl Case {
         let ask = |command: &str, arguments| monitor::ask(Path::new(MONITOR), command, &arguments);
         match order.split(' ').collect::<Vec<_>>()[..] {
             ["booted"] => Ok(self.wait_until_up()),
+            ["reboots"] => Ok(self.state().reboots.to_string()),
             ["power"] => Ok(if self.state().is_paused { "paused" } else { "on" }.into()),
             ["pause"] => {
                 ask("stop", json!({}))?;
@@ -260,8 +291,8 @@ impl Case {
                 Ok("on".into())
             }
             ["reset"] => {
-                *self.state() = State::default();
-                write_facts(&Facts { clock_ms: clock_of(&self.own), ..self.facts.clone() })?;
+                self.state().restart();
+                self.refresh_facts()?;
                 ask("system_reset", json!({}))?;
                 self.hang_up();
                 ask("cont", json!({}))?;

@@ -24,7 +24,7 @@ use rustix::{
     process::{Pid, Resource, Rlimit},
 };
 
-use super::{CONSOLE, DISK_FILE, NO_KVM, image_for};
+use super::{CONSOLE, DISK_FILE, NO_KVM, debian, image_for};
 use crate::vm::{
     Kernel,
     qemu::{self, KVM_PATIENCE},
@@ -45,9 +45,11 @@ pub(super) struct Parts<'a> {
     /// The node's directory.
     pub own: &'a Path,
     pub memory_mib: u32,
+    pub is_debian: bool,
     /// The last byte of its hardware address.
     pub number: u8,
-    pub cable: OwnedFd,
+    /// The TAP devices behind its network interfaces, in their order.
+    pub cables: Vec<OwnedFd>,
     /// Receives the emulator's process id.
     pub pid: &'a AtomicI32,
 }
@@ -116,30 +118,21 @@ impl Parts<'_> {
     }
 
     fn start(&self, accelerated: bool) -> Result<(Child, mpsc::Receiver<String>)> {
-        let kernel = Kernel::find()?;
-        fcntl_setfd(&self.cable, FdFlags::empty()).context("cannot hand the cable on")?;
         let mut command = Command::new(qemu::PROGRAM);
         command
             .args(["-nodefaults", "-no-user-config", "-display", "none", "-serial", "stdio"])
-            .args(qemu::processor(accelerated))
             .args(["-m", &self.memory_mib.to_string(), "-smp", "1"])
-            .args(["-qmp", &format!("unix:{MONITOR},server=on,wait=off")])
-            .arg("-kernel")
-            .arg(&kernel.image)
-            .arg("-initrd")
-            .arg(image_for(self.lab, &kernel));
-        command.args(["-append", &format!("console=ttyS0 quiet {}", qemu::parameters(accelerated))]);
-        // Data that the machine has flushed is on this host's disk; the rest may be lost with its memory.
-        let disk = qemu::option(&self.own.join(DISK_FILE));
-        command.args(["-drive", &format!("id={DISK},file={disk},format=raw,if=virtio,cache=writeback")]);
-        command.args(["-drive", &format!("file={FACTS},format=raw,if=virtio,readonly=on")]);
-        let cable = self.cable.as_raw_fd();
-        command.args(["-netdev", &format!("tap,id=cable,fd={cable}")]);
-        let address = format!("52:54:00:72:73:{:02x}", self.number);
-        command.args(["-device", &format!("virtio-net-pci,netdev=cable,mac={address},romfile=")]);
-        let log = qemu::option(&self.own.join("daemon.log"));
-        command.args(["-chardev", &format!("file,id=log,path={log},append=on")]);
-        command.args(["-device", "virtio-serial-pci", "-device", "virtserialport,chardev=log,name=log"]);
+            .args(["-qmp", &format!("unix:{MONITOR},server=on,wait=off")]);
+        match self.is_debian {
+            true => self.boot_debian(&mut command, accelerated),
+            false => self.boot_initramfs(&mut command, accelerated)?,
+        }
+        for (index, cable) in self.cables.iter().enumerate() {
+            fcntl_setfd(cable, FdFlags::empty()).context("cannot hand the cable on")?;
+            command.args(["-netdev", &format!("tap,id=cable{index},fd={}", cable.as_raw_fd())]);
+            let address = format!("52:54:00:72:{:02x}:{:02x}", 0x73 + index, self.number);
+            command.args(["-device", &format!("virtio-net-pci,netdev=cable{index},mac={address},romfile=")]);
+        }
         // A write beyond the limit fails, and does not kill the emulator.
         let ignore = || {
             // SAFETY: ignoring a signal runs no handler.
@@ -150,5 +143,40 @@ impl Parts<'_> {
         let (child, heard) = qemu::start(command)?;
         self.pid.store(child.id().cast_signed(), Ordering::Relaxed);
         Ok((child, heard))
+    }
+
+    /// Adds the arguments of a machine that runs from its initramfs.
+    fn boot_initramfs(&self, command: &mut Command, accelerated: bool) -> Result<()> {
+        let kernel = Kernel::find()?;
+        command.args(qemu::processor(accelerated));
+        command.arg("-kernel").arg(&kernel.image).arg("-initrd").arg(image_for(self.lab, &kernel));
+        command.args(["-append", &format!("console=ttyS0 quiet {}", qemu::parameters(accelerated))]);
+        self.add_disks(command, DISK_FILE, "raw");
+        let log = qemu::option(&self.own.join("daemon.log"));
+        command.args(["-chardev", &format!("file,id=log,path={log},append=on")]);
+        command.args(["-device", "virtio-serial-pci", "-device", "virtserialport,chardev=log,name=log"]);
+        Ok(())
+    }
+
+    /// Adds the arguments of a machine that boots Debian from its disk.
+    fn boot_debian(&self, command: &mut Command, accelerated: bool) {
+        let [accel, accelerator, cpu, model] = qemu::processor(accelerated);
+        // This model has AES-NI but no AVX and no five-level paging, which are slow to emulate.
+        command.args([accel, accelerator, cpu, if accelerated { model } else { "Westmere,+rdrand" }]);
+        command.arg("-kernel").arg(self.lab.join(debian::KERNEL));
+        command.arg("-initrd").arg(self.lab.join(debian::INITRD));
+        let parameters = [debian::KERNEL_PARAMETERS, qemu::parameters(accelerated)].join(" ");
+        command.args(["-append", &format!("console=ttyS0 quiet {parameters}")]);
+        self.add_disks(command, debian::OVERLAY, "qcow2");
+        let tools = qemu::option(&self.lab.join(debian::TOOLS));
+        command.args(["-drive", &format!("file={tools},format=raw,if=virtio,readonly=on")]);
+    }
+
+    /// Adds the machine's own disk as `vda` and its facts as `vdb`.
+    fn add_disks(&self, command: &mut Command, file: &str, format: &str) {
+        // Data that the machine has flushed is on this host's disk; the rest may be lost with its memory.
+        let disk = qemu::option(&self.own.join(file));
+        command.args(["-drive", &format!("id={DISK},file={disk},format={format},if=virtio,cache=writeback")]);
+        command.args(["-drive", &format!("file={FACTS},format=raw,if=virtio,readonly=on")]);
     }
 }

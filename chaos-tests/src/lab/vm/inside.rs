@@ -140,7 +140,7 @@ fn is_emulated() -> bool {
     false
 }
 
-fn facts() -> Result<Facts> {
+pub(super) fn facts() -> Result<Facts> {
     let mut text = String::new();
     File::open(awaited(FACTS)?)?.take(1 << 20).read_to_string(&mut text).context("cannot read what I am")?;
     serde_json::from_str(text.trim_end()).context("cannot understand what I am")

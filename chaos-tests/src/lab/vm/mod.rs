@@ -8,6 +8,7 @@
 
 pub(super) mod agent;
 mod case;
+pub mod debian;
 mod emulator;
 pub(super) mod enter;
 pub(super) mod inside;
@@ -65,24 +66,42 @@ pub enum Backend {
         /// The memory of each, in MiB.
         memory_mib: u32,
     },
+    /// Machines that boot Debian with systemd.
+    Debian {
+        /// The memory of each, in MiB.
+        memory_mib: u32,
+    },
 }
 
 impl Backend {
     /// Whether nodes are machines with a kernel of their own.
     pub fn is_vm(self) -> bool {
-        matches!(self, Self::Vm { .. })
+        self != Self::Namespaces
+    }
+
+    /// Whether nodes are machines that boot Debian.
+    pub fn is_debian(self) -> bool {
+        matches!(self, Self::Debian { .. })
+    }
+
+    fn memory_mib(self) -> Option<u32> {
+        match self {
+            Self::Namespaces => None,
+            Self::Vm { memory_mib } | Self::Debian { memory_mib } => Some(memory_mib),
+        }
     }
 
     /// Whether such nodes can be made here.
     pub(super) fn check(self) -> Result<()> {
-        let Self::Vm { memory_mib } = self else { return Ok(()) };
-        if memory_mib < MEMORY_MIN {
-            bail!("a machine cannot boot with {memory_mib} MiB of memory; {MEMORY_MIN} is the least");
+        let Some(memory_mib) = self.memory_mib() else { return Ok(()) };
+        let least = if self.is_debian() { debian::MEMORY_MIN } else { MEMORY_MIN };
+        if memory_mib < least {
+            bail!("a machine cannot boot with {memory_mib} MiB of memory; {least} is the least");
         }
         if super::rootless::is_inside() {
             bail!("machines with a kernel of their own are root's only: use sudo, or leave out --backend vm");
         }
-        match missing() {
+        match if self.is_debian() { debian::missing() } else { missing() } {
             Some(why) => bail!("{why}"),
             None => Ok(()),
         }
@@ -98,7 +117,7 @@ pub(super) fn is_emulated(directory: &Path) -> bool {
 pub fn missing() -> Option<String> {
     let kernel = Kernel::find().err().map(|_| ("a kernel with its modules", "linux-image-cloud-amd64"));
     let emulator = qemu::missing().map(|_| (qemu::PROGRAM, "qemu-system-x86"));
-    let formatter = mke2fs().is_none().then_some(("mke2fs", "e2fsprogs"));
+    let formatter = find_tool("mke2fs").is_none().then_some(("mke2fs", "e2fsprogs"));
     if !cfg!(target_arch = "x86_64") {
         return qemu::missing();
     }
@@ -116,10 +135,12 @@ pub fn missing() -> Option<String> {
 
 /// Makes the image that the lab's machines boot from, unless there is one newer than the program.
 pub(super) fn prepare_lab(directory: &Path, record: &Record) -> Result<()> {
+    if record.backend.is_debian() {
+        return debian::prepare_lab(directory, record);
+    }
     let kernel = Kernel::find()?;
     let (path, draft) = (image_for(directory, &kernel), directory.join("initramfs.new"));
-    let changed = |path: &Path| fs::metadata(path).and_then(|metadata| metadata.modified()).ok();
-    if changed(&path).is_some_and(|made| changed(&record.program).is_some_and(|program| program < made)) {
+    if is_newer(&path, &record.program) {
         return Ok(());
     }
     let contents = image::Contents {
@@ -133,13 +154,22 @@ pub(super) fn prepare_lab(directory: &Path, record: &Record) -> Result<()> {
     fs::rename(&draft, &path).with_context(|| format!("cannot write {}", path.display()))
 }
 
+/// Whether both files exist and the first was modified later.
+fn is_newer(path: &Path, than: &Path) -> bool {
+    let modified = |path: &Path| fs::metadata(path).and_then(|metadata| metadata.modified()).ok();
+    modified(path).zip(modified(than)).is_some_and(|(one, other)| one > other)
+}
+
 /// The image that a lab's machines boot from, in its directory. It holds modules of one kernel.
 fn image_for(directory: &Path, kernel: &Kernel) -> PathBuf {
     directory.join(format!("initramfs-{}", kernel.release))
 }
 
 /// Makes the disk of a machine, which survives a power cycle.
-pub(super) fn prepare_node(own: &Path, node: &NodeRecord) -> Result<()> {
+pub(super) fn prepare_node(own: &Path, node: &NodeRecord, backend: Backend) -> Result<()> {
+    if backend.is_debian() {
+        return debian::prepare_node(own);
+    }
     let path = own.join(DISK_FILE);
     if path.exists() {
         return Ok(());
@@ -147,7 +177,7 @@ pub(super) fn prepare_node(own: &Path, node: &NodeRecord) -> Result<()> {
     let draft = own.join("disk.new");
     let file = fs::File::create(&draft).with_context(|| format!("cannot create {}", draft.display()))?;
     file.set_len(node.disk.unwrap_or(DISK)).context("cannot make a disk of that size")?;
-    let program = mke2fs().context("mke2fs is gone; Debian's package is e2fsprogs")?;
+    let program = find_tool("mke2fs").context("mke2fs is gone; Debian's package is e2fsprogs")?;
     let made = Command::new(program)
         .args(["-q", "-F", "-t", "ext4", "-m", "0", "-E", "lazy_itable_init=1,lazy_journal_init=1,nodiscard"])
         .arg(&draft)
@@ -164,12 +194,12 @@ fn words_of(said: &[u8]) -> String {
     String::from_utf8_lossy(said).trim().to_owned()
 }
 
-/// The program that makes file systems. An ordinary user's path seldom includes it.
-fn mke2fs() -> Option<PathBuf> {
+/// Finds a program on the path or in the `sbin` directories, which an ordinary user's path seldom includes.
+fn find_tool(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let usual = ["/usr/sbin", "/sbin"].map(PathBuf::from);
     std::env::split_paths(&path)
         .chain(usual)
-        .map(|directory| directory.join("mke2fs"))
+        .map(|directory| directory.join(name))
         .find(|path| path.is_file())
 }

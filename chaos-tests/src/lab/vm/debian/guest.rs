@@ -1,0 +1,118 @@
+//! The guest agent of a Debian node. systemd runs it from the lab's read-only disk, so it does not depend on the
+//! binary that is installed in the node.
+
+use std::{
+    ffi::OsString,
+    fs::{self, File},
+    io::Write,
+    net::{Ipv4Addr, TcpListener},
+    os::{
+        fd::AsRawFd,
+        unix::net::{UnixListener, UnixStream},
+    },
+    process::{Command, ExitCode},
+    thread,
+};
+
+use anyhow::{Context, Result, anyhow, bail};
+use nix::sched::{CloneFlags, unshare};
+use rswarm_netoverlay::device::netns::Netns;
+use rtnetlink::packet_route::link::LinkAttribute;
+
+use super::{
+    network::{AGENT_ADDRESS, AGENT_PREFIX_LEN, set_link},
+    run,
+};
+use crate::{
+    lab::{
+        machine::{ORDERS, SOCKET, SYSTEM_PATH},
+        vm::{
+            agent,
+            inside::{self, READY, step_clock},
+        },
+        wire::on_links,
+    },
+    vm::qemu::UP,
+};
+
+/// `lab-guest`: runs the guest agent.
+pub(in crate::lab) const GUEST: &str = "lab-guest";
+/// The device of the agent link.
+const DEVICE: &str = "eth2";
+/// Exists once the agent has run in this boot.
+const RUN_DIRECTORY: &str = "/run/lab";
+
+/// Runs the hidden command [`GUEST`].
+pub(in crate::lab) fn serve() -> Result<ExitCode> {
+    anyhow::ensure!(
+        std::env::current_exe().is_ok_and(|path| path.starts_with("/opt/rswarm-lab")),
+        "this command only runs in a Debian node of a lab"
+    );
+    announce(UP)?;
+    let facts = inside::facts()?;
+    if fs::create_dir(RUN_DIRECTORY).is_ok() && facts.clock_ms != 0 {
+        step_clock(facts.clock_ms)?;
+    }
+    // An earlier agent of this boot may have left its socket.
+    let _ = fs::remove_file(ORDERS);
+    let orders = UnixListener::bind(ORDERS).with_context(|| format!("cannot listen on {ORDERS}"))?;
+    thread::spawn(move || {
+        for client in orders.incoming().flatten() {
+            let result = agent::line(&client).and_then(|order| execute(&order));
+            let response = result.unwrap_or_else(|error| format!("error: {error:#}"));
+            // A client that has disconnected needs no response.
+            let _ = writeln!(&client, "{}", response.replace('\n', " "));
+        }
+    });
+    let listener = listen()?;
+    let environment: Vec<(OsString, OsString)> = (facts.environment.into_iter())
+        .map(|(name, value)| (name.into(), value.into()))
+        .chain([("PATH".into(), SYSTEM_PATH.into()), ("HOME".into(), "/root".into())])
+        .collect();
+    announce(READY)?;
+    agent::accept(&listener, &facts.key, &environment)
+}
+
+/// Writes a line of its own to the console, which systemd writes to as well.
+fn announce(line: &str) -> Result<()> {
+    let console = File::options().write(true).open("/dev/console");
+    console
+        .and_then(|mut console| console.write_all(format!("\n{line}\n").as_bytes()))
+        .context("cannot write to the console")
+}
+
+/// Moves the agent link into a new network namespace, which the returned socket keeps alive.
+fn listen() -> Result<TcpListener> {
+    let isolated = thread::spawn(|| -> Result<_> {
+        unshare(CloneFlags::CLONE_NEWNET).context("cannot create a network namespace")?;
+        let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, agent::PORT)).context("cannot listen")?;
+        Ok((Netns::current()?, listener))
+    });
+    let (namespace, listener) = isolated.join().map_err(|_| anyhow!("the namespace thread panicked"))??;
+    let target = LinkAttribute::NetNsFd(namespace.as_raw_fd());
+    on_links(&Netns::current()?, async |links| set_link(&links, DEVICE, target).await)?;
+    on_links(&namespace, async |links| {
+        links.ensure_address(DEVICE, AGENT_ADDRESS.into(), AGENT_PREFIX_LEN).await?;
+        Ok(links.set_up(DEVICE).await?)
+    })?;
+    Ok(listener)
+}
+
+fn execute(order: &str) -> Result<String> {
+    match order.split_once(' ') {
+        None if order == "status" => daemon_status(),
+        Some(("clock", by_ms)) => {
+            step_clock(by_ms.parse().context("not a number of milliseconds")?).map(|()| "set".into())
+        }
+        _ => bail!("systemd manages the daemon of a Debian node: run systemctl with `rswarm lab exec`"),
+    }
+}
+
+fn daemon_status() -> Result<String> {
+    let pid = run(Command::new("systemctl").args(["show", "--value", "--property=MainPID", "rswarm"]))?;
+    Ok(match pid.trim() {
+        "0" if UnixStream::connect(SOCKET).is_ok() => "running, no unit".into(),
+        "0" => "not running".into(),
+        pid => format!("running {pid}"),
+    })
+}

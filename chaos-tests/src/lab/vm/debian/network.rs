@@ -1,0 +1,152 @@
+//! The additional networks of Debian nodes.
+//!
+//! The private network (`eth1`) is a bridge in a namespace of its own, together with a [`server`]. Nothing routes
+//! between it and the switch or this machine.
+//!
+//! The agent link (`eth2`) connects a node's case with its guest agent. Both ends are in namespaces of their own, so
+//! the node's firewall and routes neither see nor affect it.
+
+use std::{
+    ffi::OsString,
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    os::fd::OwnedFd,
+    path::Path,
+    process::ExitCode,
+    time::Duration,
+};
+
+use anyhow::{Context, Result, bail};
+use nix::sched::{CloneFlags, unshare};
+use rswarm_netoverlay::device::{
+    link::{Links, Route},
+    netns::Netns,
+};
+use rtnetlink::{
+    packet_core::{NLM_F_ACK, NLM_F_REQUEST, NetlinkMessage},
+    packet_route::{
+        RouteNetlinkMessage,
+        link::{LinkAttribute, LinkMessage},
+    },
+};
+
+use super::server;
+use crate::lab::{
+    Lab, connected, groups_of,
+    machine::{announce_ready, become_child, close_inherited, leave_caller},
+    node::reach,
+    record::Record,
+    vm::case::open_tap,
+    wire::{network_of, on_links},
+};
+
+/// `lab-private LAB_DIRECTORY`: holds the private network and runs its server until it is killed.
+pub(in crate::lab) const PRIVATE: &str = "lab-private";
+
+/// The address of the HTTP and DNS server on the private network.
+pub const PRIVATE_SERVER: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 5);
+const PRIVATE_SERVER_V6: Ipv6Addr = Ipv6Addr::new(0xfd00, 0x10, 0, 0, 0, 0, 0, 5);
+const BRIDGE: &str = "private";
+/// Without a fixed address, a bridge changes its own whenever a port comes or goes.
+const BRIDGE_MAC: [u8; 6] = [0x52, 0x54, 0, 0x72, 0, 5];
+
+/// The guest's end of the agent link.
+pub(in crate::lab::vm) const AGENT_ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 0, 2);
+const CASE_ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 0, 1);
+pub(super) const AGENT_PREFIX_LEN: u8 = 30;
+
+/// A node's addresses on the private network. The IPv6 address ends in the same digits as the IPv4 address.
+pub(super) fn private_addresses(number: u8) -> (Ipv4Addr, String) {
+    let last = 10 + number;
+    (Ipv4Addr::new(10, 0, 0, last), format!("fd00:10::{last}"))
+}
+
+/// Runs the hidden command [`PRIVATE`].
+pub(in crate::lab) fn hold(arguments: &[OsString]) -> Result<ExitCode> {
+    let [directory] = arguments else { bail!("usage: {PRIVATE} LAB_DIRECTORY") };
+    close_inherited()?;
+    leave_caller()?;
+    groups_of(Path::new(directory)).enter()?;
+    unshare(CloneFlags::CLONE_NEWNET).context("cannot create a network namespace")?;
+    if !become_child()? {
+        return Ok(ExitCode::SUCCESS);
+    }
+    let has_ipv6 = Path::new("/proc/sys/net/ipv6").exists();
+    on_links(&Netns::current()?, async |links| {
+        links.ensure_bridge(BRIDGE).await?;
+        set_link(&links, BRIDGE, LinkAttribute::Address(BRIDGE_MAC.into())).await?;
+        links.ensure_address(BRIDGE, PRIVATE_SERVER.into(), 16).await?;
+        if has_ipv6 {
+            let enable = format!("net/ipv6/conf/{BRIDGE}/disable_ipv6");
+            links.netns().set_sysctls(&[(&enable, "0")])?;
+            links.ensure_address(BRIDGE, PRIVATE_SERVER_V6.into(), 64).await?;
+        }
+        links.set_up("lo").await?;
+        Ok(links.set_up(BRIDGE).await?)
+    })?;
+    let server = server::Server::bind(has_ipv6)?;
+    announce_ready()?;
+    server.run()
+}
+
+/// The namespace of a lab's private network.
+pub(in crate::lab::vm) fn private_namespace(record: &Record) -> Result<Netns> {
+    network_of(record.private_network.context("the lab has no private network")?)
+}
+
+/// Creates the TAP devices of a node's `eth1` and `eth2`, and moves the calling thread into a new namespace with the
+/// agent link.
+pub(in crate::lab::vm) fn plug(private: &Netns, node: &str) -> Result<[OwnedFd; 2]> {
+    let private_tap = open_tap(private, node)?;
+    on_links(private, async |links| {
+        links.set_bridge(node, BRIDGE).await?;
+        Ok(links.set_up(node).await?)
+    })?;
+    unshare(CloneFlags::CLONE_NEWNET).context("cannot create a network namespace")?;
+    let own = Netns::current()?;
+    let agent_tap = open_tap(&own, node)?;
+    on_links(&own, async |links| {
+        // The kernel reports an unreachable guest through the loopback device.
+        links.set_up("lo").await?;
+        links.ensure_address(node, CASE_ADDRESS.into(), AGENT_PREFIX_LEN).await?;
+        Ok(links.set_up(node).await?)
+    })?;
+    Ok([private_tap, agent_tap])
+}
+
+/// Changes one attribute of a link.
+pub(super) async fn set_link(links: &Links, name: &str, attribute: LinkAttribute) -> Result<()> {
+    let mut link = LinkMessage::default();
+    link.header.index = links.get(name).await?.index;
+    link.attributes.push(attribute);
+    let mut message = NetlinkMessage::from(RouteNetlinkMessage::SetLink(link));
+    message.header.flags = NLM_F_REQUEST | NLM_F_ACK;
+    Ok(links.request(message, &format!("change link {name}")).await?)
+}
+
+impl Lab {
+    /// Whether a neighbor on a Debian node's public interface reaches the private server within `timeout` when it
+    /// uses the node as its gateway. The switch plays that neighbor.
+    pub fn routes_to_private_network(&self, name: &str, timeout: Duration) -> Result<bool> {
+        let record = self.record()?;
+        let number = record.node(name)?.number;
+        let (switch, subnet) = connected(&record)?;
+        let (switch, private) = (network_of(switch)?, private_namespace(&record)?);
+        let via = |to: Ipv4Addr, gateway: Ipv4Addr, device: &str| Route {
+            gateway: Some(gateway.into()),
+            onlink: true,
+            ..Route::direct(to.into(), 32, device)
+        };
+        let routes = [
+            (&switch, via(PRIVATE_SERVER, subnet.node(number), name)),
+            (&private, via(subnet.switch(), private_addresses(number).0, BRIDGE)),
+        ];
+        for (namespace, route) in &routes {
+            on_links(namespace, async |links| Ok(links.ensure_route(route).await?))?;
+        }
+        let reached = switch.run(|| reach(SocketAddr::from((PRIVATE_SERVER, server::HTTP_PORT)), timeout));
+        for (namespace, route) in &routes {
+            on_links(namespace, async |links| Ok(links.remove_route(route).await?))?;
+        }
+        reached?.with_context(|| format!("cannot connect to {PRIVATE_SERVER} through {name}"))
+    }
+}
