@@ -1,11 +1,10 @@
 //! `rswarm init`
 
 use super::node::AvailabilityArg;
-use super::start::ensure_daemon;
+use super::start::{DaemonOptions, ensure_daemon};
 use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
 use std::fmt::Write as _;
-use std::path::PathBuf;
 
 /// Start a cluster on this machine
 #[derive(Debug, clap::Args)]
@@ -25,14 +24,13 @@ pub struct Init {
     /// Whether this node may be given tasks
     #[arg(long, value_enum, default_value_t)]
     availability: AvailabilityArg,
-    /// State directory of the daemon, if this command starts it
-    #[arg(long, env = "RSWARM_STATE_DIR", value_name = "PATH")]
-    state_dir: Option<PathBuf>,
+    #[command(flatten)]
+    daemon: DaemonOptions,
 }
 
 impl Init {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let started = ensure_daemon(&cx.socket, self.state_dir.as_deref(), &mut cx.err)?;
+        let started = ensure_daemon(&cx.socket, &self.daemon, &mut cx.err)?;
         let request = pb::InitRequest {
             advertise_addr: self.advertise_addr.unwrap_or_default(),
             listen_addr: self.listen_addr,

@@ -1,10 +1,9 @@
 //! `rswarm join --token TOKEN ADDR:2377`
 
 use super::node::AvailabilityArg;
-use super::start::ensure_daemon;
+use super::start::{DaemonOptions, ensure_daemon};
 use crate::{Answered, Context, Failure, pb};
 use anyhow::{Context as _, Result};
-use std::path::PathBuf;
 
 /// Make this machine part of a cluster
 #[derive(Debug, clap::Args)]
@@ -24,15 +23,14 @@ pub struct Join {
     /// Whether this node may be given tasks
     #[arg(long, value_enum, default_value_t)]
     availability: AvailabilityArg,
-    /// State directory of the daemon, if this command starts it
-    #[arg(long, env = "RSWARM_STATE_DIR", value_name = "PATH")]
-    state_dir: Option<PathBuf>,
+    #[command(flatten)]
+    daemon: DaemonOptions,
 }
 
 impl Join {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         check_token(&self.token)?;
-        let started = ensure_daemon(&cx.socket, self.state_dir.as_deref(), &mut cx.err)?;
+        let started = ensure_daemon(&cx.socket, &self.daemon, &mut cx.err)?;
         let request = pb::JoinRequest {
             token: self.token,
             addrs: self.addrs.iter().map(|addr| with_port(addr)).collect(),

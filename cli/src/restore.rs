@@ -4,7 +4,7 @@ use super::backup::secret;
 use super::init::join_command;
 use super::node::AvailabilityArg;
 use super::prompt::ask;
-use super::start::ensure_daemon;
+use super::start::{DaemonOptions, ensure_daemon};
 use crate::output::units;
 use crate::{Context, Failure, pb, refused};
 use anyhow::{Context as _, Result};
@@ -40,9 +40,8 @@ pub struct Restore {
     /// Whether this node may be given tasks
     #[arg(long, value_enum, default_value_t)]
     availability: AvailabilityArg,
-    /// State directory of the daemon, if this command starts it
-    #[arg(long, env = "RSWARM_STATE_DIR", value_name = "PATH")]
-    state_dir: Option<PathBuf>,
+    #[command(flatten)]
+    daemon: DaemonOptions,
 }
 
 impl Restore {
@@ -56,7 +55,7 @@ impl Restore {
         let what = || format!("cannot restore from {name}");
         let head = Head::read(&mut input).with_context(what)?;
         let key = self.key(cx, &head.header)?;
-        let started = ensure_daemon(&cx.socket, self.state_dir.as_deref(), &mut cx.err)?;
+        let started = ensure_daemon(&cx.socket, &self.daemon, &mut cx.err)?;
         let settings = pb::RestoreHead {
             advertise_addr: self.advertise_addr,
             listen_addr: self.listen_addr,

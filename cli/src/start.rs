@@ -1,5 +1,7 @@
-//! Starts this machine's daemon if none runs: by systemd if the unit is installed, and in the background
+//! Starts this machine's daemon if none runs: as a systemd unit where that is possible, and in the background
 //! otherwise.
+
+mod unit;
 
 use crate::{Failure, pb};
 use anyhow::{Context, Result};
@@ -22,12 +24,16 @@ const DEADLINE: Duration = Duration::from_secs(20);
 /// How long a daemon may take to stop.
 const STOP_DEADLINE: Duration = Duration::from_secs(5);
 
-const UNIT_FILES: [&str; 4] = [
-    "/etc/systemd/system/rswarm.service",
-    "/usr/local/lib/systemd/system/rswarm.service",
-    "/usr/lib/systemd/system/rswarm.service",
-    "/lib/systemd/system/rswarm.service",
-];
+/// The options of commands that start the daemon.
+#[derive(Debug, Default, clap::Args)]
+pub struct DaemonOptions {
+    /// State directory of the daemon, if this command starts it
+    #[arg(long, env = "RSWARM_STATE_DIR", value_name = "PATH")]
+    state_dir: Option<PathBuf>,
+    /// Do not install, enable or start the systemd unit
+    #[arg(long)]
+    no_systemd: bool,
+}
 
 /// The way in which the daemon was started.
 #[derive(Debug)]
@@ -35,7 +41,7 @@ pub enum Started {
     /// The daemon ran already.
     Before,
     /// Systemd has started the daemon.
-    BySystemd,
+    BySystemd(unit::Setup),
     /// The daemon is a child of this process, and outlives it.
     Here(Child),
 }
@@ -50,8 +56,7 @@ impl Started {
         }
         match self {
             Self::Before => {}
-            // The result does not matter, because another error is being reported.
-            Self::BySystemd => drop(Command::new("systemctl").args(["stop", "rswarm.service"]).status()),
+            Self::BySystemd(setup) => setup.undo(),
             Self::Here(child) => stop(child),
         }
     }
@@ -61,22 +66,25 @@ impl Started {
 ///
 /// # Errors
 /// If the daemon cannot be started, or does not answer in time. The error quotes the end of its log.
-pub fn ensure_daemon(socket: &Path, state_dir: Option<&Path>, err: &mut dyn Write) -> Result<Started> {
+pub fn ensure_daemon(socket: &Path, options: &DaemonOptions, err: &mut dyn Write) -> Result<Started> {
+    let state_dir = options.state_dir.as_deref();
+    // The unit runs a daemon with the default paths.
+    let has_default_paths = state_dir.is_none() && socket == Path::new(SOCKET);
+    let uses_systemd = !options.no_systemd && has_default_paths && unit::is_systemd_usable();
     if UnixStream::connect(socket).is_ok() {
+        if uses_systemd {
+            unit::enable_running(err)?;
+        }
         return Ok(Started::Before);
     }
-    if state_dir.is_none() && socket == Path::new(SOCKET) && has_unit() {
-        writeln!(err, "Starting the daemon (systemd unit rswarm)")?;
-        let started =
-            Command::new("systemctl").args(["start", "rswarm.service"]).stdin(Stdio::null()).status();
-        if !started.context("cannot run systemctl")?.success() {
-            let failure = Failure::failed("systemd could not start the daemon");
-            return Err(failure.help("read why with `journalctl -u rswarm`").into());
+    if uses_systemd {
+        let setup = unit::Setup::run(err)?;
+        let help = "read its log with `journalctl -u rswarm`";
+        if let Err(error) = wait(socket, &mut None, Path::new(STATE_DIR), help, &String::new) {
+            setup.undo();
+            return Err(error);
         }
-        wait(socket, &mut None, Path::new(STATE_DIR), "read its log with `journalctl -u rswarm`", &|| {
-            String::new()
-        })?;
-        return Ok(Started::BySystemd);
+        return Ok(Started::BySystemd(setup));
     }
     let state_dir = state_dir.unwrap_or(Path::new(STATE_DIR));
     let log = open_log(state_dir)?;
@@ -84,12 +92,12 @@ pub fn ensure_daemon(socket: &Path, state_dir: Option<&Path>, err: &mut dyn Writ
     let mut child = Some(spawn(socket, state_dir, &log.file)?);
     let help = format!("its log is {}", log.path.display());
     wait(socket, &mut child, state_dir, &help, &|| log.last_words())?;
+    writeln!(
+        err,
+        "Warning: nothing starts this daemon after a reboot; have the init system run `rswarm daemon` at boot and \
+         `rswarm prepare-shutdown` at shutdown"
+    )?;
     Ok(child.map_or(Started::Before, Started::Here))
-}
-
-/// Whether systemd runs on this machine and has the unit of rswarm.
-fn has_unit() -> bool {
-    Path::new("/run/systemd/system").is_dir() && UNIT_FILES.iter().any(|unit| Path::new(unit).exists())
 }
 
 /// The daemon's log, and the position at which this start begins.
@@ -210,7 +218,7 @@ mod tests {
         let socket = dir.path().join("s");
         let _listener = UnixListener::bind(&socket).expect("a socket");
         let mut err = Vec::new();
-        let started = ensure_daemon(&socket, Some(dir.path()), &mut err).expect("it answers");
+        let started = ensure_daemon(&socket, &DaemonOptions::default(), &mut err).expect("it answers");
         assert!(matches!(started, Started::Before));
         assert!(err.is_empty());
     }

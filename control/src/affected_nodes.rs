@@ -71,6 +71,13 @@ pub fn between(before: &State, after: &State) -> AffectedNodes {
             nodes.extend(old.into_iter().chain(new).filter_map(|task| task.node));
         }
     }
+    for change in before.service_map().diff(after.service_map()) {
+        match sides(change) {
+            (Some(old), Some(new)) if old.spec.depends_on.keys().eq(new.spec.depends_on.keys()) => {}
+            (Some(old), _) => nodes.extend(after.tasks_of(old.id).filter_map(|task| task.node)),
+            (None, _) => {}
+        }
+    }
     // Nodes pull images with credentials, and their gateways have certificates.
     let of_nodes = |state: &State| {
         let certificates = state.contents_of(ContentKind::Secret).filter(|content| content.is_certificate());

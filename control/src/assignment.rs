@@ -51,10 +51,12 @@ pub struct AssignedTask {
     pub claims: Claims,
     /// The credentials with which the task's image is pulled.
     pub credential: Option<PayloadId>,
+    /// The names of the services that the task's service depends on, for the order of a [shutdown](crate::shutdown).
+    pub depends_on: Vec<String>,
 }
 
 impl AssignedTask {
-    fn of(task: &Task, credential: Option<PayloadId>) -> Self {
+    fn of(state: &State, task: &Task, credential: Option<PayloadId>) -> Self {
         Self {
             id: task.id,
             service: task.service,
@@ -68,11 +70,12 @@ impl AssignedTask {
             addresses: task.addresses.clone(),
             claims: task.claims.clone(),
             credential,
+            depends_on: dependencies(state, task).cloned().collect(),
         }
     }
 
     /// Whether this still describes `task`, that is, whether [`Self::of`] would return the same.
-    fn tells(&self, task: &Task, its_credential: Option<PayloadId>) -> bool {
+    fn tells(&self, state: &State, task: &Task, its_credential: Option<PayloadId>) -> bool {
         let Self { id, service, service_name, slot, spec, desired, addresses, claims, .. } = self;
         let Self { ended, started, unhealthy, credential, .. } = self;
         let is_live = task.is_live();
@@ -83,6 +86,7 @@ impl AssignedTask {
             && (spec, service_name) == (&task.spec, &task.service_name)
             && (addresses, claims) == (&task.addresses, &task.claims)
             && *credential == its_credential
+            && self.depends_on.iter().eq(dependencies(state, task))
     }
 
     /// The environment variables that tell a container its generic resources: the kind in capitals, with the
@@ -151,7 +155,10 @@ impl Assignment {
         let payloads: BTreeSet<PayloadId> = of_tasks.chain(certificates.iter().copied()).collect();
 
         let is_news = |task: &&&Arc<Task>| {
-            !self.tasks.get(&task.id).is_some_and(|known| known.tells(task, credential(&credentials, task)))
+            !self
+                .tasks
+                .get(&task.id)
+                .is_some_and(|known| known.tells(state, task, credential(&credentials, task)))
         };
         let is_gone = |id: &&TaskId| tasks.binary_search_by_key(*id, |task| task.id).is_err();
         let is_new = |network: &&&Arc<Network>| self.networks.get(&network.id) != Some(**network);
@@ -160,7 +167,7 @@ impl Assignment {
             tasks: tasks
                 .iter()
                 .filter(is_news)
-                .map(|task| AssignedTask::of(task, credential(&credentials, task)))
+                .map(|task| AssignedTask::of(state, task, credential(&credentials, task)))
                 .collect(),
             removed_tasks: self.tasks.keys().filter(is_gone).copied().collect(),
             networks: networks.iter().filter(is_new).map(|network| Arc::clone(network)).collect(),
@@ -201,6 +208,12 @@ impl Assignment {
 
 pub(crate) fn gateway_settings(state: &State) -> Option<&GatewaySettings> {
     state.cluster().map(|cluster| &cluster.settings.gateways)
+}
+
+/// The names of the services that a live task's service depends on.
+fn dependencies<'a>(state: &'a State, task: &Task) -> impl Iterator<Item = &'a String> {
+    let service = task.is_live().then(|| state.service(task.service)).flatten();
+    service.into_iter().flat_map(|service| service.spec.depends_on.keys())
 }
 
 /// The certificates for a node's gateway.

@@ -68,6 +68,8 @@ pub const HTTP_ROUTES: u32 = 6;
 pub const CERTIFICATES: u32 = 6;
 /// The level from which the cluster's time can be set back.
 pub const CLOCK: u32 = 6;
+/// The level from which the managers know that a node is [shutting down](crate::shutdown).
+pub const SHUTDOWN: u32 = 7;
 
 /// The level from which a daemon supports everything in a task's spec. An older one would silently ignore
 /// some of it.

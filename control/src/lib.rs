@@ -72,6 +72,7 @@ mod refused;
 mod scheduler;
 pub mod scrape;
 mod service_warnings;
+pub mod shutdown;
 pub mod spelling;
 pub mod state;
 pub mod steady;

@@ -4,7 +4,7 @@
 //! status does.
 
 use crate::ids::NodeId;
-use crate::model::{Availability, Node, NodeStatus, Observed};
+use crate::model::{Node, NodeStatus, Observed};
 use crate::plan::{HoldReason, HoldSubject, PlanBuilder, Reach};
 use crate::state::{Change, State};
 use crate::time::Timestamp;
@@ -78,8 +78,7 @@ impl Heartbeats {
             let is_new = node.status_since >= self.since;
             is_new || self.here == Some(node.id) || self.nodes.contains_key(&node.id)
         };
-        let open =
-            |node: &&Arc<Node>| node.status == NodeStatus::Ready && node.availability == Availability::Active;
+        let open = |node: &&Arc<Node>| node.accepts_tasks();
         let (heartbeats, unheard): (Vec<_>, Vec<_>) =
             state.nodes().filter(open).partition(|node| is_heard(node));
         // Nodes whose search for the leader took long are still on their way back.
@@ -244,6 +243,7 @@ pub(crate) fn watch(builder: &mut PlanBuilder, heartbeats: &Heartbeats) {
                         BRAKE_HOLD.as_secs()
                     ),
                 },
+                NodeStatus::Down if node.description.shutting_down => "has shut down".into(),
                 NodeStatus::Down => format!("not heard from for {silence:.1} s; its tasks are replaced"),
                 NodeStatus::Unknown | NodeStatus::Ready | NodeStatus::Left => String::new(),
             };

@@ -87,7 +87,7 @@ mod tests {
         let task = AssignedTask {
             id: TaskId(7), service: ServiceId(8), service_name: "web".into(), slot: Slot::Replica(3),
             spec: Arc::new(TaskSpec::default()), desired: Desired::Running, ended: false, started: false, unhealthy: false,
-            addresses: Vec::new(), claims: Default::default(), credential: None,
+            addresses: Vec::new(), claims: Default::default(), credential: None, depends_on: Vec::new(),
         };
         let words = Placeholders::new(&task, "0n1", "n1");
         for (text, filled) in [

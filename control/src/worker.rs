@@ -8,11 +8,13 @@ use crate::assignment::{AssignedTask, Assignment};
 use crate::ids::{NodeId, PayloadId, TaskId};
 use crate::liveness::{LEASE, LEASE_GRACE};
 use crate::model::{Desired, Health, Observed, TaskResources, TaskSpec};
+use crate::shutdown::{DEFAULT_GRACE, INTERRUPTED};
 use crate::state::Report;
 use crate::time::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+mod eviction;
 mod volume_exclusion;
 
 /// The tasks that a node holds, and the next steps for them.
@@ -24,6 +26,8 @@ pub struct Worker {
     assigned: Option<BTreeMap<TaskId, AssignedTask>>,
     held: BTreeMap<TaskId, LocalTask>,
     lease: Lease,
+    /// Set once the machine is shutting down.
+    shutdown: Option<eviction::Shutdown>,
 }
 
 /// Whether fenced tasks may run on this node. They may until a [`LEASE`](crate::liveness::LEASE) after the
@@ -76,6 +80,16 @@ pub enum Action {
         /// Time to wait before the stop signal, unless another effect arrives first.
         delay: Duration,
     },
+    /// Like [`Action::Stop`], but first record on disk that the node's shutdown is the cause, so that a later
+    /// daemon also observes [`Observation::Interrupted`].
+    Evict {
+        /// The task.
+        task: TaskId,
+        /// Time between the stop signal and the killing of the task.
+        grace: Duration,
+        /// Time to wait before the stop signal, unless another effect arrives first.
+        delay: Duration,
+    },
     /// Remove everything that is left of a task, including its logs. Answered by [`Observation::Gone`].
     Remove(TaskId),
     /// Send a report to the managers.
@@ -120,6 +134,8 @@ pub enum Observation {
     /// The task was lost through no fault of its own, with the machine or with the daemon's state; the text
     /// says how. It is replaced at once, regardless of its restart policy.
     Lost(String),
+    /// The task was stopped by its node's shutdown, with this exit code. That is neither a failure nor a completion.
+    Interrupted(Option<i32>),
     /// Nothing is left of the task.
     Gone,
 }
@@ -137,6 +153,8 @@ struct LocalTask {
     pid: Option<u32>,
     /// Whether the task was stopped because the lease had expired.
     fenced: bool,
+    /// Whether the task is being stopped because the machine is shutting down.
+    evicted: bool,
     health: Health,
     /// The last result of the readiness probe.
     ready: Option<bool>,
@@ -179,8 +197,14 @@ impl Worker {
     /// A worker on `node` that has `found` the remains of earlier tasks. After a restart of the daemon it
     /// adopts running tasks, and after a restart of the machine it reports their end.
     pub fn new(node: NodeId, found: BTreeMap<TaskId, Observation>) -> Self {
-        let mut this =
-            Self { node, generation: 0, assigned: None, held: BTreeMap::new(), lease: Lease::Unknown };
+        let mut this = Self {
+            node,
+            generation: 0,
+            assigned: None,
+            held: BTreeMap::new(),
+            lease: Lease::Unknown,
+            shutdown: None,
+        };
         for (task, seen) in found {
             let mut held = LocalTask::new();
             held.see(seen, false);
@@ -201,6 +225,10 @@ impl Worker {
         let mut effects = Effects { generation: &mut self.generation, list: Vec::new() };
         for task in tasks {
             let assigned = assignment.tasks.get(&task);
+            let is_new = assigned.is_some_and(AssignedTask::is_wanted) && !self.held.contains_key(&task);
+            if is_new && self.shutdown.is_some() {
+                continue;
+            }
             let before = effects.list.len();
             step(self.node, self.lease, assigned, &mut self.held, task, &mut effects);
             // The managers do not know yet that the task has ended; an earlier report may have been lost.
@@ -236,6 +264,9 @@ impl Worker {
         if let Some(assigned) = self.assigned.as_ref().filter(|_| has_ended) {
             volume_exclusion::next(self.node, self.lease, assigned, &mut self.held, &mut effects);
         }
+        if let Some(shutdown) = self.shutdown.as_ref().filter(|_| has_ended) {
+            shutdown.evict(self.node, &mut self.held, &mut effects);
+        }
         effects.list
     }
 
@@ -249,7 +280,9 @@ impl Worker {
         }
         let resumed = !matches!(self.lease, Lease::Until(_));
         self.lease = Lease::Until(until);
-        let Some(assigned) = self.assigned.as_ref().filter(|_| resumed) else { return Vec::new() };
+        let Some(assigned) = self.assigned.as_ref().filter(|_| resumed && self.shutdown.is_none()) else {
+            return Vec::new();
+        };
         let mut effects = Effects { generation: &mut self.generation, list: Vec::new() };
         for task in assigned.values().filter(|task| task.spec.is_fenced()) {
             step(self.node, self.lease, Some(task), &mut self.held, task.id, &mut effects);
@@ -357,6 +390,8 @@ fn step(
     };
     let ended = this.observed.is_terminal();
     match (wanted, assigned) {
+        // Another effect would take the place of its stop.
+        (Some(_), _) if this.evicted => {}
         (Some(task), _) if this.observed == Observed::Ready && this.asked == PendingRequest::Nothing => {
             let may_run = !task.spec.is_fenced() || matches!(lease, Lease::Until(_));
             if task.desired == Desired::Running && may_run && !waits {
@@ -435,7 +470,7 @@ pub const FENCED: &str = "stopped by its node, which could not reach the manager
 
 /// The longest grace period of the task's containers, or the default for an unknown task.
 fn grace(assigned: Option<&AssignedTask>) -> Duration {
-    assigned.and_then(|task| task.spec.stop_grace()).unwrap_or(Duration::from_secs(10))
+    assigned.and_then(|task| task.spec.stop_grace()).unwrap_or(DEFAULT_GRACE)
 }
 
 impl LocalTask {
@@ -449,6 +484,7 @@ impl LocalTask {
             exit_code: None,
             pid: None,
             fenced: false,
+            evicted: false,
             health: Health::Unchecked,
             ready: None,
             tuned: None,
@@ -477,6 +513,11 @@ impl LocalTask {
             }
         };
         match seen {
+            // A late result of a probe must not bring the task back into load balancing.
+            Observation::Ready | Observation::Unhealthy(_) if self.evicted => {}
+            Observation::Ended { exit_code, .. } if self.evicted => self.interrupt(exit_code, unwanted),
+            Observation::Unpreparable(_) if self.evicted => self.interrupt(None, unwanted),
+            Observation::Interrupted(exit_code) => self.interrupt(exit_code, unwanted),
             Observation::Preparing(message) => {
                 settle(self, Observed::Preparing, PendingRequest::Nothing);
                 self.message = message;
@@ -573,6 +614,15 @@ impl LocalTask {
         before != said(self)
     }
 
+    /// Ends a task because of a shutdown. If the managers did not ask for that, only `Orphaned` keeps their restart
+    /// policies from counting it.
+    fn interrupt(&mut self, exit_code: Option<i32>, unwanted: bool) {
+        match unwanted {
+            true => self.end(Observed::Shutdown, exit_code, String::new()),
+            false => self.end(Observed::Orphaned, exit_code, INTERRUPTED.into()),
+        }
+    }
+
     fn end(&mut self, observed: Observed, exit_code: Option<i32>, error: String) {
         self.observed = observed;
         self.asked = PendingRequest::Nothing;
@@ -612,6 +662,9 @@ impl std::fmt::Display for Effect {
                 write!(f, "stop {task} within {grace:?}")
             }
             Action::Stop { task, grace, delay } => write!(f, "stop {task} after {delay:?} within {grace:?}"),
+            Action::Evict { task, grace, delay } => {
+                write!(f, "evict {task} after {delay:?} within {grace:?}")
+            }
             Action::Remove(task) => write!(f, "remove {task}"),
             Action::Report(report) => write!(f, "report {} {}", report.task, report.observed),
         }

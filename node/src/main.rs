@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod documentation;
 mod memory;
+mod prepare_shutdown;
 
 use anyhow::{Context as _, Result};
 use clap::{CommandFactory, Parser, Subcommand};
@@ -53,6 +54,7 @@ enum Command {
     #[command(hide = true)]
     BenchMember(bench::raft::member::MemberArgs),
     Daemon(Flags),
+    PrepareShutdown(prepare_shutdown::PrepareShutdown),
     /// Run the demo service, as the image rswarm/demo does
     #[command(hide = true)]
     Demo(Demo),
@@ -64,7 +66,7 @@ fn main() -> ExitCode {
     let dispatched = rswarm_chaos::lab::dispatch().or_else(rswarm::handover::dispatch);
     let dispatched = dispatched.or_else(rswarm_demo::stamp::dispatch).or_else(bench::exec::floor::dispatch);
     let dispatched = dispatched.or_else(rswarm::gateway::process::dispatch).or_else(bench::gateway::dispatch);
-    if let Some(code) = dispatched {
+    if let Some(code) = dispatched.or_else(rswarm::systemd::dispatch) {
         return code;
     }
     let parsed = rswarm_cli::parser::parse(std::env::args_os());
@@ -79,6 +81,7 @@ fn main() -> ExitCode {
         Command::Bench(bench) => run_without_daemon(|out| bench.run(out)),
         Command::BenchMember(member) => member.run(),
         Command::Daemon(flags) => daemon(flags, socket),
+        Command::PrepareShutdown(command) => run_without_daemon(|out| command.run(socket, out)),
         Command::Demo(demo) => demo.run(),
     }
 }
@@ -183,7 +186,8 @@ fn daemon(flags: Flags, socket: PathBuf) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // Standard error may be a file on a full disk; then only the exit code reports the error.
-            let _ = writeln!(std::io::stderr(), "Error: {error:#}");
+            let priority = if rswarm::telemetry::is_journal() { "<3>" } else { "" };
+            let _ = writeln!(std::io::stderr(), "{priority}Error: {error:#}");
             ExitCode::FAILURE
         }
     }

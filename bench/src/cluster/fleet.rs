@@ -136,10 +136,12 @@ impl Fleet {
             outbox: outbox.clone(),
             heard,
             managers: Arc::new(Mutex::new(managers)),
-            hello: Box::new(move || pb::Hello {
-                hostname: hostname.clone(),
-                description: Some((&description).into()),
-                ..Default::default()
+            hello: Box::new(move || {
+                Box::pin(std::future::ready(pb::Hello {
+                    hostname: hostname.clone(),
+                    description: Some((&description).into()),
+                    ..Default::default()
+                }))
             }),
             contact: watch::channel(None).0,
             seat_status: stands,
@@ -243,7 +245,7 @@ impl Agent {
                     Action::Report(report) => self.outbox.put(report.task, (&report).into()),
                     Action::Prepare(task) => seen.push_back((task.id, Observation::Prepared)),
                     Action::Start(task) => seen.push_back((task, Observation::Running { pid: PID })),
-                    Action::Stop { task, .. } => {
+                    Action::Stop { task, .. } | Action::Evict { task, .. } => {
                         seen.push_back((
                             task,
                             Observation::Ended { exit_code: Some(0), error: String::new() },

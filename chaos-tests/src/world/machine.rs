@@ -78,6 +78,8 @@ pub(super) struct Container {
     pub was_well: bool,
     /// The bytes of its secrets and configs.
     pub files: Vec<PayloadId>,
+    /// Whether a shutdown of its machine has marked it on disk.
+    evicted: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -107,6 +109,7 @@ impl Container {
             Life::Created => Observation::Prepared,
             Life::Running => self.started(),
             Life::Exited(LEASE_OVER) => Observation::Lost("its lease ran out".into()),
+            Life::Exited(code) if self.evicted => Observation::Interrupted(Some(code)),
             Life::Exited(code) => Observation::Ended { exit_code: Some(code), error: String::new() },
             Life::Lost => Observation::Lost("its machine was restarted".into()),
         }
@@ -179,7 +182,7 @@ pub(super) enum Done {
 /// The daemon's memory.
 pub(super) struct Agent {
     pub worker: Worker,
-    assignment: Assignment,
+    pub assignment: Assignment,
     pub table: Option<Table>,
     latest: BTreeMap<TaskId, Report>,
     unsent: BTreeSet<TaskId>,
@@ -321,6 +324,7 @@ impl World {
         machine.power = Power::On;
         machine.boot += 1;
         machine.frozen_dialer = None;
+        machine.description.shutting_down = false;
         machine.clock.told = None;
         let Some(node) = machine.node else { return };
         let found = machine.containers.iter().map(|(task, container)| (*task, container.seen())).collect();
@@ -342,6 +346,11 @@ impl World {
         }
         for task in &runs {
             self.probe_from(m, boot, *task);
+            // The previous daemon died during a shutdown.
+            if self.machines[m].containers[task].evicted {
+                let power = self.machines[m].outages;
+                self.after(100, Event::Exit { m, power, task: *task, code: 143 });
+            }
         }
         self.after(1, Event::Look { m, boot, tries: 0 });
         self.after(HEARTBEAT, Event::Beat { m, boot });
@@ -410,7 +419,7 @@ impl World {
     }
 
     /// Ends the node's side of a session, and looks for the leader again.
-    fn session_over(&mut self, m: M, forget: bool) {
+    pub(super) fn session_over(&mut self, m: M, forget: bool) {
         let boot = self.machines[m].boot;
         let agent = &mut self.machines[m].agent;
         if let Link::Opening { stream, .. } | Link::Open { stream, .. } = agent.link {
@@ -626,7 +635,7 @@ impl World {
         self.carry_out(m, effects);
     }
 
-    fn carry_out(&mut self, m: M, effects: Vec<Effect>) {
+    pub(super) fn carry_out(&mut self, m: M, effects: Vec<Effect>) {
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         for effect in effects {
             let generation = effect.generation;
@@ -660,6 +669,10 @@ impl World {
                     (task, self.rng.between(2, 30), Done::Start(files.unwrap_or_default()))
                 }
                 Action::Stop { task, grace, delay } => {
+                    (task, ms(delay) + self.rng.between(1, 5), Done::Stop(ms(grace)))
+                }
+                Action::Evict { task, grace, delay } => {
+                    self.machines[m].containers.entry(task).and_modify(|container| container.evicted = true);
                     (task, ms(delay) + self.rng.between(1, 5), Done::Stop(ms(grace)))
                 }
                 Action::Remove(task) => (task, self.rng.between(2, 50), Done::Remove),
@@ -708,7 +721,8 @@ impl World {
                     let turns_at = u64::MAX;
                     let was_well = !image.is_probed();
                     let (state, files) = (Life::Created, task.spec.payloads().collect());
-                    let new = Container { image, state, pid, lease, turns_at, was_well, files };
+                    let new =
+                        Container { image, state, pid, lease, turns_at, was_well, files, evicted: false };
                     machine.containers.entry(task.id).or_insert(new);
                     Some(Observation::Prepared)
                 }
@@ -838,9 +852,8 @@ impl World {
             return;
         }
         container.state = Life::Exited(code);
-        let boot = machine.boot;
+        let (seen, boot) = (container.seen(), machine.boot);
         self.note(|| format!("{task} on m{m} exits with {code}"));
-        let seen = container_end(code);
         let delay = self.rng.between(1, 20);
         self.after(delay, Event::Notice { m, boot, task, seen });
     }
@@ -853,12 +866,5 @@ impl World {
             runs.map(|(task, _)| (m, *task)).collect::<Vec<_>>()
         };
         machines.flat_map(on).collect()
-    }
-}
-
-fn container_end(code: i32) -> Observation {
-    match code {
-        LEASE_OVER => Observation::Lost("its lease ran out".into()),
-        code => Observation::Ended { exit_code: Some(code), error: String::new() },
     }
 }

@@ -20,6 +20,7 @@ mod replay;
 pub(crate) mod rng;
 mod sets;
 mod shrink;
+mod shutdown;
 mod storm;
 mod user;
 
@@ -270,6 +271,8 @@ enum Event {
     Mend { cut: u64 },
     /// A machine that has left is switched off when it is empty.
     Gone { m: M },
+    /// A machine that is shutting down checks whether its tasks have stopped.
+    ShutDown { m: M, boot: u64 },
     /// A node asks for a new certificate.
     Renew { m: M, boot: u64 },
     /// An operation happens.
@@ -508,6 +511,7 @@ impl World {
                 }
             }
             Event::Gone { m } => self.gone(m),
+            Event::ShutDown { m, boot } => self.finish_shutdown(m, boot),
             Event::Renew { m, boot } => self.renew(m, boot),
             Event::Operate => self.operate(),
             Event::Http => self.doing(Self::change_http),

@@ -29,7 +29,7 @@ enum Step {
     Rotate,
     /// A daemon is stopped, and the latest version started.
     Upgrade(M),
-    /// A machine is switched off and on.
+    /// A machine shuts down gracefully and boots again.
     Reboot(M),
     Role(M, Role),
     Availability(M, Availability),
@@ -155,7 +155,8 @@ impl World {
             drained.into_iter().chain(then.iter().copied()).collect()
         };
         match (dice, worker) {
-            (0..=34, _) => VecDeque::from([Step::Rotate]),
+            (0..=24, _) => VecDeque::from([Step::Rotate]),
+            (25..=34, _) => all.into_iter().map(Step::Reboot).collect(),
             (35..=54, _) => all.into_iter().map(Step::Upgrade).collect(),
             (55..=64, Some(worker)) if managers.len() < 4 => [Step::Role(worker, Role::Manager)].into(),
             (55..=64, _) if managers.len() > 3 => [Step::Role(managers[0], Role::Worker)].into(),
@@ -193,13 +194,7 @@ impl World {
                     self.after(wait, Event::Boot { m, power: false });
                 }
             }
-            Step::Reboot(m) => {
-                if self.machines[m].power != Power::Off {
-                    self.stop_daemon(m, true);
-                    let wait = self.operator.rng.between(2_000, 20_000);
-                    self.after(wait, Event::Boot { m, power: true });
-                }
-            }
+            Step::Reboot(m) => self.reboot(m),
             Step::Role(m, role) => {
                 let node = node_of(self, m).to_string();
                 let update = NodeUpdate { node, role: Some(role), ..NodeUpdate::default() };
@@ -270,6 +265,7 @@ impl World {
         };
         machine.power == Power::On
             && node.status == NodeStatus::Ready
+            && !machine.description.shutting_down
             && machine.agent.has_session()
             && machine.replica.as_ref().is_none_or(|replica| replica.applied >= entries)
     }

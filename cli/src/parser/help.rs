@@ -29,7 +29,7 @@ pub const GROUPS: &[(&str, &[&str])] = &[
         ],
     ),
     ("Trials", &["lab", "drill", "sim", "bench"]),
-    ("Machine", &["login", "logout", "context", "daemon", "completion"]),
+    ("Machine", &["login", "logout", "context", "daemon", "prepare-shutdown", "completion"]),
 ];
 
 /// Commands and examples of their use. The empty command is the program itself.
@@ -88,6 +88,7 @@ pub const EXAMPLES: &[(&str, &[&str])] = &[
         ],
     ),
     ("port-forward", &["rswarm port-forward web.1 8080:80"]),
+    ("prepare-shutdown", &["rswarm prepare-shutdown"]),
     ("ps", &["rswarm ps", "rswarm ps -q --filter name=web"]),
     ("restore", &["rswarm restore cluster.backup"]),
     ("run", &["rswarm run -it alpine sh", "rswarm run -d --network backend redis"]),

@@ -42,6 +42,7 @@ pub fn node(hostname: &str, id: u64) -> Node {
             devices: Default::default(),
             level: 2,
             packet_max: 1430,
+            shutting_down: false,
         },
         session: 1,
     }

@@ -119,7 +119,7 @@ fn heed_internal_signals() {
 }
 
 fn run(bundle: &Bundle, run_directory: &Path) -> Result<()> {
-    let signals = block_child_signal()?;
+    let signals = block_signals()?;
     let listener = listen(run_directory)?;
     let null_failed = |error| Failure::io("open /dev/null", &error);
     let null = OpenOptions::new().read(true).write(true).open("/dev/null").map_err(null_failed)?;
@@ -185,13 +185,14 @@ fn tell(ready: &Ready) {
     }
 }
 
-/// Blocks SIGCHLD, and returns a descriptor from which the poll loop reads it.
-fn block_child_signal() -> Result<OwnedFd> {
+/// Blocks SIGCHLD and SIGTERM, and returns a descriptor from which the poll loop reads them.
+fn block_signals() -> Result<OwnedFd> {
     // SAFETY: the set is initialised before it is used, and a descriptor just returned is ours.
     unsafe {
         let mut set: libc::sigset_t = mem::zeroed();
         libc::sigemptyset(&raw mut set);
         libc::sigaddset(&raw mut set, libc::SIGCHLD);
+        libc::sigaddset(&raw mut set, libc::SIGTERM);
         check(libc::sigprocmask(libc::SIG_BLOCK, &raw const set, ptr::null_mut()), "sigprocmask")?;
         let fd = libc::signalfd(-1, &raw const set, libc::SFD_CLOEXEC | libc::SFD_NONBLOCK);
         Ok(OwnedFd::from_raw_fd(check(fd, "signalfd")? as i32))

@@ -2,6 +2,7 @@
 //! socket. All of it is JSON, because a daemon of one version must understand the shims of another.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -36,6 +37,8 @@ pub const SOCKET_FILE: &str = "shim.sock";
 pub const LOCK_FILE: &str = "lock";
 /// The error in the exit record of a container whose lease ran out.
 pub const LEASE_OVER: &str = "its lease ran out: its node could not reach the managers";
+/// The error in the exit record of a container that was stopped because its machine shut down.
+pub const SHUT_DOWN: &str = "stopped because its node shut down";
 /// The longest line either side accepts on the socket, in bytes.
 pub const LINE_MAX: usize = 64 * 1024;
 
@@ -94,6 +97,24 @@ pub struct Launch {
     /// Another OCI runtime that creates the container; none: the shim does.
     #[serde(default)]
     pub runtime: Option<PathBuf>,
+    /// How the shim stops the container when it gets SIGTERM itself.
+    #[serde(default)]
+    pub stop: StopOptions,
+}
+
+/// How a container is stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StopOptions {
+    /// The stop signal.
+    pub signal: i32,
+    /// The time between that and SIGKILL.
+    pub grace: Duration,
+}
+
+impl Default for StopOptions {
+    fn default() -> Self {
+        Self { signal: libc::SIGTERM, grace: Duration::from_secs(10) }
+    }
 }
 
 /// Settings of a container's log.

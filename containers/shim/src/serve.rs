@@ -10,7 +10,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use rswarm_shim::protocol::{Exec, Exit, LEASE_OVER, LINE_MAX, Reply, Request, Running, boot_ms};
+use rswarm_shim::protocol::{Exec, Exit, LEASE_OVER, LINE_MAX, Reply, Request, Running, SHUT_DOWN, boot_ms};
 use rswarm_shim::record;
 
 use crate::attach::{self, Attachment};
@@ -67,6 +67,12 @@ pub struct Shim<'a> {
     /// The end of the container's lease, by [`boot_ms`].
     lease: Option<u64>,
     lease_over: bool,
+    /// Whether the container has been sent its stop signal.
+    stopping: bool,
+    /// Whether the shim has received SIGTERM, which init systems send to all processes at shutdown.
+    terminated: bool,
+    /// The end of the grace period that began then.
+    kill_at: Option<Instant>,
 }
 
 #[derive(Default)]
@@ -110,6 +116,9 @@ impl<'a> Shim<'a> {
             null,
             lease,
             lease_over: false,
+            stopping: false,
+            terminated: false,
+            kill_at: None,
         }
     }
 
@@ -137,6 +146,9 @@ impl<'a> Shim<'a> {
             let over = self.execs.enforce_timeouts();
             self.answer_all(over);
             self.enforce_lease();
+            if self.kill_at.take_if(|at| *at <= Instant::now()).is_some() {
+                self.kill_all();
+            }
             self.execs.sweep();
             if !is_read && let Some((_, until)) = &mut self.ended {
                 *until = Instant::now() + DRAIN;
@@ -180,7 +192,7 @@ impl<'a> Shim<'a> {
             lease.map(|until| Instant::now() + Duration::from_millis(until.saturating_sub(boot_ms())));
         let awaited = self.awaited.filter(|until| Instant::now() < *until);
         let ended = self.ended.map(|(_, until)| until);
-        self.execs.deadline().into_iter().chain(ended).chain(awaited).chain(lease).min()
+        self.execs.deadline().into_iter().chain(ended).chain(awaited).chain(lease).chain(self.kill_at).min()
     }
 
     fn read_outputs(&mut self, ready: &[RawFd]) {
@@ -217,7 +229,12 @@ impl<'a> Shim<'a> {
     fn reap(&mut self, signals: &OwnedFd) {
         let mut info = [0_u8; mem::size_of::<libc::signalfd_siginfo>()];
         // SAFETY: the buffer has the given length; the descriptor does not block.
-        while unsafe { libc::read(signals.as_raw_fd(), info.as_mut_ptr().cast(), info.len()) } > 0 {}
+        while unsafe { libc::read(signals.as_raw_fd(), info.as_mut_ptr().cast(), info.len()) } > 0 {
+            // The structure begins with the number of the signal.
+            if info.starts_with(&libc::SIGTERM.to_ne_bytes()) {
+                self.terminate();
+            }
+        }
         loop {
             let mut status = 0;
             // SAFETY: the status is valid for writing. __WALL also finds children that send no SIGCHLD.
@@ -232,6 +249,20 @@ impl<'a> Shim<'a> {
                 let answer = self.execs.ended(pid, status);
                 self.answer_all(answer);
             }
+        }
+    }
+
+    /// Stops the container with its stop signal and grace period. The signal is not repeated, because many programs
+    /// skip their cleanup on a second one.
+    fn terminate(&mut self) {
+        if self.terminated || self.ended.is_some() {
+            return;
+        }
+        let stop = self.bundle.launch.stop;
+        (self.terminated, self.kill_at, self.awaited) = (true, Instant::now().checked_add(stop.grace), None);
+        if !self.stopping {
+            // The container may have exited meanwhile.
+            let _ = self.signal(stop.signal);
         }
     }
 
@@ -274,7 +305,11 @@ impl<'a> Shim<'a> {
             code,
             signal,
             oom_killed: code != 0 && cgroup.is_some_and(|cgroup| cgroup.oom_kills() > 0),
-            error: self.lease_over.then(|| LEASE_OVER.to_owned()),
+            error: self
+                .lease_over
+                .then_some(LEASE_OVER)
+                .or(self.terminated.then_some(SHUT_DOWN))
+                .map(Into::into),
             started_unix_ns: Some(self.running.started_unix_ns),
             finished_unix_ns: unix_ns(),
             log_dropped_bytes: self.log.dropped_bytes(),
@@ -344,6 +379,7 @@ impl<'a> Shim<'a> {
             Request::Kill { signal } => {
                 // No first client is expected after a signal.
                 self.awaited = None;
+                self.stopping |= signal == self.bundle.launch.stop.signal;
                 outcome(match self.signal(signal) {
                     // The process has ended meanwhile, as requested.
                     Err(error) if error.raw_os_error() == Some(libc::ESRCH) => Ok(()),

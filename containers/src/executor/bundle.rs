@@ -10,7 +10,9 @@ use std::path::{Path, PathBuf};
 use oci_spec::runtime::Spec;
 use rswarm_control::model::{Device, Profile, Propagation, Ulimit, Userns};
 use rswarm_shim::cgroup::Cgroup;
-use rswarm_shim::protocol::{CONFIG_FILE, LAUNCH_FILE, Launch, OWNED, ROOT_DIR, SECCOMP_FILE, WindowSize};
+use rswarm_shim::protocol::{
+    CONFIG_FILE, LAUNCH_FILE, Launch, OWNED, ROOT_DIR, SECCOMP_FILE, StopOptions, WindowSize,
+};
 use rswarm_shim::{ALL_CAPABILITIES, huge_pages, in_user_namespace, record};
 use serde_json::{Value, json};
 
@@ -142,6 +144,7 @@ pub(super) fn write(
         journal: request.journal.clone(),
         lease_ms: request.lease.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
         runtime: meta.runtime.clone(),
+        stop: StopOptions { signal: request.stop_signal, grace: request.stop_grace },
     };
     fs::write(directory.join(LAUNCH_FILE), serde_json::to_vec(&launch)?)
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -16,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::eviction::EVICTED_FILE;
 use super::leftovers::DeletionPath;
 use super::shim::{self, Client};
 use super::usage::Gauges;
@@ -40,6 +42,8 @@ pub(super) struct Entry {
     /// When this daemon sent the container its stop signal.
     pub(super) stop_signal_sent: OnceLock<Instant>,
     pub(super) gauges: Gauges,
+    /// Whether the container is stopped because the machine shuts down.
+    pub(super) evicted: AtomicBool,
 }
 
 /// The parts of a request that the executor needs after the container has been created.
@@ -60,9 +64,11 @@ pub(super) struct Meta {
 
 impl Entry {
     pub(super) fn new(config: &Config, id: &str, meta: Meta, state: State) -> Self {
+        let directory = containers(&config.root_dir).join(id);
         Self {
             id: id.into(),
-            directory: containers(&config.root_dir).join(id),
+            evicted: directory.join(EVICTED_FILE).exists().into(),
+            directory,
             run_directory: config.run_dir.join(id),
             meta,
             state: watch::Sender::new(state),

@@ -9,6 +9,7 @@ mod bundle;
 mod dial;
 mod ended_mounts;
 mod entry;
+mod eviction;
 mod exec;
 mod host_network;
 mod leftovers;

@@ -51,6 +51,8 @@ pub struct ContainerRequest {
     pub layer_bytes: Option<u64>,
     /// The number of the signal that asks the container to stop.
     pub stop_signal: i32,
+    /// The grace period if the container's shim has to stop it without the daemon.
+    pub stop_grace: Duration,
     /// The caller's labels, which are kept with the container.
     pub labels: BTreeMap<String, String>,
     /// Annotations in the container's OCI specification.
@@ -83,6 +85,7 @@ impl ContainerRequest {
             args,
             limits: Limits { pids: Some(1024), ..Limits::default() },
             stop_signal: nix::libc::SIGTERM,
+            stop_grace: rswarm_control::shutdown::DEFAULT_GRACE,
             ..Self::default()
         }
     }

@@ -140,7 +140,8 @@ pub(super) fn open_session(state: &State, session: &Session) -> Admitted {
     }
     let epoch = node.session + 1;
     let (hostname, addr) = (session.hostname.clone(), session.addr.clone());
-    let description = session.description.clone();
+    let mut description = session.description.clone();
+    description.shutting_down &= state.level() >= crate::level::SHUTDOWN;
     Ok((
         vec![Change::OpenSession { node: id, epoch, hostname, addr, description }],
         Answer::Session { epoch },

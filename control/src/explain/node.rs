@@ -81,6 +81,10 @@ fn how(node: &Node, live: usize) -> String {
     let tasks = if live == 1 { "1 task".into() } else { format!("{live} tasks") };
     let are = if live == 1 { "is" } else { "are" };
     match (node.status, node.availability) {
+        (NodeStatus::Ready, _) if node.description.shutting_down => {
+            format!("is shutting down; {tasks} {are} still there")
+        }
+        (NodeStatus::Down, _) if node.description.shutting_down => "has shut down".into(),
         (NodeStatus::Ready, Availability::Active) => format!("is ready and takes work; it has {tasks}"),
         (NodeStatus::Ready, Availability::Pause) => format!("keeps its {tasks} and takes no other"),
         (NodeStatus::Ready, Availability::Drain) if live == 0 => "is drained and empty".into(),
@@ -97,6 +101,9 @@ fn closed(node: &Node) -> Vec<String> {
     let mut reasons = Vec::new();
     if node.status != NodeStatus::Ready {
         reasons.push("it is not ready".into());
+    }
+    if node.status == NodeStatus::Ready && node.description.shutting_down {
+        reasons.push("it is shutting down".into());
     }
     match node.availability {
         Availability::Active => {}

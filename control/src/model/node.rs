@@ -45,6 +45,13 @@ declare! {
 pub const HTTP_LABEL: &str = "rswarm.http";
 
 impl Node {
+    /// Whether the node may be given new tasks at all.
+    pub fn accepts_tasks(&self) -> bool {
+        self.status == NodeStatus::Ready
+            && self.availability == Availability::Active
+            && !self.description.shutting_down
+    }
+
     /// Whether the node answers HTTP for the services of the cluster.
     pub fn answers_http(&self) -> bool {
         self.labels.get(HTTP_LABEL).is_none_or(|answer| answer != "false")
@@ -131,5 +138,7 @@ declare! {
         /// reported. Nodes of every version must be able to join, so it needs no level: without it, new networks
         /// get the usual size.
         pub packet_max: u32 [level 0],
+        /// Whether the machine is shutting down, or was when its last session ended. See [`crate::shutdown`].
+        pub shutting_down: bool [level 7],
     }
 }

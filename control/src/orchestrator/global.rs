@@ -47,10 +47,9 @@ pub(super) fn is_open(state: &State, service: &Service, slot: Slot) -> bool {
 /// Whether a node may get new tasks of this spec. The scheduler checks whether there is room.
 fn may_begin(node: &Node, spec: &TaskSpec) -> bool {
     let placement = &spec.placement;
-    let there = node.status == NodeStatus::Ready && node.availability == Availability::Active;
     let tainted =
         matching::untolerated(placement, node).any(|taint| taint.effect != Effect::PreferNoSchedule);
-    there
+    node.accepts_tasks()
         && !tainted
         && placement.constraints.iter().all(|constraint| matching::holds(constraint, node))
         && matching::is_built_for(placement, node)

@@ -212,5 +212,6 @@ fn rests(service: &Service, history: usize, tasks: &[Arc<Task>], now: Timestamp)
 fn is_closed(service: &Service, node: &Node) -> bool {
     node.status.is_lost()
         || node.availability == Availability::Drain
+        || node.description.shutting_down
         || !matching::may_stay(&service.spec.task.placement, node)
 }

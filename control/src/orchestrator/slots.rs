@@ -9,7 +9,7 @@ use crate::model::{Desired, Observed, Service, Slot, Task, UpdateOrder};
 use crate::plan::{HoldReason, HoldSubject, PlanBuilder, Start};
 use crate::state::State;
 use crate::time::Timestamp;
-use crate::writers;
+use crate::{shutdown, writers};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -166,11 +166,11 @@ pub(super) fn release(builder: &mut PlanBuilder, id: ServiceId) {
     }
 }
 
-/// Whether the task's node is still permitted after changes of labels or taints. Drained nodes are permitted
-/// here: their tasks move at the pace of the service's updates.
+/// Whether the task's node is still permitted after changes of labels or taints, and at its shutdown. Drained
+/// nodes are permitted here: their tasks move at the pace of the service's updates.
 fn may_stay(state: &State, task: &Task) -> bool {
     let Some(node) = state.home(task) else { return true };
-    matching::may_stay(&task.spec.placement, node)
+    matching::may_stay(&task.spec.placement, node) && !shutdown::is_evicted(node, task)
 }
 
 /// The restart counters that a successor of `last` inherits.

@@ -30,6 +30,15 @@ fn of(node: &Node, severity: Severity, kind: Kind, since: Timestamp, words: Stri
 fn silence(state: &State, node: &Node, now: Timestamp) -> Option<Problem> {
     let since = node.status_since;
     match node.status {
+        NodeStatus::Ready if node.description.shutting_down => {
+            let words =
+                "is shutting down; it takes tasks again after a reboot or a restart of its daemon".into();
+            Some(of(node, Severity::Warning, Kind::Drain, node.meta.updated_at, words))
+        }
+        NodeStatus::Down if node.description.shutting_down => {
+            let words = "has shut down; tasks with local volumes wait for it to boot".into();
+            Some(of(node, Severity::Degraded, Kind::NodeLost, since, words))
+        }
         NodeStatus::Down => {
             let kept = state.tasks_on(node.id).filter(|task| {
                 task.is_live() && task.is_wanted() && task.slot.node().is_none() && state.keeps_place(task)

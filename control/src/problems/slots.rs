@@ -98,6 +98,7 @@ impl<'a> Look<'a> {
         self.state.node(node).is_some_and(|node| {
             !node.status.is_lost()
                 && node.availability != Availability::Drain
+                && !node.description.shutting_down
                 && matching::may_stay(&service.spec.task.placement, node)
         })
     }

@@ -4,7 +4,7 @@ use super::choice;
 use super::filter::Refusal;
 use super::node_set::NodeSet;
 use crate::ids::NodeId;
-use crate::model::{Availability, NodeStatus, Service, Task};
+use crate::model::{Service, Task};
 use crate::state::State;
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ impl NodeSet {
     pub(crate) fn better(&mut self, state: &State, service: &Service, task: &Task) -> Option<Better> {
         let home = state.home(task)?;
         // A node that accepts no new tasks keeps the ones it has.
-        if home.status != NodeStatus::Ready || home.availability != Availability::Active {
+        if !home.accepts_tasks() {
             return None;
         }
         let (spec, spec_version) = (service.spec.task.clone(), service.spec_version);

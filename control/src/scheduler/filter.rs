@@ -14,6 +14,7 @@ pub(crate) enum Refusal {
     Unseen,
     Paused,
     Drained,
+    ShuttingDown,
     Outdated(u32),
     Constraint(String),
     Platform,
@@ -43,6 +44,9 @@ pub(super) fn closed(capacity: &NodeCapacity, spec: &TaskSpec) -> Option<Refusal
         Availability::Active => {}
         Availability::Pause => return Some(Refusal::Paused),
         Availability::Drain => return Some(Refusal::Drained),
+    }
+    if node.description.shutting_down {
+        return Some(Refusal::ShuttingDown);
     }
     if !level::knows(node, spec) {
         return Some(Refusal::Outdated(level::of_task(spec)));
@@ -99,7 +103,9 @@ fn miss(refusal: &Refusal, capacity: &NodeCapacity, spec: &TaskSpec) -> Option<(
     let wanted = spec.resources.reservations;
     let share = |lacks: u64, asked: u64| lacks.saturating_mul(1_000_000) / asked.max(1);
     let (stage, share, words) = match refusal {
-        Refusal::Unseen | Refusal::Paused | Refusal::Drained | Refusal::Volume(_) => return None,
+        Refusal::Unseen | Refusal::Paused | Refusal::Drained | Refusal::ShuttingDown | Refusal::Volume(_) => {
+            return None;
+        }
         Refusal::Outdated(level) => {
             let words = format!(
                 "{host} runs rswarm {} of level {}, and this needs {level}",
@@ -224,6 +230,7 @@ pub(super) fn refused(refusal: &Refusal, count: u32) -> String {
         Refusal::Unseen => format!("{count} {nodes} not ready"),
         Refusal::Paused => format!("{count} {nodes} {are} paused"),
         Refusal::Drained => format!("{count} {nodes} {are} drained"),
+        Refusal::ShuttingDown => format!("{count} {nodes} {are} shutting down"),
         Refusal::Outdated(_) => format!("rswarm is too old for the options asked for on {count} {nodes}"),
         Refusal::Constraint(text) => format!("{text} does not hold on {count} {nodes}"),
         Refusal::Platform => format!("unsupported platform on {count} {nodes}"),
@@ -241,7 +248,7 @@ pub(super) fn refused(refusal: &Refusal, count: u32) -> String {
 
 /// Words for metrics, each with a part of the sentences that [`refused`] writes. The later the filter, the nearer was a
 /// place, so its reason counts.
-const LACKS: [(&str, &str); 14] = [
+const LACKS: &[(&str, &str)] = &[
     (", not on ", "volume"),
     (" already in use on ", "port"),
     ("insufficient memory on ", "memory"),
@@ -253,6 +260,7 @@ const LACKS: [(&str, &str); 14] = [
     ("unsupported platform on ", "platform"),
     (" does not hold on ", "constraint"),
     ("rswarm is too old ", "version"),
+    (" shutting down", "node"),
     (" drained", "node"),
     (" paused", "node"),
     (" not ready", "node"),
@@ -282,6 +290,7 @@ mod tests {
             (Refusal::Unseen, "node"),
             (Refusal::Paused, "node"),
             (Refusal::Drained, "node"),
+            (Refusal::ShuttingDown, "node"),
             (Refusal::Outdated(3), "version"),
             (Refusal::Constraint("node.role==worker".into()), "constraint"),
             (Refusal::Platform, "platform"),

@@ -135,6 +135,7 @@ fn can(state: &State, node: &Node, task: &Task) -> bool {
         || placement.platforms.iter().any(|p| p.runs_on(&node.description.os, &node.description.arch));
     node.status == NodeStatus::Ready
         && node.availability == Availability::Active
+        && !node.description.shutting_down
         && placement.constraints.iter().all(|constraint| meets(node, constraint))
         && built
         && !tainted

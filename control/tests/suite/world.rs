@@ -464,7 +464,7 @@ impl World {
                     self.stops.push((self.now.after(LINGERS), id, task));
                     continue;
                 }
-                Action::Stop { task, .. } => {
+                Action::Stop { task, .. } | Action::Evict { task, .. } => {
                     (task, Observation::Ended { exit_code: Some(143), error: String::new() })
                 }
                 Action::Remove(task) => (task, Observation::Gone),

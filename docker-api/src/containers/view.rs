@@ -226,6 +226,7 @@ mod tests {
             addresses: vec![(network, address)],
             claims: Default::default(),
             credential: None,
+            depends_on: Vec::new(),
         };
         let state = pb::Container {
             task: task.to_string(),

@@ -70,6 +70,7 @@ fn containers() -> Containers {
         addresses: Vec::new(),
         claims: Default::default(),
         credential: None,
+        depends_on: Vec::new(),
     };
     let usage = pb::TaskUsage {
         cpu_ns: 2_500_000_000,

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 pub const PORT: u16 = 2377;
 
 /// Run a node in the foreground
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Clone, Debug, Default, clap::Args)]
 pub struct Flags {
     /// Where the node's identity, log, images and containers are kept
     #[arg(long, env = "RSWARM_STATE_DIR")]
@@ -120,6 +120,8 @@ pub struct Config {
     pub socket: PathBuf,
     /// Control group under which the containers' groups are made.
     pub cgroup_parent: String,
+    /// Whether a flag or the file sets `cgroup_parent`. If not, a cgroup that systemd delegates takes its place.
+    pub has_own_cgroup_parent: bool,
     /// The listen address for `init` and `join` if they are given none.
     pub listen_addr: SocketAddr,
     /// The address of the metrics, which everybody who reaches it can read; none: they are only at Docker's socket.
@@ -164,6 +166,7 @@ impl Config {
             state_dir: flags.state_dir.or(file.state_dir).unwrap_or_else(|| "/var/lib/rswarm".into()),
             socket: socket.unwrap_or_else(|| run_dir.join("rswarm.sock")),
             run_dir,
+            has_own_cgroup_parent: flags.cgroup_parent.is_some() || file.cgroup_parent.is_some(),
             cgroup_parent: cgroup_parent(flags.cgroup_parent.or(file.cgroup_parent))?,
             listen_addr: flags
                 .listen_addr

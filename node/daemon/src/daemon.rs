@@ -1,7 +1,7 @@
 //! Starts the parts of a node in order, and shuts them down. The only file that knows all of them.
 //!
 //! Order of shutdown: leadership is handed over, sessions and listeners close, then the process ends.
-//! Containers are the children of their shims and go on.
+//! Containers are the children of their shims and keep running, unless the whole machine is shutting down.
 
 use crate::address_change;
 use crate::api;
@@ -13,6 +13,7 @@ use crate::own_state::OwnState;
 use crate::rpc::access::AccessLayer;
 use crate::rpc::forward::Forward;
 use crate::rpc::listen;
+use crate::systemd;
 use crate::task_sockets::{TaskSocket, TaskSockets};
 use anyhow::{Context, Result};
 use futures_util::future::LocalBoxFuture;
@@ -46,7 +47,7 @@ pub fn run(
     Box::pin(run_parts(config, sockets, state))
 }
 
-async fn run_parts(config: Config, sockets: mpsc::Sender<TaskSocket>, state: OwnState) -> Result<()> {
+async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state: OwnState) -> Result<()> {
     let _locks = lock(&config)?;
     if let Err(error) = crate::machine::raise_file_limit() {
         tracing::warn!(%error, "cannot raise the limit of open files");
@@ -57,6 +58,13 @@ async fn run_parts(config: Config, sockets: mpsc::Sender<TaskSocket>, state: Own
     if let Err(error) = crate::machine::without_dumped_memory() {
         tracing::warn!(%error, "cannot keep memory out of core dumps: they may show secrets");
     }
+    let mut service = systemd::Service::detect();
+    if let Some(service) = &mut service
+        && let Err(error) = service.delegate(&mut config).await
+    {
+        let (error, parent) = (format!("{error:#}"), &config.cgroup_parent);
+        tracing::warn!(error, "systemd delegates no cgroup: new containers run in /{parent}");
+    }
     let config = Arc::new(config);
     // Before the socket is there: a program that sees the daemon answer may stop it in an orderly way.
     let told_to_stop = told_to_stop()?;
@@ -66,16 +74,7 @@ async fn run_parts(config: Config, sockets: mpsc::Sender<TaskSocket>, state: Own
         .with_context(|| format!("cannot open the image store in {}", config.state_dir.display()))?;
     let volumes = Volumes::open(config.state_dir.join("volumes"), config.run_dir.join("mounts"))
         .with_context(|| format!("cannot open the volumes in {}", config.state_dir.display()))?;
-    let executor = Executor::open(rswarm_containers::executor::Config {
-        root_dir: config.state_dir.join("containers"),
-        run_dir: config.run_dir.join("containers"),
-        cgroup_parent: config.cgroup_parent.clone(),
-        cgroup_mount: "/sys/fs/cgroup".into(),
-        user_ids: config.user_ids,
-        runtime: config.runtime.clone(),
-    })
-    .await
-    .context("cannot open the container executor")?;
+    let executor = open_executor(&config).await?;
     let (task_sockets, from_containers) = TaskSockets::new(sockets);
     let host_services = HostServices {
         config: config.clone(),
@@ -114,17 +113,30 @@ async fn run_parts(config: Config, sockets: mpsc::Sender<TaskSocket>, state: Own
         .add_service(pb::local_server::LocalServer::new(api::local::Local::new(daemon.clone())));
     let served = crate::background::spawn(router.serve_with_incoming(arrivals.merge(from_containers)));
     tracing::info!(socket = %config.socket.display(), state = %config.state_dir.display(), "ready");
-    notify_systemd("READY=1");
+    systemd::notify("READY=1");
 
     let why = told_to_stop.await;
-    tracing::info!(why, "stopping; containers go on");
-    notify_systemd("STOPPING=1");
+    systemd::notify("STOPPING=1");
+    let is_shutdown = match &service {
+        Some(service) => service.is_system_stopping().await,
+        None => false,
+    };
+    if !is_shutdown {
+        tracing::info!(why, "stopping; containers go on");
+    } else if let Err(error) = systemd::with_extended_timeout(crate::shutdown::prepare(&daemon)).await {
+        tracing::error!("{error:#}");
+    }
     let goodbye = async {
         let _changing = daemon.changing.lock().await;
-        match daemon.membership() {
-            Membership::Active(member) => handover::leave(&config.run_dir, member.stop().await),
-            _ => Ok(()),
+        let Membership::Active(member) = daemon.membership() else { return Ok(()) };
+        let sockets = member.stop().await;
+        if !is_shutdown
+            && let Some(holder) = handover::leave(&config.run_dir, sockets)?
+            && let Some(service) = &service
+        {
+            service.release(holder);
         }
+        anyhow::Ok(())
     };
     match tokio::time::timeout(SHUTDOWN, goodbye).await {
         Ok(Ok(())) => {}
@@ -141,6 +153,20 @@ async fn run_parts(config: Config, sockets: mpsc::Sender<TaskSocket>, state: Own
         let _ = std::fs::remove_file(file);
     }
     Ok(())
+}
+
+/// Opens the executor, which adopts the containers that exist.
+pub(crate) async fn open_executor(config: &Config) -> Result<Executor> {
+    Executor::open(rswarm_containers::executor::Config {
+        root_dir: config.state_dir.join("containers"),
+        run_dir: config.run_dir.join("containers"),
+        cgroup_parent: config.cgroup_parent.clone(),
+        cgroup_mount: "/sys/fs/cgroup".into(),
+        user_ids: config.user_ids,
+        runtime: config.runtime.clone(),
+    })
+    .await
+    .context("cannot open the container executor")
 }
 
 /// The settings of registries from the configuration, with the credentials of this machine.
@@ -170,7 +196,7 @@ const RUN_LOCK: &str = "run.lock";
 
 /// Locks the state directory and the run directory. The latter holds the state of containers and networks, so
 /// each belongs to one daemon.
-fn lock(config: &Config) -> Result<[File; 2]> {
+pub(crate) fn lock(config: &Config) -> Result<[File; 2]> {
     Ok([
         lock_directory(&config.state_dir, "lock", "state directory", "--state-dir")?,
         lock_directory(&config.run_dir, RUN_LOCK, "run directory", "--run-dir")?,
@@ -216,14 +242,4 @@ fn told_to_stop() -> Result<impl Future<Output = &'static str>> {
             _ = int.recv() => "SIGINT",
         }
     })
-}
-
-/// Notifies systemd, if it has asked for that.
-fn notify_systemd(what: &str) {
-    let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return };
-    let told = std::os::unix::net::UnixDatagram::unbound()
-        .and_then(|socket| socket.send_to(what.as_bytes(), std::path::Path::new(&path)));
-    if let Err(error) = told {
-        tracing::debug!(%error, "cannot tell systemd");
-    }
 }

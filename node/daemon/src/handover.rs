@@ -30,10 +30,10 @@ const TOGETHER: usize = 250;
 /// The longest list of their names, in bytes.
 const NAMES_MAX: usize = 64 << 10;
 
-/// Leaves the sockets to the next daemon with the same run directory.
-pub fn leave(run_dir: &Path, sockets: Sockets) -> Result<()> {
+/// Leaves the sockets to the next daemon with the same run directory. Returns the process that holds them.
+pub fn leave(run_dir: &Path, sockets: Sockets) -> Result<Option<u32>> {
     if sockets.is_empty() {
-        return Ok(());
+        return Ok(None);
     }
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     // Messages stay in the receiving end for as long as a process holds it.
@@ -51,7 +51,7 @@ pub fn leave(run_dir: &Path, sockets: Sockets) -> Result<()> {
     let mut holder = Command::new("/proc/self/exe");
     holder.arg0("rswarm").arg(HOLD).arg(&door).current_dir("/").env_clear();
     holder.stdin(held).stdout(OwnedFd::from(listener)).stderr(Stdio::null());
-    holder.spawn().map(drop).context("cannot start the process that holds them")
+    holder.spawn().map(|child| Some(child.id())).context("cannot start the process that holds them")
 }
 
 /// The sockets that the previous daemon with this run directory has left, if it stopped only a moment ago.

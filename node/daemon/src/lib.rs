@@ -23,6 +23,8 @@ mod overlay;
 pub mod own_state;
 mod registry_credentials;
 pub mod rpc;
+pub mod shutdown;
 mod supervisor;
+pub mod systemd;
 pub mod task_sockets;
 pub mod telemetry;

@@ -47,6 +47,7 @@ pub fn describe(host_services: &HostServices, underlay: Underlay) -> Description
         devices: devices.names(),
         level: level(),
         packet_max: underlay.packet().into(),
+        shutting_down: false,
     }
 }
 

@@ -1,7 +1,11 @@
 //! The daemon's log: one line an event, on standard error.
 
 use std::io::IsTerminal;
+use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
+use tracing_subscriber::registry::LookupSpan;
 
 /// The log filter if `RUST_LOG` sets none.
 const DEFAULT: &str = "info,openraft=warn";
@@ -13,13 +17,46 @@ pub fn init() {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(DEFAULT));
     let colour =
         std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|it| it.is_empty());
-    // Tests call this repeatedly; only the first call has an effect.
-    let _ = tracing_subscriber::fmt()
+    let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
         .with_ansi(colour)
         .with_target(true)
         // An error when writing the log, on a full disk, must not end the writing thread.
-        .log_internal_errors(false)
-        .try_init();
+        .log_internal_errors(false);
+    // Tests call this repeatedly; only the first call has an effect.
+    let _ = if is_journal() { builder.event_format(JournalFormat).try_init() } else { builder.try_init() };
+}
+
+/// Whether standard error is connected to the journal (`$JOURNAL_STREAM` in `systemd.exec(5)`).
+pub fn is_journal() -> bool {
+    let Ok(stream) = std::env::var("JOURNAL_STREAM") else { return false };
+    rustix::fs::fstat(std::io::stderr())
+        .is_ok_and(|file| stream == format!("{}:{}", file.st_dev, file.st_ino))
+}
+
+/// Lines with a priority prefix (`sd-daemon(3)`) and without a timestamp, which the journal adds.
+struct JournalFormat;
+
+impl<S, N> FormatEvent<S, N> for JournalFormat
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+{
+    fn format_event(
+        &self,
+        context: &FmtContext<'_, S, N>,
+        mut out: Writer<'_>,
+        event: &Event<'_>,
+    ) -> std::fmt::Result {
+        let priority = match *event.metadata().level() {
+            Level::ERROR => 3,
+            Level::WARN => 4,
+            Level::INFO => 6,
+            _ => 7,
+        };
+        let mut text = format!("{}: ", event.metadata().target());
+        context.format_fields(Writer::new(&mut text), event)?;
+        text.lines().try_for_each(|line| writeln!(out, "<{priority}>{line}"))
+    }
 }

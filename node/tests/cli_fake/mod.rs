@@ -591,6 +591,7 @@ impl Local for Answers {
         restore(Streaming<pb::RestoreChunk>) -> pb::RestoreResponse;
         join(pb::JoinRequest) -> pb::JoinResponse;
         leave(pb::LeaveRequest) -> pb::LeaveResponse;
+        prepare_shutdown(pb::PrepareShutdownRequest) -> pb::PrepareShutdownResponse;
         list_images(pb::ListImagesRequest) -> pb::ListImagesResponse;
         pull_image(pb::PullImageRequest) -> Self::PullImageStream;
         create_volume(pb::CreateVolumeRequest) -> pb::Volume;

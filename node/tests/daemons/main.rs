@@ -21,6 +21,7 @@ mod refusals;
 #[path = "../room/mod.rs"]
 mod room;
 mod sets;
+mod shutdown;
 mod stacks;
 mod stop;
 mod tags;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 messages! {
     AssignedTask = pb::AssignedTask {
         id, service, service_name, slot, spec, desired, ended, started, unhealthy, addresses, claims,
-        credential
+        credential, depends_on
     }
     Difference = pb::AssignmentDifference {
         tasks, removed_tasks, networks, removed_networks, payloads, removed_payloads, certificates,

@@ -17,7 +17,7 @@ structs! {
     Event { index, at, subject, action, name, attributes }
     AssignedTask {
         id, service, service_name, slot, spec, desired, ended, started, unhealthy, addresses,
-        claims: claims(), credential
+        claims: claims(), credential, depends_on
     }
     Assignment {
         tasks: keyed(|task: &AssignedTask| task.id), networks: keyed(|network: &Arc<Network>| network.id),

@@ -33,6 +33,9 @@ pub(super) fn of_wish(state: &State, task: &Task, desired: Desired) -> Box<str> 
         if node.status.is_lost() {
             return format!("it was replaced since its node {name} is lost").into();
         }
+        if node.description.shutting_down {
+            return format!("its node {name} is shutting down").into();
+        }
         if node.availability == Availability::Drain {
             return format!("its node {name} is drained").into();
         }

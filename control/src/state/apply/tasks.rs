@@ -3,7 +3,7 @@
 use super::{Turn, reason};
 use crate::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use crate::model::matching;
-use crate::model::{Actor, Availability, Claims, Desired, NodeStatus, Observed, Step, Stock, Task};
+use crate::model::{Actor, Claims, Desired, Observed, Step, Stock, Task};
 use crate::model::{TaskSpec, TaskStatus, Transition};
 use crate::state::{EventKind, NewTask, Object, Owner, Report, Stale, State, stale};
 use std::net::Ipv4Addr;
@@ -83,9 +83,7 @@ impl Turn {
         if task.observed != Observed::Pending || task.node.is_some() || !task.is_wanted() {
             return stale(format!("task {id} does not wait for a node"));
         }
-        let open = self.state.node(node).is_some_and(|node| {
-            node.status == NodeStatus::Ready && node.availability == Availability::Active
-        });
+        let open = self.state.node(node).is_some_and(|node| node.accepts_tasks());
         if !open {
             return stale(format!("node {node} takes no tasks"));
         }

@@ -15,6 +15,7 @@ mod profile;
 mod restart;
 pub mod session;
 mod set_volumes;
+pub mod shutdown;
 mod stdin;
 mod table;
 mod table_cache;
@@ -42,6 +43,7 @@ use rswarm_containers::volume::Volumes;
 use rswarm_control::assignment::{AssignedTask, Assignment, Difference};
 use rswarm_control::ids::{NodeId, TaskId};
 use rswarm_control::liveness::LEASE_GRACE;
+use rswarm_control::shutdown::StopPlan;
 use rswarm_control::time::Timestamp;
 use rswarm_control::worker::{Action, Effect, Observation, Worker};
 use rswarm_netoverlay::peer::Underlay;
@@ -49,11 +51,12 @@ use rswarm_netoverlay::table::NetworkId;
 use rswarm_netoverlay::{Overlay, Sockets};
 use rswarm_proto::v1 as pb;
 use rswarm_raft::Incarnation;
-use rswarm_shim::protocol::{Exit, LEASE_OVER, boot_ms};
+use rswarm_shim::protocol::{Exit, LEASE_OVER, SHUT_DOWN, boot_ms};
 use session::{Managers, Outbox, Session};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tables::{Ports, Tables};
@@ -134,6 +137,9 @@ pub struct Agent {
     outbox: Outbox,
     node: String,
     clear: mpsc::Sender<oneshot::Sender<()>>,
+    /// Whether new sessions announce a shutdown of the machine.
+    shutting_down: Arc<AtomicBool>,
+    shutdowns: mpsc::Sender<shutdown::Request>,
     executor: Arc<Executor>,
     images: Arc<Store>,
     volumes: Arc<Volumes>,
@@ -160,10 +166,9 @@ impl Agent {
         let dir = host_services.config.state_dir.join("agent");
         let executor = host_services.executor.clone();
         let events = executor.events();
-        let found = executor
-            .list()
-            .into_iter()
-            .filter_map(|container| Some((task_runner::task_of(&container.id)?, seen(&container))));
+        let found = executor.list().into_iter().filter_map(|container| {
+            Some((task_runner::task_of(&container.id)?, seen(&executor, &container)))
+        });
         let worker = Worker::new(node, found.collect());
 
         let (heard_sender, heard) = mpsc::channel(HEARD);
@@ -172,6 +177,10 @@ impl Agent {
         let (roots_sender, roots) = watch::channel(None);
         let (assignment_sender, assignment) = watch::channel(Arc::default());
         let (clear, clears) = mpsc::channel(1);
+        let (shutdown_sender, shutdowns) = mpsc::channel(1);
+        let shutting_down = Arc::new(AtomicBool::new(false));
+        let announced = shutting_down.clone();
+        let stop_plan = shutdown::load_plan(&host_services.config.run_dir).await;
         let (done_sender, done) = mpsc::channel(256);
         let (found_sender, found) = mpsc::channel(256);
         let watches = Watches::new(executor.clone(), found_sender);
@@ -186,7 +195,10 @@ impl Agent {
             managers: managers.clone(),
             hello: Box::new(move || pb::Hello {
                 hostname: crate::machine::hostname(),
-                description: Some((&crate::machine::describe(&described, underlay)).into()),
+                description: Some(pb::NodeDescription {
+                    shutting_down: announced.load(Ordering::Relaxed),
+                    ..(&crate::machine::describe(&described, underlay)).into()
+                }),
                 addr: my_addr.to_string(),
                 ..Default::default()
             }),
@@ -221,6 +233,9 @@ impl Agent {
             done: done_sender,
             watches,
             clearing: None,
+            stop_plan,
+            run_dir: host_services.config.run_dir.clone(),
+            shutdown: None,
             node,
             elsewhere: elsewhere.clone(),
             is_behind: false,
@@ -232,6 +247,7 @@ impl Agent {
         agent.tables.remember(&agent.runner.overlay).await;
         agent.mend_networks().await;
         agent.watch_all();
+        agent.finish_evictions();
         let runner = agent.runner.clone();
         tracker.spawn(async move {
             // A daemon that was killed may have left some.
@@ -256,7 +272,7 @@ impl Agent {
         tracker.spawn(session.keep(session_stop.clone()));
         tracker.spawn(volume_reports::tell(executor.clone(), volumes.clone(), said.clone(), stop.clone()));
         tracker.spawn(usage::history::keep(executor.clone(), history.clone(), stop.clone()));
-        tracker.spawn(agent.run(Inbox { heard, events, done, found, clears }, stop));
+        tracker.spawn(agent.run(Inbox { heard, events, done, found, clears, shutdowns }, stop));
         Ok(Self {
             managers,
             elsewhere,
@@ -266,6 +282,8 @@ impl Agent {
             outbox: said,
             node: node.to_string(),
             clear,
+            shutting_down,
+            shutdowns: shutdown_sender,
             executor,
             images,
             volumes,
@@ -408,11 +426,11 @@ pub fn manager_addr(text: &str) -> Result<SocketAddr> {
     parsed.with_context(|| format!("`{text}` is not the address of a manager, for example 192.0.2.1:2377"))
 }
 
-fn seen(container: &executor::Container) -> Observation {
+fn seen(executor: &Executor, container: &executor::Container) -> Observation {
     match &container.state {
         executor::State::Created => Observation::Prepared,
         executor::State::Running(running) => started(container, running.pid),
-        executor::State::Exited(exit) => ended(exit),
+        executor::State::Exited(exit) => ended(exit, executor.is_evicted(&container.id)),
     }
 }
 
@@ -426,10 +444,11 @@ fn started(container: &executor::Container, pid: i32) -> Observation {
     }
 }
 
-fn ended(exit: &Exit) -> Observation {
+fn ended(exit: &Exit, is_evicted: bool) -> Observation {
     let words = executor::ending(exit);
     match exit.error.as_deref() {
         Some(executor::LOST | LEASE_OVER) => Observation::Lost(words),
+        error if is_evicted || error == Some(SHUT_DOWN) => Observation::Interrupted(Some(exit.code)),
         _ => Observation::Ended { exit_code: Some(exit.code), error: words },
     }
 }
@@ -441,6 +460,7 @@ struct Inbox {
     done: mpsc::Receiver<(TaskId, u64, Observation)>,
     found: mpsc::Receiver<(TaskId, Observation)>,
     clears: mpsc::Receiver<oneshot::Sender<()>>,
+    shutdowns: mpsc::Receiver<shutdown::Request>,
 }
 
 struct Loop {
@@ -457,6 +477,10 @@ struct Loop {
     done: mpsc::Sender<(TaskId, u64, Observation)>,
     watches: Watches,
     clearing: Option<oneshot::Sender<()>>,
+    /// How to stop the tasks at shutdown, as last saved in `run_dir`.
+    stop_plan: StopPlan,
+    run_dir: PathBuf,
+    shutdown: Option<shutdown::Request>,
     node: NodeId,
     elsewhere: Arc<Notify>,
     /// The agent has lost the assignment, so differences are ignored until the leader sends the whole again.
@@ -495,11 +519,16 @@ impl Loop {
                 Some((task, seen)) = inbox.found.recv() => self.observe(task, seen),
                 () = self.tables.due() => self.tables.write(),
                 () = confirmable => self.tables.confirm(),
+                Some(request) = inbox.shutdowns.recv() => {
+                    self.shutdown = Some(request);
+                    self.evict_tasks();
+                }
                 Some(sender) = inbox.clears.recv() => {
                     self.clearing = Some(sender);
                     self.assign(Assignment::default());
                 }
             }
+            self.report_shutdown();
             if self.worker.held().next().is_none()
                 && let Some(cleared) = self.clearing.take()
             {
@@ -517,12 +546,13 @@ impl Loop {
             }
             executor::Event::Exited { id, exit } => {
                 self.unroute(&id);
-                (id, ended(&exit))
+                let is_evicted = self.runner.executor.is_evicted(&id);
+                (id, ended(&exit, is_evicted))
             }
             executor::Event::Missed => {
                 for container in self.runner.executor.list() {
                     if let Some(task) = task_runner::task_of(&container.id) {
-                        self.observe(task, seen(&container));
+                        self.observe(task, seen(&self.runner.executor, &container));
                         self.watch(task);
                     }
                     self.retire(&container);
@@ -665,6 +695,7 @@ impl Loop {
         let effects = self.worker.assign(&assignment);
         self.outbox.keep(|task| assignment.tasks.contains_key(task));
         self.runner.payloads.keep(&assignment.payloads);
+        self.update_stop_plan(&assignment);
         self.assignment_sender.send_replace(Arc::new(assignment.clone()));
         self.assignment = assignment;
         self.carry_out(effects);
@@ -719,6 +750,14 @@ impl Loop {
                 Action::Stop { task, grace, delay } => {
                     self.watches.end(task);
                     self.step(task, generation, async move {
+                        tokio::time::sleep(delay).await;
+                        runner.stop(task, grace).await
+                    })
+                }
+                Action::Evict { task, grace, delay } => {
+                    self.watches.end(task);
+                    self.step(task, generation, async move {
+                        shutdown::mark_evicted(&runner.executor, task).await;
                         tokio::time::sleep(delay).await;
                         runner.stop(task, grace).await
                     })

@@ -11,12 +11,15 @@ impl Loop {
         std::mem::take(&mut self.steps).into_values().for_each(|(_, step)| step.abort());
         while inbox.done.try_recv().is_ok() {}
         let containers = self.runner.executor.list();
-        let found = containers.iter().filter_map(|it| Some((task_runner::task_of(&it.id)?, seen(it))));
+        let found = containers
+            .iter()
+            .filter_map(|it| Some((task_runner::task_of(&it.id)?, seen(&self.runner.executor, it))));
         self.worker = Worker::new(self.node, found.collect());
         for report in self.worker.reports() {
             self.outbox.put(report.task, (&report).into());
         }
         self.watch_all();
+        self.evict_tasks();
         match self.clearing {
             Some(_) => self.assign(Assignment::default()),
             // Only a new session begins with the whole assignment.

@@ -266,6 +266,7 @@ impl TaskRunner {
         request.annotations = spec.labels.clone();
         request.init = spec.init;
         request.tty = spec.tty;
+        request.stop_grace = spec.stop_grace;
         super::profile::apply(&spec.profile, self.address, &mut request);
         request.journal = super::profile::journal(task, spec, &request.id);
         request.limits = super::profile::limits(&task.spec.resources)?;

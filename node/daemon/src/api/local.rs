@@ -528,6 +528,17 @@ impl pb::local_server::Local for Local {
         Ok(Response::new(pb::LeaveResponse {}))
     }
 
+    async fn prepare_shutdown(
+        &self,
+        _: Request<pb::PrepareShutdownRequest>,
+    ) -> Reply<pb::PrepareShutdownResponse> {
+        // In a task of its own, so that it finishes even if the client is killed.
+        let daemon = self.daemon.clone();
+        let prepared = crate::background::spawn(async move { crate::shutdown::prepare(&daemon).await }).await;
+        let stopped = prepared.context("the shutdown has panicked").flatten().map_err(failed)?;
+        Ok(Response::new(pb::PrepareShutdownResponse { stopped: stopped.try_into().unwrap_or(u32::MAX) }))
+    }
+
     async fn status(&self, request: Request<pb::StatusRequest>) -> Reply<pb::StatusResponse> {
         let request = request.into_inner();
         // In a large cluster it takes a while to find out what the loss of each node would cause.

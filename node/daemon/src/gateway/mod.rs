@@ -257,7 +257,7 @@ impl Keeper {
         command.arg0("rswarm").arg(process::COMMAND).arg(&self.directory).arg(&self.group);
         command.stdin(input).stdout(Stdio::null()).process_group(0);
         // The daemon's variables may contain passwords, such as that of a proxy.
-        let kept = ["NO_COLOR", "RUST_LOG"].into_iter();
+        let kept = ["JOURNAL_STREAM", "NO_COLOR", "RUST_LOG"].into_iter();
         command.env_clear().envs(kept.filter_map(|name| Some((name, std::env::var_os(name)?))));
         // The runtime notices its end.
         drop(tokio::process::Command::from(command).spawn().context("cannot start the gateway")?);

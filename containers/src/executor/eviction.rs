@@ -1,0 +1,25 @@
+//! Marks containers that are stopped because the machine shuts down. The mark is a file, so that the daemon can tell
+//! such an exit from a failure or a completion after the next boot, whichever version started the container.
+
+use std::fs::File;
+use std::sync::atomic::Ordering;
+
+use super::{Executor, Result, blocking, io_error};
+
+/// Exists in the directory of an evicted container.
+pub(super) const EVICTED_FILE: &str = "evicted";
+
+impl Executor {
+    /// Records that a container is about to be stopped because the machine shuts down.
+    pub async fn mark_evicted(&self, id: &str) -> Result<()> {
+        let entry = self.entry(id)?;
+        entry.evicted.store(true, Ordering::Relaxed);
+        let written = blocking(move || File::create(entry.directory.join(EVICTED_FILE))).await;
+        written.map(drop).map_err(io_error(format!("cannot mark container {id} as evicted")))
+    }
+
+    /// Whether a container has that mark.
+    pub fn is_evicted(&self, id: &str) -> bool {
+        self.entry(id).is_ok_and(|entry| entry.evicted.load(Ordering::Relaxed))
+    }
+}

@@ -1,0 +1,116 @@
+//! The node's part of a [graceful shutdown](crate::shutdown).
+
+use super::{Action, Effect, Effects, LocalTask, PendingRequest, Worker};
+use crate::ids::{NodeId, TaskId};
+use crate::model::Observed;
+use crate::shutdown::StopPlan;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// A shutdown in progress.
+#[derive(Clone, Debug)]
+pub(super) struct Shutdown {
+    plan: StopPlan,
+    drain_timeout: Duration,
+}
+
+impl Worker {
+    /// Evicts all tasks, dependents first, and starts none from now on. An evicted task waits up to `drain_timeout`
+    /// for the leader to take it out of load balancing.
+    pub fn shut_down(&mut self, plan: StopPlan, drain_timeout: Duration) -> Vec<Effect> {
+        let mut effects = Effects { generation: &mut self.generation, list: Vec::new() };
+        let shutdown = self.shutdown.get_or_insert(Shutdown { plan, drain_timeout });
+        shutdown.evict(self.node, &mut self.held, &mut effects);
+        effects.list
+    }
+
+    /// Whether a shutdown has stopped all tasks.
+    pub fn has_shut_down(&self) -> bool {
+        self.shutdown.is_some() && self.held.values().all(|task| task.observed.is_terminal())
+    }
+}
+
+impl Shutdown {
+    /// Evicts the tasks whose turn has come.
+    pub(super) fn evict(
+        &self,
+        node: NodeId,
+        held: &mut BTreeMap<TaskId, LocalTask>,
+        effects: &mut Effects<'_>,
+    ) {
+        let runs = |task: &LocalTask| matches!(task.observed, Observed::Starting | Observed::Running);
+        let running: BTreeSet<TaskId> =
+            held.iter().filter(|(_, task)| runs(task)).map(|(id, _)| *id).collect();
+        let stoppable = self.plan.stoppable(&running);
+        for (id, task) in held {
+            let is_stopping = matches!(task.asked, PendingRequest::Stop | PendingRequest::StopSoon);
+            let must_wait = running.contains(id) && !stoppable.contains(id);
+            if task.observed.is_terminal() || is_stopping || must_wait {
+                continue;
+            }
+            let (asked, delay) = match runs(task) {
+                true => (PendingRequest::StopSoon, self.drain_timeout),
+                false => (PendingRequest::Stop, Duration::ZERO),
+            };
+            (task.asked, task.evicted, task.grace) = (asked, true, self.plan.grace(*id));
+            (task.ready, task.message) = (Some(false), "its node is shutting down".into());
+            effects.push(Action::Evict { task: *id, grace: task.grace, delay });
+            effects.push(Action::Report(task.report(*id, node)));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{NODE, assigned, check, code, started, task};
+    use super::*;
+    use crate::assignment::{AssignedTask, Assignment};
+    use crate::model::Desired;
+    use crate::worker::Observation;
+    use expect_test::expect;
+
+    /// Task 1 of `web` depends on task 2 of `db`.
+    fn web_and_db(web: Desired) -> Assignment {
+        let web = AssignedTask { depends_on: vec!["db".into()], ..started(task(1, web)) };
+        assigned([web, AssignedTask { service_name: "db".into(), ..started(task(2, Desired::Running)) }])
+    }
+
+    fn shutting_down() -> Worker {
+        let found = [1, 2].map(|id| (TaskId(id), Observation::Running { pid: 7 }));
+        let mut worker = Worker::new(NODE, found.into());
+        let assignment = web_and_db(Desired::Running);
+        worker.assign(&assignment);
+        let effects = worker.shut_down(StopPlan::of(&assignment), Duration::from_secs(8));
+        check(effects, expect!["evict 1 after 8s within 3s, report 1 running"]);
+        worker
+    }
+
+    #[test]
+    fn a_task_stops_when_the_leader_has_drained_it_and_its_dependency_follows() {
+        let mut worker = shutting_down();
+        check(worker.assign(&web_and_db(Desired::Shutdown)), expect!["stop 1 within 3s"]);
+        check(
+            worker.observe(TaskId(1), code(0)),
+            expect!["report 1 shutdown, evict 2 after 8s within 3s, report 2 running"],
+        );
+        assert!(!worker.has_shut_down());
+    }
+
+    #[test]
+    fn without_the_leader_a_clean_exit_is_no_completion() {
+        let mut worker = shutting_down();
+        worker.observe(TaskId(1), code(0));
+        worker.observe(TaskId(2), code(1));
+        assert!(worker.has_shut_down());
+        assert!(worker.held().all(|(_, observed)| observed == Observed::Orphaned));
+    }
+
+    #[test]
+    fn nothing_starts_or_returns_to_load_balancing_during_a_shutdown() {
+        let mut worker = shutting_down();
+        let mut assignment = web_and_db(Desired::Running);
+        assignment.tasks.insert(TaskId(3), task(3, Desired::Running));
+        assert_eq!(worker.assign(&assignment), []);
+        assert_eq!(worker.observe(TaskId(1), Observation::Ready), []);
+    }
+}

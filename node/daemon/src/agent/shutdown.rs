@@ -1,0 +1,177 @@
+//! Carries out a [graceful shutdown](rswarm_control::shutdown) on this node: with the agent, or from the stop plan in
+//! the run directory if there is no agent.
+
+use super::{Agent, Loop, task_runner};
+use anyhow::{Result, ensure};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use rswarm_containers::executor::{self, Executor};
+use rswarm_control::assignment::Assignment;
+use rswarm_control::ids::TaskId;
+use rswarm_control::shutdown::{DRAIN_TIMEOUT, StopPlan, StopSettings};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::sync::{oneshot, watch};
+use tokio::time::timeout;
+
+/// The stop plan, in the run directory.
+const PLAN_FILE: &str = "stop-plan.json";
+/// How long the node waits for the leader to accept the announcement, and later to record the exits.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time that a task may take to exit beyond its grace period.
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The service, dependencies and grace period of each task.
+type StoredPlan = BTreeMap<String, (String, Vec<String>, Duration)>;
+
+/// A request to the agent's loop to evict all tasks.
+pub(super) struct Request {
+    drain_timeout: Duration,
+    /// Notified when all tasks have stopped.
+    done: Option<oneshot::Sender<()>>,
+}
+
+impl Agent {
+    /// Announces the shutdown to the leader and stops all tasks. Every wait is bounded, so containers may be left for
+    /// [`stop_containers`].
+    pub async fn shut_down(&self) {
+        let has_leader = self.announce_shutdown().await;
+        if !has_leader {
+            tracing::warn!("no leader responds: stopping tasks without draining their connections");
+        }
+        let drain_timeout = if has_leader { DRAIN_TIMEOUT } else { Duration::ZERO };
+        let plan = load_plan(&self.run_dir).await;
+        let limit = plan.duration_max(running(&self.executor), drain_timeout + KILL_TIMEOUT);
+        let (sender, done) = oneshot::channel();
+        let evicted = async {
+            self.shutdowns.send(Request { drain_timeout, done: Some(sender) }).await.ok()?;
+            done.await.ok()
+        };
+        if !matches!(timeout(limit.saturating_add(KILL_TIMEOUT), evicted).await, Ok(Some(()))) {
+            tracing::warn!("not all tasks have stopped in time");
+        }
+        if has_leader {
+            // A replacement starts only once the leader knows that its predecessor has exited.
+            let is_recorded =
+                |assignment: &Assignment| assignment.tasks.values().all(|task| task.ended || !task.started);
+            let _ = timeout(LEADER_TIMEOUT, self.assignment.clone().wait_for(|it| is_recorded(it))).await;
+        }
+    }
+
+    /// Opens a session that announces the shutdown. Returns whether a leader has accepted it.
+    async fn announce_shutdown(&self) -> bool {
+        self.shutting_down.store(true, Ordering::Relaxed);
+        if self.silent_for().is_some_and(|silence| silence > LEADER_TIMEOUT) {
+            return false;
+        }
+        // Every session begins with an assignment.
+        let mut assignment: watch::Receiver<_> = self.assignment.clone();
+        assignment.mark_unchanged();
+        self.elsewhere.notify_one();
+        matches!(timeout(LEADER_TIMEOUT, assignment.changed()).await, Ok(Ok(())))
+    }
+}
+
+impl Loop {
+    /// Begins to evict the tasks, if a shutdown was requested.
+    pub(super) fn evict_tasks(&mut self) {
+        let Some(request) = &self.shutdown else { return };
+        let effects = self.worker.shut_down(self.stop_plan.clone(), request.drain_timeout);
+        self.carry_out(effects);
+    }
+
+    pub(super) fn report_shutdown(&mut self) {
+        if self.worker.has_shut_down()
+            && let Some(done) = self.shutdown.as_mut().and_then(|request| request.done.take())
+        {
+            // The requester may have timed out.
+            let _ = done.send(());
+        }
+    }
+
+    /// Stops the tasks that a previous daemon has evicted: the leader no longer routes to them.
+    pub(super) fn finish_evictions(&self) {
+        for task in running(&self.runner.executor) {
+            if self.runner.executor.is_evicted(&task_runner::container_id(task)) {
+                let (runner, grace) = (self.runner.clone(), self.stop_plan.grace(task));
+                crate::background::spawn(async move { runner.stop(task, grace).await });
+            }
+        }
+    }
+
+    pub(super) fn update_stop_plan(&mut self, assignment: &Assignment) {
+        let plan = StopPlan::of(assignment);
+        if plan == self.stop_plan {
+            return;
+        }
+        if let Err(error) = save_plan(&self.run_dir, &plan) {
+            tracing::warn!(%error, "cannot save {PLAN_FILE} in {}", self.run_dir.display());
+        }
+        self.stop_plan = plan;
+    }
+}
+
+/// Stops all running containers, dependents first, without a leader.
+///
+/// # Errors
+/// If a container survives SIGKILL. The others are stopped nevertheless.
+pub async fn stop_containers(executor: &Executor, run_dir: &Path) -> Result<()> {
+    let plan = load_plan(run_dir).await;
+    let (mut left, mut signaled) = (running(executor), BTreeSet::new());
+    let (mut stops, mut errors) = (FuturesUnordered::new(), Vec::new());
+    loop {
+        for task in plan.stoppable(&left).into_iter().filter(|task| signaled.insert(*task)) {
+            let grace = plan.grace(task);
+            stops.push(async move {
+                mark_evicted(executor, task).await;
+                (task, executor.stop(&task_runner::container_id(task), grace).await)
+            });
+        }
+        let Some((task, result)) = stops.next().await else { break };
+        left.remove(&task);
+        errors.extend(result.err().map(|error| error.to_string()));
+    }
+    ensure!(errors.is_empty(), "cannot stop all containers: {}", errors.join("; "));
+    Ok(())
+}
+
+/// The tasks whose containers are running.
+pub fn running(executor: &Executor) -> BTreeSet<TaskId> {
+    let containers = executor.list().into_iter();
+    let running = containers.filter(|container| matches!(container.state, executor::State::Running(_)));
+    running.filter_map(|container| task_runner::task_of(&container.id)).collect()
+}
+
+/// A full disk must not keep a task from stopping, so a failure is only logged.
+pub(super) async fn mark_evicted(executor: &Executor, task: TaskId) {
+    match executor.mark_evicted(&task_runner::container_id(task)).await {
+        Ok(()) | Err(executor::Error::Unknown(_)) => {}
+        Err(error) => tracing::warn!(%task, %error, "the restart policy may count this stop"),
+    }
+}
+
+/// The saved plan. Without one, all tasks stop together with the default grace period.
+pub(super) async fn load_plan(run_dir: &Path) -> StopPlan {
+    let bytes = tokio::fs::read(run_dir.join(PLAN_FILE)).await.unwrap_or_default();
+    let stored: StoredPlan = serde_json::from_slice(&bytes).unwrap_or_default();
+    let tasks = stored.into_iter().filter_map(|(task, (service, depends_on, grace))| {
+        Some((task.parse().ok()?, StopSettings { service, depends_on, grace }))
+    });
+    StopPlan(tasks.collect())
+}
+
+fn save_plan(run_dir: &Path, plan: &StopPlan) -> std::io::Result<()> {
+    let path = run_dir.join(PLAN_FILE);
+    if plan.0.is_empty() {
+        return std::fs::remove_file(path);
+    }
+    let tasks = plan.0.iter().map(|(task, settings)| {
+        let StopSettings { service, depends_on, grace } = settings.clone();
+        (task.to_string(), (service, depends_on, grace))
+    });
+    let temporary = path.with_extension("tmp");
+    std::fs::write(&temporary, serde_json::to_vec(&tasks.collect::<StoredPlan>())?)?;
+    std::fs::rename(temporary, path)
+}

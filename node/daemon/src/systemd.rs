@@ -1,0 +1,211 @@
+//! The daemon as a systemd service.
+//!
+//! Containers must outlive the daemon's unit, so the daemon starts a transient companion unit for them, with
+//! `Delegate=yes` (see systemd's `docs/CGROUP_DELEGATION.md`). Being transient, it works with any unit file. At
+//! shutdown systemd stops the daemon first, which stops the tasks. The companion's `ExecStop` then stops whatever a
+//! dead daemon has left, still before the network and the file systems go.
+
+use crate::config::Config;
+use anyhow::{Context as _, Result, ensure};
+use rswarm_shim::cgroup::{Cgroup, Layout};
+use std::ffi::OsStr;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::path::Path;
+use std::process::{ExitCode, Stdio};
+use std::time::Duration;
+use tokio::process::Command;
+
+/// The companion unit's main process, which only keeps the unit and its cgroup alive.
+const HOLD_COMMAND: &str = "hold-cgroup";
+/// How long a call to systemd may take.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often a long stop asks systemd for more time.
+const EXTEND_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The system service whose main process this daemon is.
+pub struct Service {
+    /// The name of the companion unit.
+    companion: String,
+    /// The companion's cgroup, once it runs.
+    cgroup: Option<String>,
+}
+
+impl Service {
+    /// `None` for a daemon that was started in another way, such as in a lab or by hand.
+    pub fn detect() -> Option<Self> {
+        let is_main = std::env::var("SYSTEMD_EXEC_PID").ok()? == std::process::id().to_string();
+        let companion = companion_of(&own_cgroup()?).filter(|_| is_main)?;
+        Some(Self { companion, cgroup: None })
+    }
+
+    /// Starts the companion unit unless it runs, and makes its cgroup the default parent of containers.
+    pub async fn delegate(&mut self, config: &mut Config) -> Result<()> {
+        let show = ["show", "--property=ControlGroup", "--value", &self.companion];
+        let mut cgroup = output(Command::new("systemctl").args(show)).await?;
+        if cgroup.is_empty() {
+            self.start_companion(config).await?;
+            cgroup = output(Command::new("systemctl").args(show)).await?;
+        }
+        let cgroup = cgroup.trim_matches('/');
+        ensure!(!cgroup.is_empty(), "{} has no cgroup", self.companion);
+        if !config.has_own_cgroup_parent {
+            config.cgroup_parent = format!("{cgroup}/tasks");
+        }
+        self.cgroup = Some(cgroup.to_owned());
+        Ok(())
+    }
+
+    async fn start_companion(&self, config: &Config) -> Result<()> {
+        let program = std::env::current_exe().context("cannot find the rswarm binary")?;
+        let unit = own_cgroup().and_then(|path| Some(path.rsplit_once('/')?.1.to_owned()));
+        let absolute = |path: &Path| std::path::absolute(path).map(|path| quote(&path.to_string_lossy()));
+        let (state_dir, run_dir) = (absolute(&config.state_dir)?, absolute(&config.run_dir)?);
+        let properties = [
+            "Description=rswarm containers".to_owned(),
+            "Type=notify".into(),
+            "NotifyAccess=exec".into(),
+            "Delegate=yes".into(),
+            "TasksMax=infinity".into(),
+            "OOMScoreAdjust=-1000".into(),
+            // Tools such as needrestart would otherwise restart all containers after an upgrade.
+            "RefuseManualStop=yes".into(),
+            "After=network-online.target local-fs.target remote-fs.target".into(),
+            format!("Before={}", unit.context("cannot read /proc/self/cgroup")?),
+            format!("RequiresMountsFor={state_dir}"),
+            format!(
+                "ExecStop={} prepare-shutdown --no-daemon --state-dir {state_dir} --run-dir {run_dir}",
+                absolute(&program)?
+            ),
+        ];
+        let mut command = Command::new("systemd-run");
+        command.args(["--quiet", "--collect", "--unit", &self.companion]);
+        command.args(properties.iter().flat_map(|property| ["--property", property]));
+        output(command.arg(program).arg(HOLD_COMMAND)).await.map(drop)
+    }
+
+    /// Moves a process that outlives the daemon out of the daemon's unit, where systemd would warn about it.
+    pub fn release(&self, pid: u32) {
+        let Some(cgroup) = self.cgroup.as_deref().and_then(holder_cgroup) else { return };
+        if let Err(error) = cgroup.add(pid.cast_signed()) {
+            tracing::debug!(%error, pid, "a process stays in the daemon's cgroup");
+        }
+    }
+
+    /// Whether the whole system is shutting down, and not only this service.
+    pub async fn is_system_stopping(&self) -> bool {
+        // The exit code is nonzero in all states but "running".
+        let state = run(Command::new("systemctl").arg("is-system-running")).await;
+        state.is_ok_and(|state| state.stdout.trim_ascii() == b"stopping")
+    }
+}
+
+/// Sends a message of `sd_notify(3)`, if systemd has asked for them.
+pub fn notify(message: &str) {
+    let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return };
+    let addr = match path.as_bytes().strip_prefix(b"@") {
+        Some(name) => SocketAddr::from_abstract_name(name),
+        None => SocketAddr::from_pathname(&path),
+    };
+    let sent = addr.and_then(|addr| UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &addr));
+    if let Err(error) = sent {
+        tracing::debug!(%error, "cannot notify systemd");
+    }
+}
+
+/// Keeps the unit's timeout from expiring during `work`, which must be bounded itself: grace periods may be longer
+/// than `TimeoutStopSec`.
+pub async fn with_extended_timeout<T>(work: impl Future<Output = T>) -> T {
+    let mut work = std::pin::pin!(work);
+    loop {
+        notify("EXTEND_TIMEOUT_USEC=60000000");
+        if let Ok(result) = tokio::time::timeout(EXTEND_INTERVAL, &mut work).await {
+            return result;
+        }
+    }
+}
+
+/// Runs the companion unit's main process, if this process was started for that purpose.
+pub fn dispatch() -> Option<ExitCode> {
+    std::env::args_os().nth(1).filter(|first| first == OsStr::new(HOLD_COMMAND))?;
+    // `killall rswarm` is meant for the daemon.
+    let _ = nix::sys::prctl::set_name(c"rswarm-cgroup");
+    // A cgroup with processes cannot pass controllers on to its children, so this process moves into a leaf first.
+    let entered =
+        own_cgroup().as_deref().and_then(holder_cgroup).context("there are no cgroups").and_then(|leaf| {
+            // Without enabling controllers on the way.
+            let plain = Cgroup { layout: Layout { unified_controls: false, ..leaf.layout }, path: leaf.path };
+            Ok(plain.create().and_then(|()| plain.enter(false))?)
+        });
+    if let Err(error) = entered {
+        eprintln!("Error: cannot use the delegated cgroup: {error:#}");
+        return Some(ExitCode::FAILURE);
+    }
+    notify("READY=1");
+    loop {
+        std::thread::park();
+    }
+}
+
+/// The leaf of the companion's cgroup for processes that are not containers.
+fn holder_cgroup(unit_cgroup: &str) -> Option<Cgroup> {
+    Some(Cgroup {
+        layout: Layout::detect(Path::new("/sys/fs/cgroup"))?,
+        path: format!("{unit_cgroup}/holder"),
+    })
+}
+
+/// This process's cgroup in systemd's hierarchy, without the leading slash.
+fn own_cgroup() -> Option<String> {
+    let text = std::fs::read_to_string("/proc/self/cgroup").ok()?;
+    let find = |prefix: &str| text.lines().find_map(|line| Some(line.split_once(prefix)?.1.to_owned()));
+    find(":name=systemd:/").or_else(|| find("0::/"))
+}
+
+/// The name of the companion for a system service's cgroup.
+fn companion_of(cgroup: &str) -> Option<String> {
+    let (slices, unit) = cgroup.rsplit_once('/')?;
+    let is_system = slices.split('/').all(|slice| slice.ends_with(".slice"));
+    let name = unit.strip_suffix(".service").filter(|_| is_system)?;
+    Some(format!("{}-containers.service", name.replace('@', "-")))
+}
+
+/// Quotes one word of a unit's setting (`systemd.syntax(7)`).
+fn quote(word: &str) -> String {
+    format!("\"{}\"", word.replace('\\', "\\\\").replace('"', "\\\""))
+}
+
+async fn run(command: &mut Command) -> Result<std::process::Output> {
+    let program = command.as_std().get_program().display().to_string();
+    let running = command.env_remove("NOTIFY_SOCKET").stdin(Stdio::null()).kill_on_drop(true).output();
+    let output = tokio::time::timeout(CALL_TIMEOUT, running).await;
+    output.with_context(|| format!("{program} timed out"))?.with_context(|| format!("cannot run {program}"))
+}
+
+/// The standard output of a command that must succeed.
+async fn output(command: &mut Command) -> Result<String> {
+    let output = run(command).await?;
+    let program = command.as_std().get_program().display();
+    ensure!(output.status.success(), "{program} failed: {}", String::from_utf8_lossy(&output.stderr).trim());
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_system_service_gets_a_companion() {
+        for (cgroup, companion) in [
+            ("system.slice/rswarm.service", Some("rswarm-containers.service")),
+            ("system.slice/system-rswarm.slice/rswarm@a.service", Some("rswarm-a-containers.service")),
+            ("user.slice/user-0.slice/session-1.scope", None),
+            ("user.slice/user-7.slice/user@7.service/app.slice/rswarm.service", None),
+            ("rswarm-lab/one/n1", None),
+            ("", None),
+        ] {
+            assert_eq!(companion_of(cgroup).as_deref(), companion, "{cgroup}");
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! A graceful shutdown without systemd: with a leader, without one, without a daemon, and by SIGTERM to a shim.
+
+use crate::room::{Node, Room, cluster};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use rswarm_shim::protocol::{Exit, Running};
+use std::fs;
+
+/// Creates a service whose task exits with 0 on SIGTERM, and would then never be restarted.
+fn create(manager: &Node<'_>, name: &str, options: &[&str], args: &[&str]) -> String {
+    let create = ["service", "create", "--restart-condition", "on-failure", "--name", name];
+    manager.rswarm(&[&create[..], options, &["rswarm/demo"], args].concat()).done();
+    running(manager, name).expect("it runs").0
+}
+
+/// The ID and the node of a service's running task.
+fn running(manager: &Node<'_>, service: &str) -> Option<(String, String)> {
+    let format = "{{.CurrentState}}|{{.ID}}";
+    let listed = manager.rswarm(&["service", "ps", "--no-trunc", "--format", format, service]).out;
+    let (_, task) = listed.lines().find(|line| line.starts_with("Running"))?.split_once('|')?;
+    let node = manager.rswarm(&["inspect", "--format", "{{.NodeID}}", task]).out;
+    Some((task.to_owned(), node.trim().to_owned()))
+}
+
+fn is_replaced(manager: &Node<'_>, service: &str, old: &str) -> bool {
+    running(manager, service).is_some_and(|(task, _)| task != old)
+}
+
+fn exit(node: &Node<'_>, task: &str) -> Option<Exit> {
+    rswarm_shim::record::read(&node.state.join("containers/containers").join(task))
+}
+
+/// `db`, and `web`, which depends on it and needs its whole grace period.
+fn web_and_db(manager: &Node<'_>, options: &[&str]) -> (String, String) {
+    let db = create(manager, "db", &[options, &["--mount", "type=volume,src=data,dst=/data"]].concat(), &[]);
+    let slow = ["--depends-on", "db", "--stop-grace-period", "500ms"];
+    (create(manager, "web", &[options, &slow].concat(), &["--ignore-sigterm"]), db)
+}
+
+#[track_caller]
+fn assert_stopped_in_order(node: &Node<'_>, web: &str, db: &str) {
+    let (web, db) = (exit(node, web).expect("web has exited"), exit(node, db).expect("db has exited"));
+    assert_eq!((web.code, db.code), (137, 0), "{web:?} {db:?}");
+    assert!(web.finished_unix_ns < db.finished_unix_ns, "db stopped before its dependent");
+}
+
+#[test]
+fn stateless_tasks_move_and_tasks_with_volumes_return_after_the_boot() {
+    let Some(room) = Room::open() else { return };
+    let mut nodes = cluster(&room, 1, 1);
+    let [manager, worker] = &mut nodes[..] else { unreachable!() };
+    let (manager_id, worker_id) = (manager.node_id(), worker.node_id());
+    manager.rswarm(&["node", "update", "--availability", "pause", &manager_id]).done();
+    let (web, db) = web_and_db(manager, &[]);
+    manager.rswarm(&["node", "update", "--availability", "active", &manager_id]).done();
+
+    assert_eq!(worker.rswarm(&["prepare-shutdown"]).done(), "Stopped 2 tasks.\n");
+    assert_stopped_in_order(worker, &web, &db);
+    manager.until("web has moved", |node| running(node, "web").is_some_and(|(_, on)| on == manager_id));
+    assert_eq!(running(manager, "db"), None);
+    assert!(manager.rswarm(&["status"]).out.contains("is shutting down"));
+    let tasks = manager.rswarm(&["service", "ps", "db", "web"]).done();
+    assert!(!tasks.contains("Orphaned") && !tasks.contains("Failed"), "{tasks}");
+
+    worker.stop();
+    worker.start();
+    manager.until("db is back", |node| running(node, "db").is_some_and(|(_, on)| on == worker_id));
+}
+
+#[test]
+fn without_a_leader_tasks_stop_in_order_and_do_not_count_as_completed() {
+    let Some(room) = Room::open() else { return };
+    let mut nodes = cluster(&room, 1, 1);
+    let [manager, worker] = &mut nodes[..] else { unreachable!() };
+    let (web, db) = web_and_db(manager, &["--constraint", "node.role==worker"]);
+    manager.stop();
+    assert_eq!(worker.rswarm(&["prepare-shutdown"]).done(), "Stopped 2 tasks.\n");
+    assert_stopped_in_order(worker, &web, &db);
+    worker.stop();
+    worker.start();
+    manager.start();
+    manager.until("db is back", |node| is_replaced(node, "db", &db));
+}
+
+#[test]
+fn without_a_daemon_tasks_stop_in_order_and_do_not_count_as_completed() {
+    let Some(room) = Room::open() else { return };
+    let mut node = room.manager("n1");
+    let (web, db) = web_and_db(&node, &[]);
+    node.stop();
+    assert_eq!(exit(&node, &db), None, "containers outlive the daemon");
+    let state = node.state.to_str().expect("a readable path");
+    assert_eq!(node.rswarm(&["prepare-shutdown", "--state-dir", state]).done(), "Stopped 2 tasks.\n");
+    assert_stopped_in_order(&node, &web, &db);
+    node.start();
+    node.until("db is back", |node| is_replaced(node, "db", &db));
+}
+
+#[test]
+fn a_shim_that_gets_sigterm_sends_the_stop_signal_and_waits_for_the_grace_period() {
+    let Some(room) = Room::open() else { return };
+    let node = room.manager("n1");
+    let polite = create(&node, "polite", &["--stop-signal", "SIGINT"], &["--ignore-sigterm"]);
+    let stubborn = create(&node, "stubborn", &["--stop-grace-period", "500ms"], &["--ignore-sigterm"]);
+    for (service, task, code) in [("polite", &polite, 0), ("stubborn", &stubborn, 137)] {
+        let state = fs::read(room.path("n1/containers").join(task).join("state.json")).expect("it runs");
+        let state: Running = serde_json::from_slice(&state).expect("a record");
+        kill(Pid::from_raw(state.shim_pid), Signal::SIGTERM).expect("the shim runs");
+        node.until("the task is replaced", |node| is_replaced(node, service, task));
+        let exit = exit(&node, task).expect("the shim has recorded the exit");
+        assert_eq!((exit.code, exit.error.as_deref()), (code, Some(rswarm_shim::protocol::SHUT_DOWN)));
+    }
+}
