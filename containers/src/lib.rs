@@ -12,6 +12,7 @@ pub mod cdi;
 pub mod disk;
 pub mod executor;
 pub mod files;
+pub mod host_path;
 pub mod image;
 mod layer_tree;
 pub mod memory;

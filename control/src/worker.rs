@@ -465,6 +465,9 @@ pub const UNROUTED_WITHIN: Duration = Duration::from_secs(2);
 /// The start of a running task's error message if its new limits or files were refused.
 pub const UNTUNED: &str = "has not been given ";
 
+/// The start of a task's message while its preparation or its start waits for something.
+pub const WAITING_FOR: &str = "waiting for ";
+
 /// The error of a fenced task that its node stopped by itself.
 pub const FENCED: &str = "stopped by its node, which could not reach the managers";
 
@@ -518,6 +521,9 @@ impl LocalTask {
             Observation::Ended { exit_code, .. } if self.evicted => self.interrupt(exit_code, unwanted),
             Observation::Unpreparable(_) if self.evicted => self.interrupt(None, unwanted),
             Observation::Interrupted(exit_code) => self.interrupt(exit_code, unwanted),
+            // The message was overtaken by the end of its step.
+            Observation::Preparing(_)
+                if self.observed >= Observed::Ready && self.asked != PendingRequest::Start => {}
             Observation::Preparing(message) => {
                 settle(self, Observed::Preparing, PendingRequest::Nothing);
                 self.message = message;

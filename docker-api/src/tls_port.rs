@@ -40,6 +40,12 @@ pub struct TlsFiles {
 /// The identity, the size and the time of the last change of each file that is there.
 type Versions = [Option<(u64, u64, i64, i64)>; 3];
 
+/// Changed files, and the result of loading them.
+type Reloaded = (Versions, Result<Arc<ServerConfig>>);
+
+/// How long a connection waits for the check for changed files.
+const CHECK_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
+
 impl TlsFiles {
     fn versions(&self) -> Versions {
         [&self.ca, &self.cert, &self.key].map(|path| {
@@ -90,6 +96,8 @@ pub struct TlsPort {
     files: TlsFiles,
     versions: Versions,
     config: Arc<ServerConfig>,
+    /// The check for changed files that is in progress.
+    check: Option<tokio::task::JoinHandle<Option<Reloaded>>>,
 }
 
 impl TlsPort {
@@ -99,7 +107,7 @@ impl TlsPort {
     /// If one of the files cannot be used.
     pub fn new(addr: SocketAddr, files: TlsFiles) -> Result<Self> {
         let (versions, config) = (files.versions(), files.load()?);
-        Ok(Self { addr, files, versions, config })
+        Ok(Self { addr, files, versions, config, check: None })
     }
 
     /// Answers requests with the help of the daemon at `daemon`, until the future is dropped. `state` reads the
@@ -119,7 +127,7 @@ impl TlsPort {
             let place = connections.place().await?;
             match listener.accept().await {
                 Ok((stream, addr)) => {
-                    let acceptor = TlsAcceptor::from(self.current());
+                    let acceptor = TlsAcceptor::from(self.current().await);
                     connections.answer(place, shake_hands(acceptor, stream, addr));
                 }
                 Err(error) => pause(&error).await,
@@ -143,11 +151,20 @@ impl TlsPort {
     }
 
     /// The certificates for the next connection. If changed files cannot be used, the former ones stay.
-    fn current(&mut self) -> Arc<ServerConfig> {
-        let versions = self.files.versions();
-        if versions != self.versions {
+    async fn current(&mut self) -> Arc<ServerConfig> {
+        let (files, known) = (self.files.clone(), self.versions);
+        // One check at a time, so that a hung file system blocks only one thread.
+        let check = self.check.get_or_insert_with(|| {
+            tokio::task::spawn_blocking(move || {
+                let versions = files.versions();
+                (versions != known).then(|| (versions, files.load()))
+            })
+        });
+        let Ok(checked) = timeout(CHECK_TIMEOUT, check).await else { return self.config.clone() };
+        self.check = None;
+        if let Ok(Some((versions, loaded))) = checked {
             self.versions = versions;
-            match self.files.load() {
+            match loaded {
                 Ok(config) => self.config = config,
                 Err(error) => {
                     tracing::warn!("the port for Docker's clients keeps its former certificates: {error:#}");

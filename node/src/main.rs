@@ -86,6 +86,9 @@ fn main() -> ExitCode {
     }
 }
 
+/// How long a stopping daemon waits for its blocking work.
+const BLOCKING_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
+
 /// New sockets in containers that may wait to be served.
 const SOCKETS_WAITING: usize = 64;
 
@@ -164,7 +167,8 @@ fn daemon(flags: Flags, socket: PathBuf) -> ExitCode {
         let otlp = otlp(&config)?;
         idle_memory::release_with(memory::release);
         let runtime = idle_memory::watch(&mut Builder::new_multi_thread()).enable_all().build();
-        runtime.context("cannot start")?.block_on(async {
+        let runtime = runtime.context("cannot start")?;
+        let result = runtime.block_on(async {
             let (docker, daemon) = (config.run_dir.join("docker.sock"), config.socket.clone());
             let metrics = serve_metrics(config.metrics_addr, daemon.clone());
             let exported = export(otlp, daemon.clone());
@@ -180,7 +184,10 @@ fn daemon(flags: Flags, socket: PathBuf) -> ExitCode {
                 () = exported => unreachable!("it goes on"),
                 () = speak_docker_in_containers(sockets) => unreachable!("it goes on"),
             }
-        })
+        });
+        // Dropping the runtime would wait for threads that a hung file system blocks.
+        runtime.shutdown_timeout(BLOCKING_TIMEOUT);
+        result
     };
     match run() {
         Ok(()) => ExitCode::SUCCESS,

@@ -8,12 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, Result, bail, ensure};
 use rswarm_control::assignment::AssignedTask;
 use rswarm_control::model::{ContainerSpec, Device, Stock, Stocks, cdi_name};
 
 use crate::executor::{ContainerRequest, Mount};
+use crate::host_path;
 use file::{Edits, File, Form};
 
 /// The default directories of CDI files. A device in a later directory overrides one of the same name in an
@@ -26,13 +28,14 @@ const BYTES_MAX: u64 = 4 << 20;
 const DEVICES_MAX: usize = 1_000;
 
 /// The devices in this machine's CDI files, by `KIND=NAME`, and errors in those files.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Devices {
     known: BTreeMap<String, Known>,
     /// Messages about unusable files, each with the file's path.
     pub complaints: Vec<String>,
 }
 
+#[derive(Clone)]
 struct Known {
     path: PathBuf,
     /// The index of the file's directory.
@@ -43,6 +46,26 @@ struct Known {
 }
 
 impl Devices {
+    /// Reads all CDI files, and waits for as long as their file systems take.
+    pub async fn load(directories: &[PathBuf]) -> std::io::Result<Self> {
+        let directories = directories.to_vec();
+        host_path::run("CDI", move || Self::read(&directories)).await
+    }
+
+    /// Reads all CDI files. If that takes too long, returns the previous result with a complaint.
+    pub async fn latest(directories: &[PathBuf]) -> Self {
+        static PREVIOUS: Mutex<Option<Devices>> = Mutex::new(None);
+        let previous = || PREVIOUS.lock().unwrap_or_else(PoisonError::into_inner);
+        // A node must be quick to open a session with a new leader.
+        let timeout = host_path::STALL_TIMEOUT / if previous().is_some() { 4 } else { 1 };
+        if let Ok(Ok(devices)) = tokio::time::timeout(timeout, Self::load(directories)).await {
+            return previous().insert(devices).clone();
+        }
+        let mut devices = previous().get_or_insert_default().clone();
+        devices.complaints.push(format!("the CDI files in {directories:?} cannot be read in time"));
+        devices
+    }
+
     /// Reads all CDI files. A file that cannot be used is reported in `complaints` and skipped.
     pub fn read(directories: &[PathBuf]) -> Self {
         let mut devices = Self::default();

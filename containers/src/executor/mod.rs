@@ -323,10 +323,13 @@ impl Executor {
     }
 
     /// Creates a container, ready to start. An existing container with the same id stays as it is.
+    ///
+    /// [Probe](crate::host_path::probe) the request's [`host_paths`](ContainerRequest::host_paths) first: a hung one
+    /// would occupy a thread of the blocking pool here.
     pub async fn create(&self, request: ContainerRequest) -> Result<()> {
         let executor = self.clone();
         undisturbed(async move {
-            request::check(&request)?;
+            let request = blocking(move || request::check(&request).map(|()| request)).await?;
             let runtime = executor.inner.runtime.as_ref();
             let refused = match runtime {
                 Some(runtime) => runtime.refuses(&request),

@@ -48,7 +48,8 @@ impl Executor {
     pub async fn processes(&self, id: &str) -> Result<Vec<Process>> {
         let running = self.process(id)?;
         let what = || io_error(format!("cannot list the processes of container {id}"));
-        blocking(move || processes(&running)).await.map_err(what())
+        // Reading a command line waits for the process's memory lock, which a page fault on a hung mount holds.
+        crate::host_path::run(id, move || processes(&running)).await.flatten().map_err(what())
     }
 
     /// Connects to a program that listens on a port of a running container's loopback device.
@@ -81,7 +82,7 @@ impl Executor {
                 // Files on the disk have the container's own ids.
                 let directory = entry.directory.clone();
                 let open = move || ended_mounts::complete(&directory);
-                blocking(open).await.map(Root::from).map_err(what)
+                crate::host_path::run(id, open).await.flatten().map(Root::from).map_err(what)
             }
         }
     }

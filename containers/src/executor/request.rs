@@ -89,6 +89,15 @@ impl ContainerRequest {
             ..Self::default()
         }
     }
+
+    /// The sources of the bind mounts and devices.
+    pub fn host_paths(&self) -> Vec<PathBuf> {
+        let binds = self.mounts.iter().filter_map(|mount| match mount {
+            Mount::Bind { source, .. } => Some(source.clone()),
+            Mount::Tmpfs { .. } => None,
+        });
+        binds.chain(self.profile.devices.iter().map(|device| (&device.source).into())).collect()
+    }
 }
 
 /// A program on this machine that is run for a container.

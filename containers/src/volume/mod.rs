@@ -29,6 +29,7 @@ use tokio::sync::watch;
 pub use anonymous::declared;
 
 use crate::disk::write_atomically;
+use crate::host_path::{MountTable, STALL_TIMEOUT};
 use crate::layer_tree;
 
 const DATA: &str = "_data";
@@ -262,16 +263,28 @@ impl Volumes {
         Ok(())
     }
 
-    /// Removes the mounts for a container. If the container has started, it keeps its own.
+    /// Removes the mounts for a container. If the container has started, it keeps its own. A mount whose server does
+    /// not respond is left to a thread.
     pub fn unmount(&self, container: &str) {
-        let own = self.mounts.join(container);
-        for name in names(&own).unwrap_or_default() {
-            if let Err(error) = mount::detach(&own.join(&name)) {
-                tracing::warn!(container, volume = name, %error, "cannot unmount a volume");
-            }
-        }
+        let (own, container) = (self.mounts.join(container), container.to_owned());
         // Most containers have no such directory.
-        let _ = fs::remove_dir(own);
+        if !own.exists() {
+            return;
+        }
+        let (running, finished) = std::sync::mpsc::channel::<()>();
+        let spawned = std::thread::Builder::new().name("unmount".into()).spawn(move || {
+            let _running = running;
+            for name in names(&own).unwrap_or_default() {
+                if let Err(error) = mount::detach(&own.join(&name)) {
+                    tracing::warn!(container, volume = name, %error, "cannot unmount a volume");
+                }
+            }
+            let _ = fs::remove_dir(own);
+        });
+        match spawned {
+            Ok(_) => drop(finished.recv_timeout(STALL_TIMEOUT)),
+            Err(error) => tracing::warn!(%error, "cannot start a thread to unmount volumes"),
+        }
     }
 
     /// Notes that a container with these volumes has started.
@@ -297,6 +310,11 @@ impl Volumes {
         let entries = doing("*", "list the volumes", names(&self.directory))?;
         let named = entries.into_iter().filter(|name| check(name).is_ok() && !is_made_up(name));
         Ok(named.filter(is_kept).collect())
+    }
+
+    /// The directory of a local volume's files, which need not exist.
+    pub fn data_path(&self, name: &str) -> Result<PathBuf> {
+        check(name).map(|()| self.path(name).join(DATA))
     }
 
     /// Notifies when the result of [`Self::kept`] may have changed.
@@ -341,12 +359,19 @@ impl Volumes {
     /// # Errors
     /// [`Error::NotFound`], [`Error::InUse`].
     pub fn remove(&self, name: &str, users: impl FnOnce() -> Vec<String>) -> Result<()> {
-        let _changing = self.changing();
+        let changing = self.changing();
         self.get(name)?;
         self.unused(name, users)?;
+        // The removal would delete the files of that file system, or hang with it.
+        let path = doing(name, "remove it", self.path(name).canonicalize())?;
+        if let Some(mount) = MountTable::read().below(&path) {
+            let reason = format!("a file system is mounted on {}; unmount it first", mount.display());
+            return doing(name, "remove it", Err(io::Error::other(reason)));
+        }
         let going = self.tmp();
         doing(name, "remove it", fs::rename(self.path(name), &going))?;
         self.changes.send_replace(());
+        drop(changing);
         doing(name, "remove it", fs::remove_dir_all(going))
     }
 

@@ -6,7 +6,7 @@ use crate::orchestrator::is_given_up;
 use crate::plan::{HoldReason, HoldSubject};
 use crate::scheduler;
 use crate::time::Timestamp;
-use crate::worker::UNTUNED;
+use crate::worker::{UNTUNED, WAITING_FOR};
 use std::sync::Arc;
 
 impl Asked<'_> {
@@ -114,14 +114,14 @@ impl Asked<'_> {
             Observed::Accepted | Observed::Preparing => {
                 let what = match task.status.message.as_str() {
                     "" => "its image and file systems".to_owned(),
-                    message => message.to_owned(),
+                    message => message.trim_start_matches(WAITING_FOR).to_owned(),
                 };
                 waits.push(wait(what, since, None));
             }
             Observed::Starting => {
                 let what = match task.status.message.as_str() {
                     "" => "its container to run, and to be healthy where that is checked".to_owned(),
-                    message => message.to_owned(),
+                    message => message.trim_start_matches(WAITING_FOR).to_owned(),
                 };
                 waits.push(wait(what, since, None));
             }

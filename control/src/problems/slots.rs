@@ -8,6 +8,7 @@ use crate::orchestrator::{is_done, is_given_up};
 use crate::state::State;
 use crate::state::events::{Action, Subject};
 use crate::time::Timestamp;
+use crate::worker::WAITING_FOR;
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -234,7 +235,8 @@ impl<'a> Look<'a> {
             return Some(Trouble { kind: Kind::Unhealthy, since, words, is_down: true });
         }
         let since = task.meta.created_at.max(task.start_at);
-        if since.after(SLOW) > self.now {
+        // A node that names what a task is waiting for has already waited for too long.
+        if since.after(SLOW) > self.now && !status.message.starts_with(WAITING_FOR) {
             return None;
         }
         let state = task.observed.to_string();

@@ -19,8 +19,8 @@ pub fn hostname() -> String {
 
 /// The machine's description for the managers: capacity, platform, and warnings. `underlay` is the network
 /// that connects it to other nodes.
-pub fn describe(host_services: &HostServices, underlay: Underlay) -> Description {
-    let devices = Devices::read(&host_services.config.cdi_spec_dirs);
+pub async fn describe(host_services: &HostServices, underlay: Underlay) -> Description {
+    let devices = Devices::latest(&host_services.config.cdi_spec_dirs).await;
     let kernel = nix::sys::utsname::uname().ok();
     Description {
         capacity: said().unwrap_or(Resources { nano_cpus: nano_cpus(), memory_bytes: memory_bytes() }),

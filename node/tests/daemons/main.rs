@@ -9,6 +9,7 @@ mod docker_clients;
 mod docker_sockets;
 mod host_network;
 mod http;
+mod hung_mount;
 #[path = "../../../containers/tests/image_kit/mod.rs"]
 mod image_kit;
 mod metrics;

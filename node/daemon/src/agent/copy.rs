@@ -1,7 +1,8 @@
 //! Copies files out of a task's container, and into it.
 
 use super::enter::{Sink, say};
-use anyhow::Result;
+use super::host_paths::{self, Mounted};
+use anyhow::{Context as _, Result};
 use rswarm_containers::executor::{Bound, Executor, State};
 use rswarm_containers::files::{self, Root, Target};
 use rswarm_containers::volume::Volumes;
@@ -12,6 +13,7 @@ use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{Mutex, Semaphore, mpsc};
 use tonic::{Status, Streaming};
 
@@ -21,6 +23,8 @@ const AHEAD: usize = 16;
 const CHUNK: usize = 32 * 1024;
 /// Concurrent copies on a node. Each occupies a thread for as long as the client takes.
 const COPIES_MAX: usize = 32;
+/// How long the volumes of a container that has exited may take to be mounted again.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
 
 static COPIES: Semaphore = Semaphore::const_new(COPIES_MAX);
 
@@ -45,7 +49,8 @@ pub async fn serve(
         let _ = sink.send(Err(Status::resource_exhausted(words))).await;
         return;
     };
-    let root = match open(&executor, &volumes, &id, &path, door.into).await {
+    let opened = tokio::time::timeout(OPEN_TIMEOUT, open(&executor, &volumes, &id, &path, door.into)).await;
+    let root = match opened.context("a file system of the container does not respond").flatten() {
         Ok(root) => root,
         Err(error) => {
             let _ = sink.send(Err(Status::failed_precondition(format!("{error:#}")))).await;
@@ -86,14 +91,10 @@ async fn open(
         return Ok(executor.root(id, to_write).await?);
     }
     let _mounting = MOUNTING.lock().await;
-    let (those, container) = (volumes.clone(), id.to_owned());
-    let mounted = crate::background::spawn_blocking(move || those.mount(&container, &remote)).await?;
-    let root = match mounted {
-        Ok(()) => executor.root(id, to_write).await.map_err(Into::into),
-        Err(error) => Err(error.into()),
-    };
-    volumes.unmount(id);
-    root
+    let mounted = Mounted::mount(volumes, id, remote, &|_| ()).await?;
+    let root = executor.root(id, to_write).await;
+    host_paths::unmount(mounted).await;
+    Ok(root?)
 }
 
 /// The names of volumes on other file systems that lie on the path or beneath it. Their mount points are in a

@@ -9,6 +9,7 @@ mod copy;
 mod directory_replica;
 mod enter;
 mod health;
+mod host_paths;
 mod node_api;
 mod payloads;
 mod profile;
@@ -183,7 +184,7 @@ impl Agent {
         let stop_plan = shutdown::load_plan(&host_services.config.run_dir).await;
         let (done_sender, done) = mpsc::channel(256);
         let (found_sender, found) = mpsc::channel(256);
-        let watches = Watches::new(executor.clone(), found_sender);
+        let watches = Watches::new(executor.clone(), found_sender.clone());
         let managers =
             Arc::new(Mutex::new(Managers { known: identity.managers.clone(), ..Managers::default() }));
         let (outbox, elsewhere) = (Outbox::default(), Arc::new(Notify::new()));
@@ -193,14 +194,19 @@ impl Agent {
             outbox: outbox.clone(),
             heard: heard_sender,
             managers: managers.clone(),
-            hello: Box::new(move || pb::Hello {
-                hostname: crate::machine::hostname(),
-                description: Some(pb::NodeDescription {
-                    shutting_down: announced.load(Ordering::Relaxed),
-                    ..(&crate::machine::describe(&described, underlay)).into()
-                }),
-                addr: my_addr.to_string(),
-                ..Default::default()
+            hello: Box::new(move || {
+                let (described, announced) = (described.clone(), announced.clone());
+                Box::pin(async move {
+                    pb::Hello {
+                        hostname: crate::machine::hostname(),
+                        description: Some(pb::NodeDescription {
+                            shutting_down: announced.load(Ordering::Relaxed),
+                            ..(&crate::machine::describe(&described, underlay).await).into()
+                        }),
+                        addr: my_addr.to_string(),
+                        ..Default::default()
+                    }
+                })
             }),
             contact: contact_sender,
             seat_status,
@@ -231,6 +237,7 @@ impl Agent {
             orders: order_sender,
             steps: BTreeMap::new(),
             done: done_sender,
+            found: found_sender.clone(),
             watches,
             clearing: None,
             stop_plan,
@@ -475,6 +482,8 @@ struct Loop {
     /// The step under way for each task, with its generation: results of earlier steps are ignored.
     steps: BTreeMap<TaskId, (u64, AbortHandle)>,
     done: mpsc::Sender<(TaskId, u64, Observation)>,
+    /// Observations that are not the result of a step.
+    found: mpsc::Sender<(TaskId, Observation)>,
     watches: Watches,
     clearing: Option<oneshot::Sender<()>>,
     /// How to stop the tasks at shutdown, as last saved in `run_dir`.
@@ -713,9 +722,9 @@ impl Loop {
             match effect.action {
                 Action::Report(report) => self.outbox.put(report.task, (&report).into()),
                 Action::Prepare(task) => {
-                    let places = self.places(&task);
+                    let (places, progress) = (self.places(&task), self.progress(task.id));
                     self.step(task.id, generation, async move {
-                    Some(match runner.prepare(&task, places).await {
+                    Some(match runner.prepare(&task, places, &progress).await {
                         Ok(()) => Observation::Prepared,
                         Err(error) => {
                             tracing::warn!(task = %task.id, error = format!("{error:#}"), "cannot prepare");
@@ -725,10 +734,10 @@ impl Loop {
                 })
                 }
                 Action::Start(task) => {
-                    let assigned = self.worker.assigned(task).cloned();
+                    let (assigned, progress) = (self.worker.assigned(task).cloned(), self.progress(task));
                     self.step(task, generation, async move {
                         // An event will report that the container runs, or how it has ended.
-                        let error = runner.start(task, assigned.as_ref()).await.err()?;
+                        let error = runner.start(task, assigned.as_ref(), &progress).await.err()?;
                         tracing::warn!(%task, error = format!("{error:#}"), "cannot start");
                         Some(Observation::Ended { exit_code: error_code(&error), error: format!("{error:#}") })
                     })
@@ -795,6 +804,17 @@ impl Loop {
 }
 
 impl Loop {
+    /// A function that shows in a task's status what a step is waiting for.
+    fn progress(&self, task: TaskId) -> impl Fn(String) + Send + Sync + use<> {
+        let found = self.found.clone();
+        move |message| {
+            let found = found.clone();
+            crate::background::spawn(async move {
+                found.send((task, Observation::Preparing(message))).await.is_ok()
+            });
+        }
+    }
+
     /// A task's addresses with the numbers of their networks.
     fn places(&self, task: &AssignedTask) -> NetworkAddresses {
         let place = |(network, address): &(_, _)| {

@@ -6,6 +6,7 @@ use crate::identity::ManagerAddr;
 use crate::rpc::dial::{Dialer, Purpose};
 use crate::supervisor::Supervised;
 use anyhow::{Context, Result, bail};
+use futures_util::future::BoxFuture;
 use rswarm_control::ids::TaskId;
 use rswarm_control::time::Timestamp;
 use rswarm_proto::v1 as pb;
@@ -186,7 +187,7 @@ pub struct Session {
     /// The agent's queue for messages from the leader.
     pub heard: mpsc::Sender<SessionMessage>,
     pub managers: Arc<Mutex<Managers>>,
-    pub hello: Box<dyn Fn() -> pb::Hello + Send + Sync>,
+    pub hello: Box<dyn Fn() -> BoxFuture<'static, pb::Hello> + Send + Sync>,
     /// The time of the leader's last message.
     pub contact: watch::Sender<Option<Instant>>,
     pub seat_status: watch::Receiver<SeatStatus>,
@@ -309,7 +310,8 @@ impl Session {
         let channel = self.dialer.channel(&manager.node, &manager.addr, Purpose::Calls)?;
         let (up, messages) = mpsc::channel(64);
         let mut seat_status = self.seat_status.clone();
-        let hello = self.introduction(*seat_status.borrow_and_update());
+        let seat = *seat_status.borrow_and_update();
+        let hello = self.introduction(seat).await;
         up.send(pb::FromNode { what: Some(hello) }).await.context("a new channel is open")?;
         let mut client = DispatcherClient::new(channel).max_decoding_message_size(64 << 20);
         let opened = tokio::time::timeout(patience, client.session(ReceiverStream::new(messages)));
@@ -325,69 +327,70 @@ impl Session {
         loop {
             // Incoming messages first, so that the replies to several of them are sent together.
             tokio::select! {
-                biased;
-                _ = beat.tick() => {
-                    if last.elapsed() > SILENCE.max(pause * 4) {
-                        bail!("the leader has not answered for {} ms", last.elapsed().as_millis());
-                    }
-                    sequence += 1;
-                    unconfirmed.push_back((sequence, Timestamp(boot_ms())));
-                    if unconfirmed.len() > UNCONFIRMED_MAX {
-                        unconfirmed.pop_front();
-                    }
-                    beaten = Instant::now();
-                    let heartbeat = Up::Heartbeat(pb::Heartbeat { sequence });
-                    up.try_send(pb::FromNode { what: Some(heartbeat) }).context("the connection is stuck")?;
-                }
-                Ok(()) = seat_status.changed() => {
-                    let hello = self.introduction(*seat_status.borrow_and_update());
-                    up.send(pb::FromNode { what: Some(hello) }).await.context("the leader hung up")?;
-                }
-                message = down.message() => {
-                    last = Instant::now();
-                    let Some(message) = message.context("the connection broke")? else {
-                        bail!("the leader hung up");
-                    };
-                    match message.what {
-                        Some(Down::Refusal(refusal)) => return self.refused(refusal).await,
-                        Some(Down::Heartbeat(reply)) => {
-                            self.contact.send_replace(Some(last));
-                            let asked = Duration::from_millis(reply.pause_ms.into()).clamp(HEARTBEAT, HEARTBEAT_MAX);
-                            if asked != pause {
-                                pause = asked;
-                                beat = beats(pause, last + pause);
-                            }
-                            let sent = unconfirmed.iter().take_while(|(number, _)| *number <= reply.confirmed);
-                            if let Some((_, said)) = sent.last().copied() {
-                                unconfirmed.retain(|(number, _)| *number > reply.confirmed);
-                                self.heard.send(SessionMessage::Confirmed(said)).await.context("the agent has stopped")?;
-                            }
+                    biased;
+                    _ = beat.tick() => {
+                        if last.elapsed() > SILENCE.max(pause * 4) {
+                            bail!("the leader has not answered for {} ms", last.elapsed().as_millis());
                         }
-                        Some(what) => {
-                            // Managers that do not lead also send the list of managers, and nothing else.
-                            if !matches!(what, Down::Managers(_)) {
+                        sequence += 1;
+                        unconfirmed.push_back((sequence, Timestamp(boot_ms())));
+                        if unconfirmed.len() > UNCONFIRMED_MAX {
+                            unconfirmed.pop_front();
+                        }
+                        beaten = Instant::now();
+                        let heartbeat = Up::Heartbeat(pb::Heartbeat { sequence });
+                        up.try_send(pb::FromNode { what: Some(heartbeat) }).context("the connection is stuck")?;
+                    }
+                    Ok(()) = seat_status.changed() => {
+                        let seat = *seat_status.borrow_and_update();
+            let hello = self.introduction(seat).await;
+                        up.send(pb::FromNode { what: Some(hello) }).await.context("the leader hung up")?;
+                    }
+                    message = down.message() => {
+                        last = Instant::now();
+                        let Some(message) = message.context("the connection broke")? else {
+                            bail!("the leader hung up");
+                        };
+                        match message.what {
+                            Some(Down::Refusal(refusal)) => return self.refused(refusal).await,
+                            Some(Down::Heartbeat(reply)) => {
                                 self.contact.send_replace(Some(last));
+                                let asked = Duration::from_millis(reply.pause_ms.into()).clamp(HEARTBEAT, HEARTBEAT_MAX);
+                                if asked != pause {
+                                    pause = asked;
+                                    beat = beats(pause, last + pause);
+                                }
+                                let sent = unconfirmed.iter().take_while(|(number, _)| *number <= reply.confirmed);
+                                if let Some((_, said)) = sent.last().copied() {
+                                    unconfirmed.retain(|(number, _)| *number > reply.confirmed);
+                                    self.heard.send(SessionMessage::Confirmed(said)).await.context("the agent has stopped")?;
+                                }
                             }
-                            self.take(what).await?;
-                        }
-                        None => {}
-                    }
-                }
-                () = self.outbox.news.notified() => {
-                    for what in self.outbox.take() {
-                        up.send(pb::FromNode { what: Some(what) }).await.context("the leader hung up")?;
-                        if beaten.elapsed() < UNANSWERED {
-                            beat.reset();
+                            Some(what) => {
+                                // Managers that do not lead also send the list of managers, and nothing else.
+                                if !matches!(what, Down::Managers(_)) {
+                                    self.contact.send_replace(Some(last));
+                                }
+                                self.take(what).await?;
+                            }
+                            None => {}
                         }
                     }
+                    () = self.outbox.news.notified() => {
+                        for what in self.outbox.take() {
+                            up.send(pb::FromNode { what: Some(what) }).await.context("the leader hung up")?;
+                            if beaten.elapsed() < UNANSWERED {
+                                beat.reset();
+                            }
+                        }
+                    }
                 }
-            }
         }
     }
 
-    fn introduction(&self, seat_status: SeatStatus) -> Up {
+    async fn introduction(&self, seat_status: SeatStatus) -> Up {
         let SeatStatus { incarnation, seat, lost } = seat_status;
-        let hello = (self.hello)();
+        let hello = (self.hello)().await;
         Up::Hello(pb::Hello {
             incarnation: incarnation.0,
             seat,

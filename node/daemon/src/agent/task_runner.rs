@@ -1,6 +1,7 @@
 //! Carries out single steps for a task: makes its sandbox and its container, and removes them. Every step can
 //! be repeated.
 
+use super::host_paths::{self, Mounted, Progress, await_paths};
 use super::payloads::Payloads;
 use super::{accept_queue, volume_reports};
 use crate::task_sockets::{self, TaskSockets};
@@ -73,7 +74,12 @@ impl TaskRunner {
     /// nothing is done.
     ///
     /// `places` are the task's networks, with its address in each.
-    pub async fn prepare(&self, task: &AssignedTask, places: NetworkAddresses) -> Result<()> {
+    pub async fn prepare(
+        &self,
+        task: &AssignedTask,
+        places: NetworkAddresses,
+        progress: Progress<'_>,
+    ) -> Result<()> {
         let id = container_id(task.id);
         if self.executor.inspect(&id).is_ok() {
             return Ok(());
@@ -97,6 +103,10 @@ impl TaskRunner {
         labels.extend(servers.map(|(order, server)| (format!("{DNS_LABEL}{order:03}"), server.to_string())));
         labels.extend(task_sockets::labels(spec));
         let files = self.files(task, &payloads)?;
+        let mut request = self.request(task, spec, &config, lower)?;
+        request.limits = limits(task, progress).await?;
+        self.devices(task, spec, &mut request, progress).await?;
+        await_paths(request.host_paths(), progress).await;
         let joined = match spec.profile.host_network {
             true => None,
             false => {
@@ -104,13 +114,12 @@ impl TaskRunner {
                 Some(joined.context("cannot join the task's networks")?)
             }
         };
-        let mut request = self.request(task, spec, &config, lower)?;
         // The first lease. The node extends it for as long as it hears the managers.
         request.lease = task.spec.is_fenced().then_some(LEASE_GRACE);
         request.netns = joined.as_ref().map(|joined| joined.netns.clone());
         request.labels = labels;
         request.files = files;
-        let held = self.volumes(task, spec, &config, &mut request).await?;
+        let held = self.volumes(task, spec, &config, &mut request, progress).await?;
         let served = async {
             match joined {
                 Some(joined) => joined.served().await,
@@ -128,37 +137,47 @@ impl TaskRunner {
 
     /// Starts the task's container. The spec may have changed since the container was made, and a restart of the
     /// machine has removed its secrets and configs; so it first gets those that are `assigned`.
-    pub async fn start(&self, task: TaskId, assigned: Option<&AssignedTask>) -> Result<()> {
+    pub async fn start(
+        &self,
+        task: TaskId,
+        assigned: Option<&AssignedTask>,
+        progress: Progress<'_>,
+    ) -> Result<()> {
         if let Some(assigned) = assigned {
             self.change_files(assigned).await?;
         }
         let id = container_id(task);
         let container = self.executor.inspect(&id)?;
         self.sockets.open(&self.executor, &container).await?;
+        // A container may have been prepared long ago, and its file systems may have hung since.
+        if assigned.is_none_or(|task| task.spec.containers.iter().any(|spec| !spec.mounts.is_empty())) {
+            let bound = self.executor.bound(&id).await?;
+            await_paths(bound.into_iter().map(|bound| bound.source).collect(), progress).await;
+        }
         let names = volume_reports::of(&container);
         if names.is_empty() {
             self.executor.start(&id).await?;
             return Ok(());
         }
         // Volumes on other file systems are mounted on the node only until the container has its own mounts.
-        let (volumes, container, held) = (self.volumes.clone(), id.clone(), names.clone());
-        let mounted = crate::background::spawn_blocking(move || volumes.mount(&container, &names)).await;
-        let started = match mounted.context("the volume store has panicked")? {
-            Ok(()) => self.executor.start(&id).await.map(drop).map_err(Into::into),
-            Err(error) => Err(error.into()),
-        };
-        self.volumes.unmount(&id);
-        if started.is_ok() {
-            volume_reports::begun(&self.volumes, held).await;
-        }
-        started
+        let mounted = Mounted::mount(&self.volumes, &id, names.clone(), progress).await?;
+        let (executor, volumes) = (self.executor.clone(), self.volumes.clone());
+        // In a task of its own: an unmount in the middle of the start would give the container an empty directory.
+        let started = crate::background::spawn(async move {
+            let started = executor.start(&id).await;
+            host_paths::unmount(mounted).await;
+            started?;
+            volume_reports::begun(&volumes, names).await;
+            anyhow::Ok(())
+        });
+        started.await.context("the start has panicked")?
     }
 
     /// Changes the resource limits, secrets and configs of a running container.
     pub async fn retune(&self, task: &AssignedTask) -> Result<()> {
         let changed = self.change_files(task).await;
         // Files that cannot be changed leave the limits alone.
-        let limits = super::profile::limits(&task.spec.resources)?;
+        let limits = limits(task, &|_| ()).await?;
         self.executor.update(&container_id(task.id), limits).await?;
         changed
     }
@@ -198,7 +217,9 @@ impl TaskRunner {
         let id = container_id(task);
         self.executor.remove(&id).await?;
         self.sockets.close(&id);
-        self.volumes.unmount(&id);
+        let (volumes, container) = (self.volumes.clone(), id.clone());
+        let unmounted = crate::background::spawn_blocking(move || volumes.unmount(&container));
+        unmounted.await.context("the volume store has panicked")?;
         self.remove_anonymous_volumes(Some(id.clone())).await?;
         self.overlay.detach(&id).await.context("cannot remove the task's network")?;
         let (store, holder) = (self.images.clone(), format!("{LEASE}{id}"));
@@ -269,9 +290,7 @@ impl TaskRunner {
         request.stop_grace = spec.stop_grace;
         super::profile::apply(&spec.profile, self.address, &mut request);
         request.journal = super::profile::journal(task, spec, &request.id);
-        request.limits = super::profile::limits(&task.spec.resources)?;
         request.layer_bytes = task.spec.resources.bounds.layer_bytes;
-        self.devices(task, spec, &mut request)?;
         let signal = spec.stop_signal.clone().unwrap_or_else(|| config.stop_signal.clone());
         if !signal.is_empty() {
             request.stop_signal =
@@ -281,17 +300,20 @@ impl TaskRunner {
     }
 
     /// Adds the CDI devices that the task asks for.
-    fn devices(
+    async fn devices(
         &self,
         task: &AssignedTask,
         spec: &ContainerSpec,
         request: &mut ContainerRequest,
+        progress: Progress<'_>,
     ) -> Result<()> {
         let none = task.claims.is_empty() && !spec.profile.devices.iter().any(|device| device.is_cdi());
         if none {
             return Ok(());
         }
-        Devices::read(&self.cdi_spec_dirs).give(task, spec, self.executor.runtime().is_some(), request)
+        await_paths(self.cdi_spec_dirs.clone(), progress).await;
+        let devices = Devices::load(&self.cdi_spec_dirs).await?;
+        devices.give(task, spec, self.executor.runtime().is_some(), request)
     }
 
     /// Makes the volumes that the task and its image ask for, and adds their mounts to the request. The volumes
@@ -302,6 +324,7 @@ impl TaskRunner {
         spec: &ContainerSpec,
         config: &ImageConfig,
         request: &mut ContainerRequest,
+        progress: Progress<'_>,
     ) -> Result<Vec<Hold>> {
         let machine = crate::machine::hostname();
         let words = Placeholders::new(task, &self.node, &machine);
@@ -311,6 +334,10 @@ impl TaskRunner {
             let Mount::Volume { source, target, read_only, no_copy, spec } = mount else { continue };
             let (volumes, at) = (self.volumes.clone(), target.clone());
             let name = (!source.is_empty()).then(|| words.fill(source));
+            if let Some(name) = &name {
+                // An administrator may have mounted something there, and the store's lock must not wait for it.
+                await_paths(vec![volumes.data_path(name)?], progress).await;
+            }
             let (layers, no_copy, mut spec) = (request.lower.clone(), *no_copy, spec.clone());
             for value in spec.labels.values_mut().chain(spec.options.values_mut()) {
                 *value = words.fill(value);
@@ -365,6 +392,14 @@ impl TaskRunner {
         }
         env
     }
+}
+
+/// A task's resource limits, which may name devices by their paths.
+async fn limits(task: &AssignedTask, progress: Progress<'_>) -> Result<executor::Limits> {
+    let resources = task.spec.resources.clone();
+    await_paths(resources.bounds.io.iter().map(|bound| (&bound.device).into()).collect(), progress).await;
+    let limits = crate::background::spawn_blocking(move || super::profile::limits(&resources));
+    limits.await.context("reading the limits has panicked")?
 }
 
 /// A container's labels: its service, and its addresses in the overlay, so that a restarted daemon knows them

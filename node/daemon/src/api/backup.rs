@@ -152,7 +152,7 @@ impl Local {
             hostname: crate::machine::hostname(),
             addr: advertise.to_string(),
             availability,
-            description: crate::machine::describe(&host_services, Underlay::of(advertise.ip()).await),
+            description: crate::machine::describe(&host_services, Underlay::of(advertise.ip()).await).await,
         };
         let tail = u32::from_le_bytes(random());
         let incarnation = Incarnation(backup.cluster().map_or(1, |cluster| cluster.incarnation)).next(tail);

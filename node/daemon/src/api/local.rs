@@ -97,7 +97,7 @@ impl Local {
             hostname: crate::machine::hostname(),
             addr: advertise.to_string(),
             availability,
-            description: crate::machine::describe(&host_services, Underlay::of(advertise.ip()).await),
+            description: crate::machine::describe(&host_services, Underlay::of(advertise.ip()).await).await,
         };
         let (changes, _) = admission::init(&State::default(), &plan, clock::now())?;
 
@@ -193,7 +193,7 @@ impl Local {
             addr: advertise.to_string(),
             availability: pb::Availability::from(availability).into(),
             description: Some(
-                (&crate::machine::describe(&host_services, Underlay::of(advertise.ip()).await)).into(),
+                (&crate::machine::describe(&host_services, Underlay::of(advertise.ip()).await).await).into(),
             ),
         };
         let mut issued = ask_to_join(&request.addrs, &token, ask).await?;

@@ -2,6 +2,7 @@
 
 use crate::host::HostServices;
 use anyhow::{Context as _, Result};
+use rswarm_containers::host_path;
 use rswarm_containers::volume::{Error, LABEL, Volume};
 use rswarm_control::model::VolumeSpec;
 use rswarm_proto::v1 as pb;
@@ -69,6 +70,7 @@ pub async fn remove(host_services: &HostServices, request: pb::RemoveVolumeReque
 
 /// Makes a snapshot of a volume.
 pub async fn snapshot(host_services: &HostServices, request: pb::SnapshotVolumeRequest) -> Result<()> {
+    host_path::ensure_responsive(&host_services.volumes.data_path(&request.name)?).await?;
     blocking(host_services, move |host_services| {
         Ok(host_services.volumes.snapshot(&request.name, &request.snapshot)?)
     })
@@ -77,6 +79,7 @@ pub async fn snapshot(host_services: &HostServices, request: pb::SnapshotVolumeR
 
 /// Restores a volume from a snapshot.
 pub async fn restore(host_services: &HostServices, request: pb::SnapshotVolumeRequest) -> Result<()> {
+    host_path::ensure_responsive(&host_services.volumes.data_path(&request.name)?).await?;
     blocking(host_services, move |host_services| {
         let users = || users(host_services, &request.name);
         Ok(host_services.volumes.restore(&request.name, &request.snapshot, users)?)

@@ -9,6 +9,7 @@ use crate::machine::{self, load};
 pub use files::Layers;
 use history::History;
 use rswarm_containers::executor::{Executor, Usage};
+use rswarm_containers::host_path;
 use rswarm_containers::image::Store;
 use rswarm_containers::volume::Volumes;
 use rswarm_proto::v1 as pb;
@@ -65,7 +66,10 @@ impl Measured {
             let kept = self.kept();
             let layers = self.layers.clone();
             let until = ask.files.then(|| Instant::now() + FILES_MAX);
-            crate::background::spawn_blocking(move || files::disks(&kept, &layers, until))
+            // The walk meets whatever an administrator has mounted in a volume.
+            let pool = if ask.files { "disk usage" } else { "free space" };
+            let measured = host_path::run(pool, move || files::disks(&kept, &layers, until));
+            crate::background::spawn(tokio::time::timeout(FILES_MAX + host_path::STALL_TIMEOUT, measured))
         };
         let (ticks, begun, before) = (load::Ticks::now(), Instant::now(), self.executor.in_use().await);
         tokio::time::sleep(LOOK).await;
@@ -86,7 +90,10 @@ impl Measured {
             Some((task.to_string(), used(now, before.each.get(id), passed)))
         });
         let each = each.collect();
-        let disks = disks.await.unwrap_or_default();
+        let disks = match disks.await {
+            Ok(Ok(Ok(disks))) => disks,
+            _ => Vec::new(),
+        };
         let huge_pages = huge_pages::sizes().into_iter().map(|size| {
             let (all, free) = huge_pages::pages(size);
             let bytes = |pages: u64| pages.saturating_mul(size);

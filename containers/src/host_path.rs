@@ -1,0 +1,212 @@
+//! Access to paths that users supply, whose file system may never respond, such as an NFS mount without its server.
+//!
+//! A system call on such a path cannot be canceled. It therefore runs on a thread of its own, outside of tokio's
+//! blocking pool, and each file system has only [`THREADS_MAX`] of them. Further callers wait without a thread, and
+//! other file systems are not affected. The process can exit while threads are blocked.
+
+mod mount_table;
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fs;
+use std::io;
+use std::path::{Component, Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+pub(crate) use mount_table::MountTable;
+use tokio::sync::{Semaphore, oneshot};
+
+/// The most threads that one file system can block.
+pub const THREADS_MAX: usize = 4;
+/// A file system that takes longer is reported as unresponsive.
+pub const STALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The most symbolic links in a path, as in the kernel.
+const LINKS_MAX: usize = 40;
+
+/// The permits for threads, by file system.
+static POOLS: Mutex<BTreeMap<String, Weak<Semaphore>>> = Mutex::new(BTreeMap::new());
+/// The unresponsive paths, with the number of callers that wait for each.
+static STALLED: Mutex<BTreeMap<String, usize>> = Mutex::new(BTreeMap::new());
+
+/// Checks that a path exists and that its file system responds. Waits for as long as that takes.
+pub async fn probe(path: &Path) -> io::Result<()> {
+    let mounts = Arc::new(run("/proc", MountTable::read).await?);
+    let mut walk = Walk { resolved: "/".into(), remaining: Vec::new(), links: 0 };
+    walk.push(&std::path::absolute(path)?);
+    // One file system at a time, so that a symbolic link to a hung mount blocks no thread of the link's own.
+    loop {
+        let (mount, mounts) = (mounts.containing(&walk.next()).to_owned(), mounts.clone());
+        let pool = mount.to_string_lossy().into_owned();
+        match run(&pool, move || walk.within(&mount, &mounts)).await?? {
+            Some(rest) => walk = rest,
+            None => return Ok(()),
+        }
+    }
+}
+
+/// Fails if the file system of a path does not respond in time. The path need not exist.
+pub async fn ensure_responsive(path: &Path) -> io::Result<()> {
+    tokio::time::timeout(STALL_TIMEOUT * 2, probe(path)).await.map(drop).map_err(|_| {
+        io::Error::new(
+            io::ErrorKind::TimedOut,
+            format!("the file system of {} does not respond", path.display()),
+        )
+    })
+}
+
+/// Runs blocking work on one of the threads for `file_system`. If the caller stops waiting, work that has begun
+/// continues, and its result is dropped.
+pub async fn run<T: Send + 'static>(
+    file_system: &str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<T> {
+    let permit = pool(file_system).acquire_owned().await.map_err(io::Error::other)?;
+    let (sender, result) = oneshot::channel();
+    std::thread::Builder::new().name("host-path".into()).spawn(move || {
+        let _permit = permit;
+        let _ = sender.send(work());
+    })?;
+    result.await.map_err(|_| io::Error::other(format!("the access to {file_system} has panicked")))
+}
+
+/// Awaits an access to `path`. Once that takes too long, calls `on_stall` and lists the path in [`stalled`].
+pub async fn watch<T>(path: &str, access: impl Future<Output = T>, on_stall: impl FnOnce()) -> T {
+    let mut access = std::pin::pin!(access);
+    if let Ok(result) = tokio::time::timeout(STALL_TIMEOUT, &mut access).await {
+        return result;
+    }
+    *lock(&STALLED).entry(path.into()).or_default() += 1;
+    let _listed = Stall(path);
+    on_stall();
+    access.await
+}
+
+/// The unresponsive paths that somebody is waiting for.
+pub fn stalled() -> Vec<String> {
+    lock(&STALLED).keys().cloned().collect()
+}
+
+/// Takes a caller off [`STALLED`] when it is dropped.
+struct Stall<'a>(&'a str);
+
+impl Drop for Stall<'_> {
+    fn drop(&mut self) {
+        lock(&STALLED).retain(|path, callers| {
+            *callers -= usize::from(path == self.0);
+            *callers > 0
+        });
+    }
+}
+
+fn pool(file_system: &str) -> Arc<Semaphore> {
+    let mut pools = lock(&POOLS);
+    pools.retain(|_, pool| pool.strong_count() > 0);
+    pools.get(file_system).and_then(Weak::upgrade).unwrap_or_else(|| {
+        let pool = Arc::new(Semaphore::new(THREADS_MAX));
+        pools.insert(file_system.into(), Arc::downgrade(&pool));
+        pool
+    })
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Path resolution (`path_resolution(7)`), one component at a time.
+struct Walk {
+    /// The part that is resolved: it has no symbolic links.
+    resolved: PathBuf,
+    /// The other components, the last one first.
+    remaining: Vec<OsString>,
+    links: usize,
+}
+
+impl Walk {
+    /// Resolves `path` before the remaining components.
+    fn push(&mut self, path: &Path) {
+        if path.is_absolute() {
+            self.resolved = "/".into();
+        }
+        let names =
+            path.components().filter(|part| matches!(part, Component::Normal(_) | Component::ParentDir));
+        self.remaining.extend(names.rev().map(|name| name.as_os_str().to_owned()));
+    }
+
+    /// The path that the next step touches.
+    fn next(&self) -> PathBuf {
+        match self.remaining.last() {
+            Some(name) if name == ".." => self.resolved.parent().unwrap_or(&self.resolved).to_owned(),
+            Some(name) => self.resolved.join(name),
+            None => self.resolved.clone(),
+        }
+    }
+
+    /// Continues until the path leaves `mount`, and returns the rest. `None` at the end of the path.
+    fn within(mut self, mount: &Path, mounts: &MountTable) -> io::Result<Option<Self>> {
+        loop {
+            let next = self.next();
+            if mounts.containing(&next) != mount {
+                return Ok(Some(self));
+            }
+            if self.remaining.pop().is_none() {
+                // Attributes may come from a cache, but this call reaches the server. Any response will do.
+                let _ = rustix::fs::statfs(&next);
+                return Ok(None);
+            }
+            // The links in /proc are not paths.
+            if !fs::symlink_metadata(&next)?.is_symlink() || mount == Path::new("/proc") {
+                self.resolved = next;
+            } else if self.links < LINKS_MAX {
+                self.links += 1;
+                self.push(&fs::read_link(&next)?);
+            } else {
+                return Err(rustix::io::Errno::LOOP.into());
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::symlink;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    #[tokio::test]
+    async fn a_probe_follows_links_as_the_kernel_does() {
+        let root = tempfile::tempdir().unwrap();
+        let path = |name: &str| root.path().join(name);
+        fs::create_dir_all(path("a/b")).unwrap();
+        for (link, target) in [("deep", "a/b"), ("dev", "/dev"), ("dangling", "nowhere"), ("loop", "loop")] {
+            symlink(target, path(link)).unwrap();
+        }
+        for name in ["a/b", "deep/../b", "dev/null", "deep/../deep", "dangling", "loop", "dev/null/x"] {
+            let (ours, kernel) = (probe(&path(name)).await, fs::metadata(path(name)).map(drop));
+            assert_eq!(ours.map_err(|e| e.raw_os_error()), kernel.map_err(|e| e.raw_os_error()), "{name}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_hung_file_system_blocks_few_threads_and_no_other_file_system() {
+        let (server, begun) = (Arc::new(std::sync::RwLock::new(())), Arc::new(AtomicUsize::new(0)));
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        let (hanging, hangs) = oneshot::channel();
+        let held = server.clone();
+        std::thread::spawn(move || {
+            let _down = held.write();
+            hanging.send(()).unwrap();
+            let _ = released.recv();
+        });
+        hangs.await.unwrap();
+        for _ in 0..50 {
+            let (server, begun) = (server.clone(), begun.clone());
+            let work = move || (begun.fetch_add(1, Ordering::Relaxed), server.read().is_ok());
+            assert!(tokio::time::timeout(Duration::from_millis(1), run("hung", work)).await.is_err());
+        }
+        assert_eq!(run("healthy", || 7).await.unwrap(), 7);
+        drop(release);
+        run("hung", || ()).await.unwrap();
+        assert!(begun.load(Ordering::Relaxed) <= THREADS_MAX);
+    }
+}

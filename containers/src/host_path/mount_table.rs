@@ -1,0 +1,58 @@
+//! The mount points of this process. Reading them touches none of their file systems.
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::{Path, PathBuf};
+
+pub(crate) struct MountTable(BTreeSet<PathBuf>);
+
+impl MountTable {
+    /// Without `/proc`, everything counts as one file system.
+    pub(crate) fn read() -> Self {
+        Self::parse(&std::fs::read("/proc/self/mounts").unwrap_or_default())
+    }
+
+    fn parse(text: &[u8]) -> Self {
+        let points =
+            text.split(|byte| *byte == b'\n').filter_map(|line| line.split(|byte| *byte == b' ').nth(1));
+        Self(points.map(unescape).collect())
+    }
+
+    /// The mount point of the file system that holds a path without symbolic links.
+    pub(crate) fn containing<'a>(&self, path: &'a Path) -> &'a Path {
+        path.ancestors().find(|ancestor| self.0.contains(*ancestor)).unwrap_or(Path::new("/"))
+    }
+
+    /// A mount point at or below a directory.
+    pub(crate) fn below(&self, directory: &Path) -> Option<&Path> {
+        self.0.iter().map(PathBuf::as_path).find(|point| point.starts_with(directory))
+    }
+}
+
+/// Decodes the octal escapes of `fstab(5)`.
+fn unescape(mut field: &[u8]) -> PathBuf {
+    let mut bytes = Vec::new();
+    while let Some((first, rest)) = field.split_first() {
+        let digits = rest.get(..3).filter(|_| *first == b'\\').and_then(|digits| str::from_utf8(digits).ok());
+        let escaped = digits.and_then(|digits| u8::from_str_radix(digits, 8).ok());
+        bytes.push(escaped.unwrap_or(*first));
+        field = if escaped.is_some() { &rest[3..] } else { rest };
+    }
+    OsString::from_vec(bytes).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_belongs_to_its_innermost_mount() {
+        let mounts = MountTable::parse(b"/dev/vda / ext4 rw 0 0\nnas:/x /mnt/my\\040nas nfs rw 0 0\n");
+        for (path, mount) in [("/mnt/my nas/a", "/mnt/my nas"), ("/mnt/my nas2", "/"), ("/", "/")] {
+            assert_eq!(mounts.containing(Path::new(path)), Path::new(mount));
+        }
+        assert_eq!(mounts.below(Path::new("/mnt")), Some(Path::new("/mnt/my nas")));
+        assert_eq!(mounts.below(Path::new("/srv")), None);
+    }
+}

@@ -1,0 +1,92 @@
+//! The accesses of a task to paths and file servers that its user has named. A hung one delays only that task, whose
+//! status names it.
+
+use anyhow::{Context as _, Result};
+use rswarm_containers::host_path;
+use rswarm_containers::volume::Volumes;
+use rswarm_control::worker::WAITING_FOR;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// Receives a message about what a task is waiting for; an empty one when the wait is over.
+pub type Progress<'a> = &'a (dyn Fn(String) + Sync);
+
+/// Waits until the file systems of these paths respond. Whoever uses a path reports if it is missing.
+pub async fn await_paths(paths: Vec<PathBuf>, progress: Progress<'_>) {
+    for path in paths {
+        let _ = watch(&path.to_string_lossy(), host_path::probe(&path), progress).await;
+    }
+}
+
+async fn watch<T>(path: &str, access: impl Future<Output = T>, progress: Progress<'_>) -> T {
+    let mut has_stalled = false;
+    let on_stall = || {
+        has_stalled = true;
+        tracing::warn!(path, "a file system does not respond");
+        progress(format!("{WAITING_FOR}{path}, whose file system does not respond"));
+    };
+    let result = host_path::watch(path, access, on_stall).await;
+    if has_stalled {
+        progress(String::new());
+    }
+    result
+}
+
+/// A container's volumes on other file systems, which are unmounted when this is dropped.
+pub struct Mounted {
+    volumes: Arc<Volumes>,
+    /// `None` once the volumes are unmounted.
+    container: Option<String>,
+}
+
+impl Mounted {
+    /// Mounts those of the named volumes that are on other file systems.
+    pub async fn mount(
+        volumes: &Arc<Volumes>,
+        container: &str,
+        names: BTreeSet<String>,
+        progress: Progress<'_>,
+    ) -> Result<Option<Arc<Self>>> {
+        let store = volumes.clone();
+        let found = crate::background::spawn_blocking(move || {
+            names.iter().map(|name| store.get(name)).collect::<Result<Vec<_>, _>>()
+        });
+        let mut mounted = None;
+        for volume in found.await.context("the volume store has panicked")?? {
+            let Some(files) = volume.spec.file_system().map_err(anyhow::Error::msg)? else { continue };
+            if files.is_directory() {
+                await_paths(vec![files.device.into()], progress).await;
+            }
+            let new = || Arc::new(Self { volumes: volumes.clone(), container: Some(container.into()) });
+            // The thread has its own reference, so a mount that succeeds after its task was removed is undone.
+            let this = mounted.get_or_insert_with(new).clone();
+            let (container, name) = (container.to_owned(), volume.name.clone());
+            let mount = move || this.volumes.mount(&container, &[name].into());
+            let described = format!("volume {} ({})", volume.name, files.device);
+            let server = files.server().unwrap_or(files.device);
+            watch(&described, host_path::run(server, mount), progress).await??;
+        }
+        Ok(mounted)
+    }
+}
+
+impl Drop for Mounted {
+    fn drop(&mut self) {
+        let Some(container) = self.container.take() else { return };
+        let volumes = self.volumes.clone();
+        let unmount = move || volumes.unmount(&container);
+        match tokio::runtime::Handle::try_current() {
+            Ok(runtime) => drop(runtime.spawn_blocking(unmount)),
+            Err(_) => unmount(),
+        }
+    }
+}
+
+/// Unmounts the volumes now, so that the same container's volumes can be mounted again afterwards.
+pub async fn unmount(mounted: Option<Arc<Mounted>>) {
+    if let Some(mut mounted) = mounted.and_then(Arc::into_inner) {
+        let (volumes, container) = (mounted.volumes.clone(), mounted.container.take());
+        let _ = crate::background::spawn_blocking(move || container.map(|id| volumes.unmount(&id))).await;
+    }
+}
