@@ -120,6 +120,8 @@ pub enum Observation {
     Unready(String),
     /// The task is running.
     Running { pid: u32 },
+    /// Something hampers the running task, such as a limit that it has hit; empty if that is over.
+    Warning(String),
     /// The task runs with the new limits and files.
     Retuned,
     /// The task keeps some of its old limits or files; with the reason.
@@ -158,6 +160,8 @@ struct LocalTask {
     health: Health,
     /// The last result of the readiness probe.
     ready: Option<bool>,
+    /// The last [`Observation::Warning`].
+    warning: String,
     /// The limits and files that the executor last received; `None` if an earlier daemon sent them.
     tuned: Option<Tuning>,
     /// Number of consecutive refusals of new limits or files, and whether to try again.
@@ -490,6 +494,7 @@ impl LocalTask {
             evicted: false,
             health: Health::Unchecked,
             ready: None,
+            warning: String::new(),
             tuned: None,
             refusals: 0,
             refused: false,
@@ -503,7 +508,7 @@ impl LocalTask {
             return false;
         }
         let said = |this: &Self| {
-            let words = (this.message.clone(), this.error.clone());
+            let words = (this.message.clone(), this.error.clone(), this.warning.clone());
             (this.observed, words, this.pid, this.health, this.ready)
         };
         let before = said(self);
@@ -573,6 +578,7 @@ impl LocalTask {
                 self.message.clear();
                 self.pid = Some(pid);
             }
+            Observation::Warning(warning) => self.warning = warning,
             Observation::Retuned => {
                 self.refusals = 0;
                 if !ill {
@@ -604,6 +610,9 @@ impl LocalTask {
                     Some(_) | None => Observed::Failed,
                 };
                 let error = match observed {
+                    Observed::Failed if ill && !self.warning.is_empty() => {
+                        format!("{}; it {}", self.error, self.warning)
+                    }
                     Observed::Failed if ill => std::mem::take(&mut self.error),
                     // A task that was told to stop and ended by a signal did not fail.
                     Observed::Shutdown if exit_code.is_some_and(|code| code > 128) => String::new(),
@@ -633,6 +642,7 @@ impl LocalTask {
         self.observed = observed;
         self.asked = PendingRequest::Nothing;
         self.message.clear();
+        self.warning.clear();
         self.exit_code = exit_code;
         self.error = error;
         self.pid = None;
@@ -646,7 +656,7 @@ impl LocalTask {
             task,
             node,
             observed: self.observed,
-            message: self.message.clone(),
+            message: if self.message.is_empty() { &self.warning } else { &self.message }.clone(),
             error: self.error.clone(),
             exit_code: self.exit_code,
             pid: self.pid,

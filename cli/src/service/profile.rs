@@ -45,7 +45,8 @@ pub struct Shape {
     #[arg(long, value_name = "CAPABILITY")]
     cap_drop: Vec<String>,
     /// Filter of system calls: seccomp=unconfined, seccomp=FILE with a profile as for Docker, or
-    /// seccomp=builtin; or no-new-privileges=false, which lets sudo work
+    /// seccomp=builtin; AppArmor profile: apparmor=unconfined, apparmor=NAME or apparmor=builtin; or
+    /// no-new-privileges=false, which lets sudo work
     #[arg(long = "security-opt", value_name = "OPTION")]
     security: Vec<SecurityOption>,
     /// Driver that stores the container's output: local, journald or none [default: local]
@@ -54,7 +55,8 @@ pub struct Shape {
     /// Set an option of the log driver, for example max-size=10m
     #[arg(long = "log-opt", value_name = "NAME=VALUE", value_parser = short::label)]
     log_opts: Vec<(String, String)>,
-    /// Most processes and threads a task may have; 0 is any number [default: 1024]
+    /// Most processes and threads a task may have; 0 is any number [default: 32768, or half of
+    /// the node's maximum if that is less]
     #[arg(long, value_name = "N")]
     limit_pids: Option<u64>,
     /// Swap space a task may use beyond --limit-memory; -1 is all there is [default: 0]
@@ -355,6 +357,9 @@ pub fn pretty(out: &mut String, container: &ContainerSpec) -> std::fmt::Result {
         Seccomp::Default => {}
         Seccomp::Unconfined => writeln!(out, " Seccomp:\tunconfined")?,
         Seccomp::Custom(_) => writeln!(out, " Seccomp:\tits own profile")?,
+    }
+    if !profile.apparmor.is_empty() {
+        writeln!(out, " AppArmor:\t{}", profile.apparmor)?;
     }
     if profile.new_privileges {
         writeln!(out, " New Privileges:\tallowed")?;

@@ -17,6 +17,8 @@ pub enum SecurityOption {
     Seccomp(Seccomp),
     /// The path of a file with the user's own filter.
     SeccompFile(String),
+    /// The AppArmor profile; empty for the default.
+    AppArmor(String),
     /// Whether programs may gain privileges.
     NewPrivileges(bool),
     /// A setting that all containers have anyway.
@@ -28,6 +30,7 @@ impl SecurityOption {
         match self {
             Self::Seccomp(filter) => profile.seccomp = filter,
             Self::SeccompFile(path) => profile.seccomp = read(&path).map_err(Failure::usage)?,
+            Self::AppArmor(name) => profile.apparmor = name,
             Self::NewPrivileges(allowed) => profile.new_privileges = allowed,
             Self::Usual => {}
         }
@@ -46,11 +49,13 @@ impl FromStr for SecurityOption {
             ("seccomp", path) if !path.is_empty() => Ok(Self::SeccompFile(path.into())),
             ("no-new-privileges", "" | "true") => Ok(Self::NewPrivileges(false)),
             ("no-new-privileges", "false") => Ok(Self::NewPrivileges(true)),
-            ("apparmor", "unconfined") | ("label", "disable") => Ok(Self::Usual),
-            ("apparmor" | "label", _) => Err("there are no AppArmor or SELinux profiles here".into()),
-            _ => {
-                Err("possible are seccomp=unconfined|builtin|FILE and no-new-privileges[=true|false]".into())
-            }
+            ("apparmor", "builtin" | "default" | "docker-default") => Ok(Self::AppArmor(String::new())),
+            ("apparmor", name) if !name.is_empty() => Ok(Self::AppArmor(name.into())),
+            ("label", "disable") => Ok(Self::Usual),
+            ("label", _) => Err("SELinux labels are not supported".into()),
+            _ => Err("possible are seccomp=unconfined|builtin|FILE, apparmor=unconfined|builtin|NAME and \
+                     no-new-privileges[=true|false]"
+                .into()),
         }
     }
 }
@@ -91,11 +96,12 @@ mod tests {
         assert_eq!(applied("seccomp:unconfined"), filter(Seccomp::Unconfined));
         let sudo = Profile { new_privileges: true, ..Profile::default() };
         assert_eq!(applied("no-new-privileges=false"), Ok(sudo));
+        assert_eq!(applied("apparmor=mine"), Ok(Profile { apparmor: "mine".into(), ..Profile::default() }));
         for usual in ["seccomp=builtin", "no-new-privileges", "no-new-privileges:true", "label:disable"] {
             assert_eq!(applied(usual), Ok(Profile::default()), "{usual}");
         }
         for (text, why) in [
-            ("apparmor=mine", "no AppArmor"),
+            ("label=type:mine", "SELinux labels are not supported"),
             ("seccomp=/no/such/file", "cannot read /no/such/file"),
             ("seccomp=/dev/null", "/dev/null is no seccomp profile"),
             ("seccomp", "possible are"),

@@ -89,6 +89,7 @@ pub struct Process {
     pub rlimits: Vec<Rlimit>,
     #[serde(default)]
     pub no_new_privileges: bool,
+    pub apparmor_profile: Option<String>,
     pub oom_score_adj: Option<i32>,
 }
 

@@ -110,6 +110,7 @@ fn become_container(
         stdio,
         first: true,
         init: launch.init,
+        reaped: false,
         tty: launch.tty,
     };
     match launch.tty {

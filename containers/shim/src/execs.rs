@@ -12,6 +12,7 @@ use rswarm_shim::protocol::{Exec, Reply};
 use crate::beside::{Beginning, Beside};
 use crate::bundle::Bundle;
 use crate::process::{Program, exit_code};
+use crate::reaper::REAP_TIMEOUT;
 use crate::sys::{self, Child, Failure};
 use crate::users::Users;
 
@@ -49,6 +50,21 @@ struct Execution {
 }
 
 impl Execution {
+    /// Ends the program: through its reaper if it has one, and by force if that does not exit in time.
+    fn terminate(&mut self, pid: i32) {
+        if !self.contained || self.timed_out {
+            (self.timed_out, self.deadline) = (true, None);
+            return self.kill(pid);
+        }
+        (self.timed_out, self.deadline) = (true, Some(Instant::now() + REAP_TIMEOUT * 2));
+        // Descendants in other process groups are out of the reaper's reach.
+        for other in self.cgroup.iter().flat_map(Cgroup::processes).filter(|other| *other != pid) {
+            // SAFETY: a signal to a process of this cgroup; a race can at worst hit a zombie's number.
+            unsafe { libc::kill(other, libc::SIGKILL) };
+        }
+        let _ = self.signal(libc::SIGTERM);
+    }
+
     /// Kills the program and its descendants, as far as they can be identified.
     fn kill(&self, pid: i32) {
         let _ = self.signal(libc::SIGKILL);
@@ -92,7 +108,7 @@ impl Execs {
     /// The time of the next timeout or sweep.
     pub fn deadline(&self) -> Option<Instant> {
         let all = self.running.values().chain(self.beginnings.iter().map(|(_, exec)| exec));
-        let timeouts = all.filter(|exec| !exec.timed_out).filter_map(|exec| exec.deadline);
+        let timeouts = all.filter_map(|exec| exec.deadline);
         let sweeping = self.leftovers.iter().any(|left| left.killing_until.is_some());
         timeouts.chain(sweeping.then(|| Instant::now() + SWEEP)).min()
     }
@@ -131,6 +147,7 @@ impl Execs {
             stdio,
             first: false,
             init: false,
+            reaped: exec.contained,
             tty: exec.tty,
         };
         // The program gets its own cgroup, so that it can be killed together with its descendants.
@@ -213,9 +230,8 @@ impl Execs {
     pub fn enforce_timeouts(&mut self) -> Vec<Answer> {
         let now = Instant::now();
         let over = |exec: &Execution| exec.deadline.is_some_and(|deadline| deadline <= now);
-        for (pid, exec) in self.running.iter_mut().filter(|(_, exec)| !exec.timed_out && over(exec)) {
-            exec.timed_out = true;
-            exec.kill(*pid);
+        for (pid, exec) in self.running.iter_mut().filter(|(_, exec)| over(exec)) {
+            exec.terminate(*pid);
         }
         let mut answers = Vec::new();
         for exec in self.give_up(over) {
@@ -262,7 +278,7 @@ impl Execs {
         for (pid, exec) in self.running.iter_mut().filter(|(_, exec)| exec.client == Some(client)) {
             exec.client = None;
             if exec.contained {
-                exec.kill(*pid);
+                exec.terminate(*pid);
             }
         }
     }

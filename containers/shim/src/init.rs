@@ -51,7 +51,7 @@ fn guard(program: i32, signals: &libc::sigset_t) -> ! {
 
 /// Removes the shim's arguments from the process list that the container can see, because they contain paths
 /// of the machine.
-fn hide_arguments() {
+pub fn hide_arguments() {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     // proc(5): the third field follows the name, which is in parentheses; 48 and 49 say where the arguments
     // are.

@@ -19,6 +19,7 @@ mod oci;
 mod overlay;
 mod places;
 mod process;
+mod reaper;
 mod rootfs;
 mod runtime;
 mod serve;

@@ -3,9 +3,10 @@
 
 use std::ffi::CString;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::mem;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::ptr;
 
@@ -33,6 +34,8 @@ pub struct Program<'a> {
     pub first: bool,
     /// The program is the child of our init, which is process 1.
     pub init: bool,
+    /// The program is the child of a [reaper](crate::reaper).
+    pub reaped: bool,
     /// The program gets a terminal of this size instead of `stdio`.
     pub tty: Option<WindowSize>,
 }
@@ -120,6 +123,7 @@ pub fn become_program(program: &Program<'_>) -> Result<()> {
         env.push(format!("HOME={}", user.home));
     }
     let command = Command::new(&process.args, &env)?;
+    process.apparmor_profile.as_deref().map_or(Ok(()), confine_on_exec)?;
     become_user(&user, program.users, capability_mask(&process.capabilities.bounding)?)?;
     // SAFETY: calls on this process only; the signal set is initialised before it is used.
     unsafe {
@@ -143,8 +147,30 @@ pub fn become_program(program: &Program<'_>) -> Result<()> {
     }
     if program.init {
         init::split()?;
+    } else if program.reaped {
+        crate::reaper::split();
     }
     Err(command.execute())
+}
+
+/// Makes the next `execve` enter an AppArmor profile, as `aa_change_onexec(2)` does.
+fn confine_on_exec(profile: &str) -> Result<()> {
+    let confine = || -> io::Result<()> {
+        let file =
+            File::options().write(true).custom_flags(libc::O_NOFOLLOW).open("/proc/self/attr/apparmor/exec");
+        let mut file = file?;
+        // SAFETY: an open descriptor; an all-zero statfs is a valid buffer.
+        let is_proc = unsafe {
+            let mut system: libc::statfs = mem::zeroed();
+            libc::fstatfs(file.as_raw_fd(), &raw mut system) == 0 && system.f_type == libc::PROC_SUPER_MAGIC
+        };
+        // Otherwise an image could escape its profile with a file of that name (CVE-2019-16884).
+        if !is_proc {
+            return Err(io::Error::other("/proc is not the kernel's"));
+        }
+        file.write_all(format!("exec {profile}").as_bytes())
+    };
+    confine().map_err(|error| Failure::io(format_args!("apply AppArmor profile {profile}"), &error))
 }
 
 fn take_stdio(program: &Program<'_>, user: &User) -> Result<()> {

@@ -181,6 +181,9 @@ pub struct Exit {
     /// The kernel killed one of the container's processes for lack of memory, and the container did not exit
     /// successfully.
     pub oom_killed: bool,
+    /// The container's PID limit, if it has hit that and then failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pid_limit_hit: Option<u64>,
     /// The reason why the container never started, or why its end was not seen.
     pub error: Option<String>,
     /// The time of the start, in nanoseconds since the epoch; none if the container never started.

@@ -245,6 +245,7 @@ fn spec(request: &ContainerRequest, home: &Path, meta: &Meta, memory_files: &Mem
             "capabilities": {"bounding": capabilities, "effective": capabilities, "permitted": capabilities},
             "rlimits": rlimits(request),
             "noNewPrivileges": !request.profile.new_privileges,
+            "apparmorProfile": Some(&request.profile.apparmor).filter(|name| !name.is_empty()),
             "oomScoreAdj": request.profile.oom_score_adj,
         },
         "mounts": mounts(request, home, bound, memory_files),

@@ -4,6 +4,7 @@
 //!
 //! All operations may be repeated: a request for the present state succeeds.
 
+mod apparmor;
 mod attach;
 mod bundle;
 mod dial;
@@ -156,6 +157,9 @@ pub fn ending(exit: &Exit) -> String {
         Ok(signal) => format!("signal {number} ({signal})"),
         Err(_) => format!("signal {number}"),
     };
+    if let Some(limit) = exit.pid_limit_hit.filter(|_| exit.error.is_none() && !exit.oom_killed) {
+        return format!("exited with code {}; it {}", exit.code, pid_limit_warning(limit));
+    }
     match (&exit.error, exit.oom_killed, exit.signal) {
         (Some(error), ..) if error == LOST => {
             "the process that watched the container is gone, so it is not known how it ended".into()
@@ -165,6 +169,13 @@ pub fn ending(exit: &Exit) -> String {
         (None, false, Some(number)) => format!("ended by {}", name(number)),
         (None, false, None) => String::new(),
     }
+}
+
+/// The message about a container that has hit its PID limit, with the fixes.
+pub fn pid_limit_warning(limit: u64) -> String {
+    format!(
+        "has hit its limit of {limit} processes and threads: raise it with --limit-pids, or add --init if zombies pile up"
+    )
 }
 
 /// The state of a container.
@@ -228,6 +239,7 @@ struct Inner {
     lacks: Vec<Lack>,
     unlimited: Option<String>,
     runtime: Option<Runtime>,
+    apparmor: apparmor::AppArmor,
     /// Locks for creating containers, chosen by the container's id, so that two requests for one container do
     /// not write the same files.
     creations: [tokio::sync::Mutex<()>; CREATIONS],
@@ -298,6 +310,7 @@ impl Executor {
             lacks,
             unlimited,
             runtime,
+            apparmor: blocking(apparmor::AppArmor::open).await,
             creations,
             giving_ids,
             entries,
@@ -315,6 +328,11 @@ impl Executor {
     /// The reason why some or all limits are not enforced on this machine. None: all are.
     pub fn limits_unenforced(&self) -> Option<&str> {
         self.inner.unlimited.as_deref()
+    }
+
+    /// The reason why containers run without the default AppArmor profile although AppArmor is enabled.
+    pub fn apparmor_problem(&self) -> Option<String> {
+        self.inner.apparmor.problem()
     }
 
     /// The name and version of the OCI runtime that creates the containers. None: their shims do.
@@ -669,11 +687,14 @@ impl Executor {
             users: self.users(request)?,
             runtime: inner.runtime.as_ref().map(|runtime| runtime.path.clone()),
         };
+        let apparmor = inner.apparmor.choose(&request.profile.apparmor);
+        let apparmor = apparmor.map_err(|reason| Error::Invalid { id: request.id.clone(), reason })?;
         remove_directory(&partial).map_err(what())?;
         let write = || -> io::Result<()> {
             fs::create_dir(&partial)?;
             let shims = cgroup(shims_path(&inner.config));
             let mut request = request.clone();
+            request.profile.apparmor.clone_from(&apparmor);
             request.limits = request.limits.without(&inner.lacks);
             request.lower.push(inner.ground.clone());
             inner.memory_files.write(&request.id, &request.files, meta.users)?;

@@ -117,6 +117,19 @@ impl Executor {
         blocking(move || executor.each(|entry| entry.read(measured))).await
     }
 
+    /// For each running container, the number of forks that its PID limit has failed, and the limit.
+    pub async fn pid_limit_hits(&self) -> BTreeMap<String, (u64, u64)> {
+        let executor = self.clone();
+        blocking(move || {
+            let entries: Vec<Arc<Entry>> = executor.entries().values().cloned().collect();
+            let running = entries.iter().filter(|entry| matches!(entry.state(), State::Running(_)));
+            let hits =
+                |entry: &Arc<Entry>| Some((entry.id.clone(), entry.meta.cgroup.as_ref()?.pid_limit_hits()?));
+            running.filter_map(hits).collect()
+        })
+        .await
+    }
+
     /// The network traffic of a running container.
     pub async fn traffic(&self, id: &str) -> Result<Traffic> {
         let running = self.process(id)?;

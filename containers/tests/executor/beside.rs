@@ -99,6 +99,7 @@ fn a_probe_that_hangs_is_killed_with_its_children(bench: &mut Bench) {
         until("the probe's processes are gone", || {
             processes().iter().filter(|line| line.contains("brood")).count() == 0
         });
+        until("no zombie is left", || bench.wait(bench.executor.processes(&id)).unwrap().len() == 1);
         for cgroup in bench.cgroups() {
             let own = fs::read_dir(cgroup).unwrap().map(|entry| entry.unwrap().path());
             let own = own.filter(|path| path.is_dir()).find(|path| path.ends_with(&id));

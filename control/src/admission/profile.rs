@@ -95,6 +95,9 @@ pub(super) fn check(profile: &Profile) -> Result<(), Refused> {
     {
         return invalid(format!("seccomp: a profile has at most {} bytes", Seccomp::TEXT_MAX));
     }
+    if profile.apparmor.len() > 255 || !profile.apparmor.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return invalid(format!("apparmor: `{}` is not the name of a profile", shown(&profile.apparmor)));
+    }
     log(&profile.log)
 }
 
@@ -227,6 +230,7 @@ mod tests {
         assert!(refused(|p| p.domainname = "a".repeat(65)).contains("more than 64"));
         assert!(refused(|p| p.shm_bytes = Some(1)).contains("shm size"));
         assert!(refused(|p| p.seccomp = Seccomp::Custom("x".repeat(65_537))).contains("at most 65536"));
+        assert!(refused(|p| p.apparmor = "a\nb".into()).contains("not the name of a profile"));
         let log = |name: &str, options| LogDriver { name: Some(name.into()), options };
         assert!(refused(|p| p.log = log("syslog", Default::default())).contains("there are local"));
         assert!(refused(|p| p.log = log("none", pair("max-size", "1m"))).contains("has none"));

@@ -30,6 +30,10 @@ impl Asked<'_> {
         for why in held_in_vain.into_iter().chain(nowhere::reasons(self.state, service.id)) {
             told.facts.push(("Trouble", why));
         }
+        let mut tasks = self.state.tasks_of(service.id);
+        if let Some(warning) = tasks.find_map(|task| Some(format!("{} {}", task.name(), task.warning()?))) {
+            told.facts.push(("Trouble", warning));
+        }
         let author = if service.author.is_empty() { "somebody" } else { &service.author };
         told.facts.push(("Revision", format!("{} by {author}", service.revision)));
         if let Some(status) = &service.update_status {

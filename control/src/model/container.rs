@@ -330,7 +330,7 @@ declare! {
     /// Limits of a task for which nothing is reserved.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct Bounds [level 3] [wire Bounds, unless default] [json "Bounds"] {
-        /// Maximum number of processes and threads; zero means unlimited, `None` means 1024.
+        /// Maximum number of processes and threads; zero means unlimited, `None` the node's default.
         pub pids: Option<u64> [json "Pids" by pids],
         /// Swap space that the task may use in addition to its memory limit.
         pub swap: Swap [wire swap_bytes] [json "SwapBytes"],

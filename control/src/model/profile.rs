@@ -40,9 +40,11 @@ declare! {
         /// Domain that completes the container's host name; empty for none.
         pub domainname: String [level 6] [json "Domainname"],
         /// The filter of the container's system calls.
-        pub seccomp: Seccomp [level 6] [json "Privileges"],
+        pub seccomp: Seccomp [level 6] [json "Privileges" from privileges],
         /// Whether programs in the container may gain privileges by being executed, as `sudo` does.
         pub new_privileges: bool [level 6] [json "NewPrivileges"],
+        /// The container's AppArmor profile: empty for the default, `unconfined`, or one that is loaded on the node.
+        pub apparmor: String [level 7] [json "AppArmorProfile" by apparmor_profile],
         /// Secrets as files in the container.
         pub secrets: Vec<ContentFile> [level 6] [json "Secrets" by secret_files],
         /// Configs as files in the container.
@@ -64,6 +66,9 @@ declare! {
 }
 
 impl Profile {
+    /// The value of `apparmor` for a container without a profile.
+    pub const UNCONFINED: &str = "unconfined";
+
     /// All secrets and configs, with their kinds.
     pub fn files(&self) -> impl Iterator<Item = (ContentKind, &ContentFile)> {
         let secrets = self.secrets.iter().map(|file| (ContentKind::Secret, file));

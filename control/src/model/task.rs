@@ -83,6 +83,12 @@ impl Task {
             && matches!(self.status.health, Health::Unchecked | Health::Healthy)
     }
 
+    /// What hampers a task that runs and serves nevertheless, such as a limit that it has hit.
+    pub fn warning(&self) -> Option<&str> {
+        Some(self.status.message.as_str())
+            .filter(|message| !message.is_empty() && self.is_wanted() && self.serves())
+    }
+
     /// The task's name: `web.1`. In a global service, the node's id replaces the number.
     pub fn name(&self) -> String {
         format!("{}.{}", self.service_name, self.slot)

@@ -73,6 +73,8 @@ words! {
         Unhealthy = "unhealthy",
         /// Tasks take long to start.
         Slow = "slow",
+        /// Running tasks have hit a limit.
+        Limit = "limit",
         /// An update or a rollback is paused.
         UpdatePaused = "update-paused",
         /// An update failed, and the service is being or was rolled back.

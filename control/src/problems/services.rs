@@ -60,7 +60,7 @@ fn of(look: &Look<'_>, service: &Service) -> Vec<Problem> {
             (false, wanted) => format!("{running} of {wanted} tasks run; "),
         };
         Some(Problem {
-            severity,
+            severity: if kind == Kind::Limit { Severity::Warning } else { severity },
             kind,
             subject: Subject::Service(name.clone(), service.id),
             since: troubles.iter().filter_map(|trouble| trouble.since).min(),

@@ -68,7 +68,11 @@ impl<'a> Look<'a> {
             let newer = |row: &Row<'_>| row.last.meta.number > serving.meta.number;
             return row
                 .filter(|row| newer(row) || self.is_loop(row, serving))
-                .map(|row| self.failing(&row, false));
+                .map(|row| self.failing(&row, false))
+                .or_else(|| {
+                    let words = format!("{} {}", self.called(serving), serving.warning()?);
+                    Some(Trouble { kind: Kind::Limit, since: None, words, is_down: false })
+                });
         }
         let next = present().next_back();
         if let Some(trouble) = next.and_then(|task| self.without_place(task)) {

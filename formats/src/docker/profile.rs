@@ -6,7 +6,7 @@ use super::value::{Struct, Value};
 use crate::short::host_address_text;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use rswarm_control::model::{ContentFile, OnChange, Seccomp, Swap, TaskResources, Ulimit, Userns};
+use rswarm_control::model::{ContentFile, OnChange, Profile, Seccomp, Swap, TaskResources, Ulimit, Userns};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -17,7 +17,6 @@ shown! {
         Swap::Bytes(bytes) => Value::from(*bytes),
     };
     Userns => |mode| if *mode == Userns::Auto { "auto" } else { "" };
-    Seccomp => |filter| Struct::new("Privileges").maybe("Seccomp", seccomp(filter));
 }
 
 pub(super) fn limits(task: &TaskResources) -> Struct {
@@ -92,6 +91,17 @@ fn files([id, name]: [&'static str; 2], files: &[ContentFile]) -> Vec<Struct> {
             .maybe("OnChange", on_change)
     };
     files.iter().map(file).collect()
+}
+
+pub(super) fn privileges(profile: &Profile) -> Struct {
+    let disabled = || Struct::new("AppArmorOpts").with("Mode", "disabled");
+    let apparmor = (profile.apparmor == Profile::UNCONFINED).then(disabled);
+    Struct::new("Privileges").maybe("Seccomp", seccomp(&profile.seccomp)).maybe("AppArmor", apparmor)
+}
+
+/// Docker's services have no key for a named profile.
+pub(super) fn apparmor_profile(name: &str) -> &str {
+    if name == Profile::UNCONFINED { "" } else { name }
 }
 
 fn seccomp(filter: &Seccomp) -> Option<Struct> {

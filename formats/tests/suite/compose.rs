@@ -186,6 +186,7 @@ const CONTAINER: &[Case] = &[
         let file = ContentFile { uid: 103, mode: 0o440, on_change, ..file("shop_key", "/k") };
         container(s).profile.secrets = vec![file];
     }),
+    ("security_opt: ['apparmor:unconfined']", |s| container(s).profile.apparmor = "unconfined".into()),
     ("security_opt: ['seccomp:unconfined', no-new-privileges]", |s| {
         container(s).profile.seccomp = Seccomp::Unconfined;
     }),

@@ -18,6 +18,7 @@ mod name_service;
 mod neighbours;
 mod page;
 mod patience;
+mod pid_limit;
 mod refusals;
 #[path = "../room/mod.rs"]
 mod room;

@@ -142,6 +142,15 @@ impl Cgroup {
     pub fn oom_kills(&self) -> u64 {
         self.meter(&mut OpenFiles::default()).oom_kills()
     }
+
+    /// The number of forks that have failed because of a PID limit, and this cgroup's limit, which is the
+    /// largest number if it has none. None: PIDs are not controlled here.
+    pub fn pid_limit_hits(&self) -> Option<(u64, u64)> {
+        let controller = if self.layout.unified_controls { "" } else { "pids" };
+        let [hits] = fields(&self.read(controller, "pids.events"), ["max"]);
+        let limit = self.read(controller, "pids.max");
+        (!limit.is_empty()).then(|| (hits, number(&limit).unwrap_or(u64::MAX)))
+    }
 }
 
 impl Meter<'_> {

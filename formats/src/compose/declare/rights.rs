@@ -11,7 +11,7 @@ pub(super) const KEYS: &[Key<Draft>] = &[
     ("device_cgroup_rules", Refused, "name the devices themselves under `devices`"),
     ("devices", Applied(devices), "paths, and names in the nodes' CDI files"),
     ("privileged", Refused, "name the rights that the container needs under `cap_add` and `devices`"),
-    ("security_opt", Applied(security_opt), "`seccomp` and `no-new-privileges`"),
+    ("security_opt", Applied(security_opt), "`seccomp`, `apparmor` and `no-new-privileges`"),
     ("sysctls", Applied(|from, into| into.container.profile.sysctls = from.labels()), ""),
     ("userns_mode", Applied(userns), "`host` or `auto`"),
 ];
@@ -62,12 +62,12 @@ fn security_opt(from: &Cursor<'_>, into: &mut Draft) {
             }
             ("no-new-privileges", "" | "true") => profile.new_privileges = false,
             ("no-new-privileges", "false") => profile.new_privileges = true,
-            ("apparmor", "unconfined") | ("label", "disable") => {}
-            ("apparmor" | "label", _) => {
-                item.refuse("there are no AppArmor or SELinux profiles here; leave it out")
-            }
+            ("apparmor", "builtin" | "default" | "docker-default") => profile.apparmor.clear(),
+            ("apparmor", name) if !name.is_empty() => profile.apparmor = name.into(),
+            ("label", "disable") => {}
+            ("label", _) => item.refuse("SELinux labels are not supported; leave it out"),
             _ => item.refuse(format!(
-                "`{}` is not possible; possible are seccomp=unconfined, seccomp=FILE and no-new-privileges",
+                "`{}` is not possible; possible are seccomp=unconfined, seccomp=FILE, apparmor=PROFILE and no-new-privileges",
                 shown(option)
             )),
         }

@@ -11,17 +11,26 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 /// The keys that Docker's clients do not know: without them, the option stays as it was.
-const OWN: [&str; 5] = ["Devices", "ShmSize", "UsernsMode", "Domainname", "NewPrivileges"];
+const OWN: [&str; 6] = ["Devices", "ShmSize", "UsernsMode", "Domainname", "NewPrivileges", "AppArmorProfile"];
+
+/// Reads a field that has a key of its own.
+macro_rules! field {
+    ($from:ident, $before:ident, $profile:ident.$field:ident [$key:literal $(by $function:ident)?]) => {
+        $profile.$field = value($from, $key, &$before.$field)
+    };
+    ($($other:tt)+) => {};
+}
 
 macro_rules! read {
     (struct Profile $level:tt $wire:tt $kind:tt {$(
-        $field:ident $own:tt $max:tt $parts:tt [$($key:literal $(by $function:ident)?)? $(elsewhere)?]
+        $field:ident $own:tt $max:tt $parts:tt $json:tt
     ),+}) => {
         /// Reads the options that have a key. The log driver and the networks stand beside the container in
         /// Docker's JSON.
         pub(super) fn profile(from: &mut Fields, before: &Profile) -> Profile {
             let mut profile = Profile { log: LogDriver::default(), host_network: false, ..before.clone() };
-            $($(profile.$field = value(from, $key, &before.$field);)?)+
+            $(field!(from, before, profile.$field $json);)+
+            privileges(from, &mut profile);
             for name in profile.cap_add.iter_mut().chain(&mut profile.cap_drop) {
                 *name = capability(name);
             }
@@ -71,12 +80,25 @@ types! {
         from.objects(key, |from, _| Some(file(from, kind)))
     };
     Userns = |from, key| userns(from, key);
-    Seccomp = |from, key| from.object(key, |from| {
+}
+
+fn privileges(from: &mut Fields, profile: &mut Profile) {
+    let (seccomp, apparmor) = from.object("Privileges", |from| {
         // It is so for all containers that do not ask for the reverse.
         from.skip(&["NoNewPrivileges"]);
-        from.object("AppArmor", |from| from.only("Mode", &["default", "disabled"]));
-        from.object("Seccomp", seccomp)
+        let is_disabled = |mode: &str| match mode {
+            "default" | "disabled" => Ok(mode == "disabled"),
+            _ => Err("the modes are default and disabled".to_owned()),
+        };
+        let apparmor = from.object("AppArmor", |from| from.parsed("Mode", is_disabled));
+        (from.object("Seccomp", seccomp), apparmor)
     });
+    profile.seccomp = seccomp;
+    if apparmor == Some(true) {
+        profile.apparmor = Profile::UNCONFINED.into();
+    } else if profile.apparmor == Profile::UNCONFINED {
+        profile.apparmor.clear();
+    }
 }
 
 /// A secret or a config as a file. `kind` is the beginning of the keys with its id and its name.

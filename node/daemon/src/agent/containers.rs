@@ -112,6 +112,7 @@ mod tests {
             code: 137,
             signal: Some(9),
             oom_killed: true,
+            pid_limit_hit: None,
             error: None,
             started_unix_ns: Some(5),
             finished_unix_ns: 9,

@@ -12,6 +12,7 @@ mod health;
 mod host_paths;
 mod node_api;
 mod payloads;
+mod pid_limits;
 mod profile;
 mod restart;
 pub mod session;
@@ -278,6 +279,8 @@ impl Agent {
         let (images, volumes) = (host_services.images.clone(), host_services.volumes.clone());
         tracker.spawn(session.keep(session_stop.clone()));
         tracker.spawn(volume_reports::tell(executor.clone(), volumes.clone(), said.clone(), stop.clone()));
+        tracker
+            .spawn(stop.clone().run_until_cancelled_owned(pid_limits::watch(executor.clone(), found_sender)));
         tracker.spawn(usage::history::keep(executor.clone(), history.clone(), stop.clone()));
         tracker.spawn(agent.run(Inbox { heard, events, done, found, clears, shutdowns }, stop));
         Ok(Self {

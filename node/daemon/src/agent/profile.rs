@@ -4,17 +4,18 @@ use anyhow::{Context, Result};
 use rswarm_containers::executor::{self, ContainerRequest, IoLimit, Limits, LogOptions, device_numbers};
 use rswarm_control::admission::{LOG_BYTES_MIN, LOG_FILES_MAX, log_bytes};
 use rswarm_control::assignment::AssignedTask;
-use rswarm_control::model::{ContainerSpec, LogDriver, OWN_NODE, Profile, Swap, TaskResources};
+use rswarm_control::model::{ContainerSpec, DnsConfig, LogDriver, OWN_NODE, Profile, Swap, TaskResources};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
-/// The limit of processes and threads for a task whose spec sets none.
-const PIDS: u64 = 1024;
+/// The limit of processes and threads for a task whose spec sets none, on a machine that allows twice as many.
+const PIDS_DEFAULT: u64 = 32_768;
 /// The address of the name server inside containers.
 const RESOLVER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
 
-/// Applies a profile to a container request. `node` is this node's address.
-pub fn apply(profile: &Profile, node: IpAddr, request: &mut ContainerRequest) {
+/// Applies a profile to a container request. `node` is this node's address, and `resolv_conf` the text of its
+/// `/etc/resolv.conf`.
+pub fn apply(profile: &Profile, node: IpAddr, resolv_conf: &str, request: &mut ContainerRequest) {
     request.profile = profile.clone();
     for (_, address) in request.profile.hosts.iter_mut().filter(|(_, address)| *address == OWN_NODE) {
         *address = node;
@@ -24,9 +25,36 @@ pub fn apply(profile: &Profile, node: IpAddr, request: &mut ContainerRequest) {
     if !profile.host_network {
         // The node's name server asks the servers that the user names.
         request.profile.dns.servers = vec![RESOLVER];
-        request.profile.dns.options.insert(0, "ndots:0".into());
+        inherit_dns(&mut request.profile.dns, resolv_conf);
     }
     request.log = log(&profile.log);
+}
+
+/// Gives a container the node's search domains and options, unless it has its own, as Docker does.
+fn inherit_dns(dns: &mut DnsConfig, resolv_conf: &str) {
+    let mut node = DnsConfig::default();
+    for line in resolv_conf.lines() {
+        let mut words =
+            line.split_whitespace().take_while(|word| !word.starts_with(['#', ';'])).map(str::to_owned);
+        match words.next().as_deref() {
+            // The last of these lines applies (`resolv.conf(5)`).
+            Some("search" | "domain") => node.search = words.collect(),
+            Some("options") => node.options.extend(words),
+            _ => {}
+        }
+    }
+    if dns.search.is_empty() {
+        dns.search = node.search;
+    }
+    if dns.options.is_empty() {
+        dns.options = node.options;
+    }
+    // A dot means "no search domains".
+    dns.search.retain(|domain| domain != ".");
+    // Names of services are tried before the search domains.
+    if !dns.options.iter().any(|option| option.starts_with("ndots:")) {
+        dns.options.insert(0, "ndots:0".into());
+    }
 }
 
 /// The settings of a container's log. The managers have checked the options, perhaps in another version, so
@@ -82,7 +110,7 @@ pub fn limits(resources: &TaskResources) -> Result<Limits> {
     Ok(Limits {
         nano_cpus: some(limits.nano_cpus),
         memory_bytes: some(limits.memory_bytes),
-        pids: some(bounds.pids.unwrap_or(PIDS)),
+        pids: some(bounds.pids.unwrap_or_else(|| default_pids(crate::machine::load::processes().0))),
         swap_bytes: match bounds.swap {
             Swap::None => 0,
             Swap::Unlimited => u64::MAX,
@@ -94,16 +122,45 @@ pub fn limits(resources: &TaskResources) -> Result<Limits> {
     })
 }
 
+/// The default PID limit leaves half of what the machine allows to others, so that a fork bomb cannot take it down.
+fn default_pids(machine_max: u64) -> u64 {
+    if machine_max == 0 { PIDS_DEFAULT } else { PIDS_DEFAULT.min(machine_max / 2) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn search_domains_and_options_come_from_the_node_unless_the_service_has_its_own() {
+        let node =
+            "domain old\nsearch corp.test lan # office\noptions edns0\nnameserver 192.0.2.1\noptions rotate";
+        for (search, options, resolv_conf, expected) in [
+            ("", "", node, ["corp.test lan", "ndots:0 edns0 rotate"]),
+            ("own.test", "ndots:2", node, ["own.test", "ndots:2"]),
+            (".", "", node, ["", "ndots:0 edns0 rotate"]),
+            ("", "", "search .\noptions ndots:3", ["", "ndots:3"]),
+            ("", "", "", ["", "ndots:0"]),
+        ] {
+            let words = |text: &str| text.split_whitespace().map(str::to_owned).collect();
+            let mut dns =
+                DnsConfig { search: words(search), options: words(options), ..DnsConfig::default() };
+            inherit_dns(&mut dns, resolv_conf);
+            assert_eq!([dns.search.join(" "), dns.options.join(" ")], expected);
+        }
+    }
+
+    #[test]
+    fn the_default_pid_limit_is_high_but_spares_the_machine() {
+        assert_eq!([4_194_304, 32_768, 7_000, 0].map(default_pids), [32_768, 16_384, 3_500, 32_768]);
+    }
 
     #[test]
     fn a_container_knows_its_node_by_a_name() {
         let address = |text: &str| text.parse::<IpAddr>().expect("an address");
         let hosts = vec![("node".to_owned(), OWN_NODE), ("db".to_owned(), address("192.0.2.7"))];
         let mut request = ContainerRequest::new("c1", Vec::new(), Vec::new());
-        apply(&Profile { hosts, ..Profile::default() }, address("192.0.2.1"), &mut request);
+        apply(&Profile { hosts, ..Profile::default() }, address("192.0.2.1"), "", &mut request);
         let addresses: Vec<String> = request.profile.hosts.iter().map(|(_, at)| at.to_string()).collect();
         assert_eq!(addresses, ["192.0.2.1", "192.0.2.7"]);
     }

@@ -104,6 +104,8 @@ impl TaskRunner {
         labels.extend(task_sockets::labels(spec));
         let files = self.files(task, &payloads)?;
         let mut request = self.request(task, spec, &config, lower)?;
+        let resolv_conf = tokio::fs::read_to_string("/etc/resolv.conf").await.unwrap_or_default();
+        super::profile::apply(&spec.profile, self.address, &resolv_conf, &mut request);
         request.limits = limits(task, progress).await?;
         self.devices(task, spec, &mut request, progress).await?;
         await_paths(request.host_paths(), progress).await;
@@ -288,7 +290,6 @@ impl TaskRunner {
         request.init = spec.init;
         request.tty = spec.tty;
         request.stop_grace = spec.stop_grace;
-        super::profile::apply(&spec.profile, self.address, &mut request);
         request.journal = super::profile::journal(task, spec, &request.id);
         request.layer_bytes = task.spec.resources.bounds.layer_bytes;
         let signal = spec.stop_signal.clone().unwrap_or_else(|| config.stop_signal.clone());

@@ -1,0 +1,89 @@
+//! The parent of a health check, inside the container. Process 1 of most images does not reap orphans, so every
+//! child of a check that is killed or left behind would stay as a zombie and count against the PID limit.
+
+use std::mem;
+use std::ptr;
+use std::time::{Duration, Instant};
+
+use crate::process::exit_code;
+
+/// How long killed processes get to exit. The shim kills what is left after that.
+pub const REAP_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Forks, and returns in the child, which becomes the program. If there can be no child, for example at the PID limit,
+/// the caller becomes the program itself.
+pub fn split() {
+    crate::init::hide_arguments();
+    // SAFETY: calls on this process, which has one thread, only; the sets are valid for writing.
+    unsafe {
+        let (mut all, mut before): (libc::sigset_t, libc::sigset_t) = (mem::zeroed(), mem::zeroed());
+        libc::sigfillset(&raw mut all);
+        libc::sigprocmask(libc::SIG_SETMASK, &raw const all, &raw mut before);
+        libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1);
+        let program = libc::fork();
+        if program > 0 {
+            // Both sides set the group, so that it exists whichever runs first.
+            libc::setpgid(program, program);
+            supervise(program, &all);
+        }
+        libc::setpgid(0, 0);
+        libc::sigprocmask(libc::SIG_SETMASK, &raw const before, ptr::null_mut());
+    }
+}
+
+/// Waits for the program's exit or for SIGTERM, kills the program's process group, reaps it, and exits as the program
+/// did.
+fn supervise(program: i32, signals: &libc::sigset_t) -> ! {
+    let (mut code, mut deadline) = (None, None);
+    // SAFETY: calls on this process and its children only; the status is valid for writing.
+    unsafe {
+        libc::prctl(libc::PR_SET_NAME, c"rswarm-reaper".as_ptr());
+        // Open copies in this process would keep the pipes and the report to the shim from closing.
+        libc::syscall(libc::SYS_close_range, 0_u32, u32::MAX, 0);
+        let mut has_children = true;
+        while has_children && deadline.is_none_or(|deadline| Instant::now() < deadline) {
+            let timeout = libc::timespec { tv_sec: 0, tv_nsec: 100_000_000 };
+            let signal = libc::sigtimedwait(signals, ptr::null_mut(), &raw const timeout);
+            loop {
+                let mut status = 0;
+                match libc::waitpid(-1, &raw mut status, libc::WNOHANG | libc::__WALL) {
+                    pid if pid == program => code = Some(exit_code(status).0),
+                    pid if pid > 0 => {}
+                    pid => {
+                        has_children = pid == 0;
+                        break;
+                    }
+                }
+            }
+            if has_children && deadline.is_none() && (code.is_some() || signal == libc::SIGTERM) {
+                libc::kill(-program, libc::SIGKILL);
+                deadline = Some(Instant::now() + REAP_TIMEOUT);
+            }
+            if has_children && deadline.is_some() {
+                kill_children();
+            }
+        }
+        libc::_exit(code.unwrap_or(128 + libc::SIGKILL))
+    }
+}
+
+/// Kills the adopted processes, which may have left the program's group. Nothing is allocated, because the
+/// container's seccomp filter applies.
+fn kill_children() {
+    let mut list = [0_u8; 4096];
+    // SAFETY: a C string and a buffer that outlive the calls.
+    let length = unsafe {
+        let file = libc::open(c"/proc/thread-self/children".as_ptr(), libc::O_RDONLY);
+        let length = libc::read(file, list.as_mut_ptr().cast(), list.len());
+        libc::close(file);
+        usize::try_from(length).unwrap_or(0)
+    };
+    // Each complete number is followed by a space.
+    let numbers = str::from_utf8(&list[..length]).unwrap_or_default().split_inclusive(' ');
+    for pid in
+        numbers.filter_map(|number| number.strip_suffix(' ')?.parse::<i32>().ok()).filter(|pid| *pid > 1)
+    {
+        // SAFETY: a plain signal to a child that has not been reaped, so its number is still its own.
+        unsafe { libc::kill(pid, libc::SIGKILL) };
+    }
+}

@@ -1,0 +1,33 @@
+//! Reports running tasks that hit their PID limit, which their programs see only as a failed `fork`.
+
+use super::task_runner::task_of;
+use rswarm_containers::executor::{Executor, pid_limit_warning};
+use rswarm_control::ids::TaskId;
+use rswarm_control::worker::Observation;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Sends a warning for new hits, and withdraws it when the limit changes. Returns when the agent has stopped.
+pub(super) async fn watch(executor: Arc<Executor>, observations: mpsc::Sender<(TaskId, Observation)>) {
+    // The counters never reset, and earlier hits may have been against another limit.
+    let mut previous = executor.pid_limit_hits().await;
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let current = executor.pid_limit_hits().await;
+        for (id, &(hits, limit)) in &current {
+            let (known_hits, known_limit) = previous.get(id).copied().unwrap_or((0, limit));
+            let warning = match task_of(id) {
+                Some(task) if limit != known_limit => (task, Observation::Warning(String::new())),
+                Some(task) if hits > known_hits => (task, Observation::Warning(pid_limit_warning(limit))),
+                _ => continue,
+            };
+            if observations.send(warning).await.is_err() {
+                return;
+            }
+        }
+        previous = current;
+    }
+}
