@@ -310,6 +310,9 @@ impl<'a> Shim<'a> {
                 .then_some(LEASE_OVER)
                 .or(self.terminated.then_some(SHUT_DOWN))
                 .map(Into::into),
+            pid_limit_hit: cgroup
+                .and_then(|cgroup| cgroup.pid_limit_hits())
+                .and_then(|(hits, limit)| (code != 0 && hits > 0).then_some(limit)),
             started_unix_ns: Some(self.running.started_unix_ns),
             finished_unix_ns: unix_ns(),
             log_dropped_bytes: self.log.dropped_bytes(),

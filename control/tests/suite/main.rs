@@ -9,6 +9,7 @@ macro_rules! say {
 }
 
 mod behaviours;
+mod blocking;
 mod contents;
 mod imports;
 mod plans;
