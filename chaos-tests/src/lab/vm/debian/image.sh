@@ -39,12 +39,11 @@ WantedBy=multi-user.target
 END
 echo virtio_net | put /etc/modules-load.d/rswarm-lab.conf
 
-# An emulated CPU on a busy host can exceed systemd's default timeouts and watchdogs.
+# An emulated CPU on a busy host can exceed systemd's default timeouts.
 put /etc/systemd/system.conf.d/rswarm-lab.conf <<END
 [Manager]
 DefaultTimeoutStartSec=10min
 DefaultDeviceTimeoutSec=10min
-ServiceWatchdogs=no
 END
 put /etc/systemd/resolved.conf.d/rswarm-lab.conf <<END
 [Resolve]

@@ -48,7 +48,7 @@ const CONFIGURED: &str = "configured";
 /// The kernel command line. The last three parameters save time in an emulated boot, and the single UART saves
 /// work for udev.
 pub(super) const KERNEL_PARAMETERS: &str = "root=/dev/vda rw net.ifnames=0 systemd.show_status=error \
-     systemd.log_color=0 systemd.unit=multi-user.target 8250.nr_uarts=1 cryptomgr.notests init_on_alloc=0 nokaslr";
+     systemd.log_color=0 systemd.service_watchdogs=0 8250.nr_uarts=1 cryptomgr.notests init_on_alloc=0 nokaslr";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -106,7 +106,15 @@ impl Node<'_> {
     /// The last lines that the rswarm units of a Debian node wrote to its journal.
     pub fn journal(&self, lines: usize) -> Result<String> {
         let lines = format!("--lines={lines}");
-        self.exec(&["journalctl", "--quiet", "--unit=rswarm*", "--output=short-iso", &lines])?.ok()
+        self.exec(&[
+            "journalctl",
+            "--quiet",
+            "-urswarm",
+            "-urswarm-containers",
+            "--output=short-iso",
+            &lines,
+        ])?
+        .ok()
     }
 }
 

@@ -46,7 +46,7 @@ impl HostService {
         match self {
             Self::Nftables => "systemctl enable --now nftables\n".into(),
             Self::Ufw => format!(
-                "ufw allow {}/tcp\nufw allow {CONTROL_PORT}/udp\nufw --force enable\nsystemctl enable ufw\n",
+                "ufw allow {}/tcp\nufw allow {CONTROL_PORT}/udp\nufw --force enable\nsystemctl enable --now ufw\n",
                 TCP_PORTS.map(|port| port.to_string()).join(",")
             ),
             Self::Firewalld => format!(
