@@ -31,7 +31,7 @@ use super::{
     DOOR,
     agent::{self, Request},
     debian::network,
-    emulator::{DISK, FACTS, MONITOR, Parts, break_disk},
+    emulator::{DISK, FACTS, MONITOR, Parts, break_disk, kill},
     inside::{Facts, READY},
     monitor,
 };
@@ -96,6 +96,7 @@ pub(in crate::lab) fn hold(
     let case = Arc::new(Case {
         own: own.clone(),
         agent_address: if is_debian { network::AGENT_ADDRESS } else { facts.address },
+        is_debian,
         facts,
         calls: Mutex::default(),
         state: Mutex::default(),
@@ -108,7 +109,15 @@ pub(in crate::lab) fn hold(
     }
     let pid = &case.emulator;
     let parts = Parts { lab: directory, own: &own, memory_mib, is_debian, number: node.number, cables, pid };
-    parts.run(&mut |line, accelerated| case.hear(line, accelerated))?;
+    // Each boot of Debian gets a new emulator. After a reset, QEMU still has translations of the code that was in
+    // memory, and writes to those pages are so slow that loading the kernel takes minutes.
+    loop {
+        let reboots = case.state().reboots;
+        parts.run(&mut |line, accelerated| case.hear(line, accelerated))?;
+        if !is_debian || case.state().reboots == reboots {
+            break;
+        }
+    }
     eprintln!("the machine is off");
     Ok(ExitCode::SUCCESS)
 }
@@ -152,6 +161,7 @@ struct Case {
     own: PathBuf,
     facts: Facts,
     agent_address: Ipv4Addr,
+    is_debian: bool,
     /// Open connections to the machine, and the number of the next one.
     calls: Mutex<(u64, BTreeMap<u64, TcpStream>)>,
     state: Mutex<State>,
@@ -191,12 +201,13 @@ impl Case {
         match line {
             UP => state.up = None,
             READY => state.up = Some((state.began.elapsed(), accelerated)),
-            _ if line.ends_with(REBOOTING) => {
+            _ if self.is_debian && line.ends_with(REBOOTING) => {
                 state.restart();
                 self.hang_up();
                 if let Err(error) = self.refresh_facts() {
                     eprintln!("{error:#}");
                 }
+                return ControlFlow::Break(());
             }
             // A machine that panics during its boot would stay like that for ever. After the boot it does
             // stay, as real machines do.
@@ -293,6 +304,11 @@ impl Case {
             ["reset"] => {
                 self.state().restart();
                 self.refresh_facts()?;
+                if self.is_debian {
+                    kill(&self.emulator)?;
+                    self.hang_up();
+                    return Ok("booting".into());
+                }
                 ask("system_reset", json!({}))?;
                 self.hang_up();
                 ask("cont", json!({}))?;

@@ -63,6 +63,12 @@ pub(super) fn break_disk(emulator: &AtomicI32, broken: bool) -> Result<()> {
     Ok(())
 }
 
+/// Kills the emulator.
+pub(super) fn kill(emulator: &AtomicI32) -> Result<()> {
+    let pid = Pid::from_raw(emulator.load(Ordering::Relaxed)).context("there is no emulator")?;
+    rustix::process::kill_process(pid, rustix::process::Signal::KILL).context("cannot kill the emulator")
+}
+
 impl Parts<'_> {
     /// Runs the machine until its emulator ends. `heard` receives each line of the console, and whether the
     /// processor is KVM's, and may end the machine.
