@@ -8,22 +8,17 @@
 mod cluster;
 #[path = "machines/image.rs"]
 mod image;
+#[path = "machines/packages.rs"]
+mod packages;
 
-use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use cluster::{Cluster, eventually, get, story};
-use image::{archive, entry};
-use serde_json::json;
-use tar::EntryType;
+use packages::{DATA, packaged};
 
 const IMAGE: &str = "debian/programs:1";
-/// The directory of the database's files.
-const DATA: &str = "/var/lib/postgresql/data";
 /// nginx writes no log, because its log directory does not exist.
 const NGINX: &str = "daemon off; pid /tmp/nginx.pid; error_log stderr; events {} http { access_log off; \
                      server { listen 80; root /usr/share/nginx/html; } }";
@@ -42,94 +37,6 @@ const PACKAGES: [(&str, &str); 7] = [
 /// Single programs from packages with many others.
 const TOOLS: [&str; 3] = ["/usr/bin/dash", "/usr/bin/seq", "/usr/bin/sleep"];
 
-fn printed(command: &mut Command) -> Result<String> {
-    let ran = command.output().with_context(|| format!("cannot run {command:?}"))?;
-    // These tools also fail if one of several arguments is not found, and answer the others.
-    Ok(String::from_utf8_lossy(&ran.stdout).into_owned())
-}
-
-/// The files of the packages, or the packages that have to be installed.
-fn packaged() -> Result<Result<Vec<PathBuf>, String>> {
-    let mut files: Vec<PathBuf> = TOOLS.map(PathBuf::from).to_vec();
-    for (pattern, install) in PACKAGES {
-        let format = "--showformat=${db:Status-Status} ${Package}\n";
-        let known = printed(Command::new("dpkg-query").args(["--show", format, pattern]))?;
-        let names: Vec<&str> = known.lines().filter_map(|line| line.strip_prefix("installed ")).collect();
-        if names.is_empty() {
-            return Ok(Err(format!("this needs the Debian package {install}")));
-        }
-        let listed = printed(Command::new("dpkg-query").arg("--listfiles").args(names))?;
-        let unread = ["/doc/", "/man/", "/locale/", "/lintian/", "/bitcode/", "llvm"];
-        let is_used = |path: &&str| !unread.iter().any(|unread| path.contains(unread));
-        files.extend(listed.lines().filter(is_used).map(PathBuf::from));
-    }
-    files.retain(|path| path.is_file());
-    Ok(Ok(files))
-}
-
-/// The libraries that these files are linked with, and the loader.
-fn libraries(files: &[PathBuf]) -> Result<Vec<PathBuf>> {
-    let is_code = |path: &&PathBuf| {
-        let name = path.to_string_lossy();
-        name.contains("/bin/") || name.contains("/sbin/") || name.contains(".so")
-    };
-    let told = printed(Command::new("ldd").args(files.iter().filter(is_code)))?;
-    let paths = told.lines().filter_map(|line| line.split_whitespace().find(|word| word.starts_with('/')));
-    Ok(paths.filter(|path| !path.ends_with(':')).map(PathBuf::from).collect())
-}
-
-/// An image with all these files, in Debian's directories.
-fn image(files: Vec<PathBuf>) -> Result<Vec<u8>> {
-    let mut layer = tar::Builder::new(Vec::new());
-    let links = [("bin", "usr/bin"), ("sbin", "usr/sbin"), ("lib", "usr/lib"), ("lib64", "usr/lib64")];
-    for (link, to) in links.into_iter().chain([("usr/bin/sh", "dash")]) {
-        layer.append_link(&mut entry(EntryType::Symlink, 0o777, 0), link, to)?;
-    }
-    let owner = fs::read_to_string("/etc/passwd")?;
-    let owner =
-        owner.lines().find_map(|line| line.strip_prefix("postgres:x:")).context("no user postgres")?;
-    let ids: Vec<u64> = owner.split(':').take(2).map(str::parse).collect::<Result<_, _>>()?;
-    for (path, mode, uid, gid) in [
-        ("dev", 0o755, 0, 0),
-        ("proc", 0o755, 0, 0),
-        ("sys", 0o755, 0, 0),
-        ("tmp", 0o1777, 0, 0),
-        ("var/lib/nginx", 0o755, 0, 0),
-        (DATA.trim_start_matches('/'), 0o700, ids[0], ids[1]),
-    ] {
-        let mut header = entry(EntryType::Directory, mode, 0);
-        header.set_uid(uid);
-        header.set_gid(gid);
-        layer.append_data(&mut header, path, &[][..])?;
-    }
-    // By their real paths; links are followed, so that each name is a file.
-    let mut all: BTreeMap<PathBuf, PathBuf> = BTreeMap::new();
-    let needed = libraries(&files)?;
-    for file in files.into_iter().chain(needed).chain(["/etc/passwd", "/etc/group"].map(PathBuf::from)) {
-        let (Some(parent), Some(name)) = (file.parent(), file.file_name()) else { continue };
-        all.insert(parent.canonicalize()?.join(name), file);
-    }
-    for (place, file) in all {
-        let (bytes, mode) = (fs::read(&file)?, fs::metadata(&file)?.permissions().mode());
-        let mut header = entry(EntryType::Regular, mode & 0o777, bytes.len());
-        layer.append_data(&mut header, place.strip_prefix("/")?, &bytes[..])?;
-    }
-    layer.append_data(
-        &mut entry(EntryType::Regular, 0o644, NGINX.len()),
-        "etc/nginx.conf",
-        NGINX.as_bytes(),
-    )?;
-    let path = format!("PATH=/usr/bin:/usr/sbin:{}", database_programs()?.display());
-    archive(IMAGE, &layer.into_inner()?, &json!({ "Env": [path, "LC_ALL=C"] }))
-}
-
-/// The directory of the programs of PostgreSQL's only, or newest, version.
-fn database_programs() -> Result<PathBuf> {
-    let versions = fs::read_dir("/usr/lib/postgresql").context("no PostgreSQL")?.flatten();
-    let newest = versions.map(|version| version.path()).max().context("no version of PostgreSQL")?;
-    Ok(newest.join("bin"))
-}
-
 fn create(cluster: &Cluster, name: &str, options: &[&str], command: &[&str]) -> Result<()> {
     let words = [&["service", "create", "--name", name], options, &[IMAGE], command].concat();
     cluster.ok("n1", &words).map(drop)
@@ -137,13 +44,13 @@ fn create(cluster: &Cluster, name: &str, options: &[&str], command: &[&str]) -> 
 
 #[test]
 fn other_programs_serve_each_other_across_nodes_and_their_sessions_outlive_daemons() {
-    let files = match packaged().expect("dpkg answers on Debian") {
+    let files = match packaged(&PACKAGES, &TOOLS).expect("dpkg answers on Debian") {
         Ok(files) => files,
         Err(why) => return eprintln!("skipped: {why}"),
     };
     story("programs", 3, 1, |cluster| {
         let file: &Path = &cluster.state("n1").join("programs.tar");
-        fs::write(file, image(files)?)?;
+        fs::write(file, packages::image(IMAGE, files, &[("etc/nginx.conf", NGINX)])?)?;
         cluster.ok("n1", &["image", "load", "--input", &file.display().to_string()])?;
         fs::remove_file(file)?;
 

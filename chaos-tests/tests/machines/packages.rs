@@ -1,0 +1,103 @@
+//! Images with PostgreSQL and other programs, made from the Debian packages that are installed on this machine.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use serde_json::json;
+use tar::EntryType;
+
+use super::image::{archive, entry};
+
+/// The directory of the database's files.
+pub const DATA: &str = "/var/lib/postgresql/data";
+
+fn printed(command: &mut Command) -> Result<String> {
+    let ran = command.output().with_context(|| format!("cannot run {command:?}"))?;
+    // These tools also fail if one of several arguments is not found, and answer the others.
+    Ok(String::from_utf8_lossy(&ran.stdout).into_owned())
+}
+
+/// The files of the installed packages together with `tools`, or the package that has to be installed. A package
+/// is given as a pattern for dpkg and the name to install.
+pub fn packaged(packages: &[(&str, &str)], tools: &[&str]) -> Result<Result<Vec<PathBuf>, String>> {
+    let mut files: Vec<PathBuf> = tools.iter().map(PathBuf::from).collect();
+    for (pattern, install) in packages {
+        let format = "--showformat=${db:Status-Status} ${Package}\n";
+        let known = printed(Command::new("dpkg-query").args(["--show", format, pattern]))?;
+        let names: Vec<&str> = known.lines().filter_map(|line| line.strip_prefix("installed ")).collect();
+        if names.is_empty() {
+            return Ok(Err(format!("this needs the Debian package {install}")));
+        }
+        let listed = printed(Command::new("dpkg-query").arg("--listfiles").args(names))?;
+        let unread = ["/doc/", "/man/", "/locale/", "/lintian/", "/bitcode/", "llvm"];
+        let is_used = |path: &&str| !unread.iter().any(|unread| path.contains(unread));
+        files.extend(listed.lines().filter(is_used).map(PathBuf::from));
+    }
+    files.retain(|path| path.is_file());
+    Ok(Ok(files))
+}
+
+/// The libraries that these files are linked with, and the loader.
+fn libraries(files: &[PathBuf]) -> Result<Vec<PathBuf>> {
+    let is_code = |path: &&PathBuf| {
+        let name = path.to_string_lossy();
+        name.contains("/bin/") || name.contains("/sbin/") || name.contains(".so")
+    };
+    let told = printed(Command::new("ldd").args(files.iter().filter(is_code)))?;
+    let paths = told.lines().filter_map(|line| line.split_whitespace().find(|word| word.starts_with('/')));
+    Ok(paths.filter(|path| !path.ends_with(':')).map(PathBuf::from).collect())
+}
+
+/// An image with all these files, in Debian's directories, and with `texts` at their paths.
+pub fn image(name: &str, files: Vec<PathBuf>, texts: &[(&str, &str)]) -> Result<Vec<u8>> {
+    let mut layer = tar::Builder::new(Vec::new());
+    let links = [("bin", "usr/bin"), ("sbin", "usr/sbin"), ("lib", "usr/lib"), ("lib64", "usr/lib64")];
+    for (link, to) in links.into_iter().chain([("usr/bin/sh", "dash")]) {
+        layer.append_link(&mut entry(EntryType::Symlink, 0o777, 0), link, to)?;
+    }
+    let owner = fs::read_to_string("/etc/passwd")?;
+    let owner =
+        owner.lines().find_map(|line| line.strip_prefix("postgres:x:")).context("no user postgres")?;
+    let ids: Vec<u64> = owner.split(':').take(2).map(str::parse).collect::<Result<_, _>>()?;
+    for (path, mode, uid, gid) in [
+        ("dev", 0o755, 0, 0),
+        ("proc", 0o755, 0, 0),
+        ("sys", 0o755, 0, 0),
+        ("tmp", 0o1777, 0, 0),
+        ("var/lib/nginx", 0o755, 0, 0),
+        (DATA.trim_start_matches('/'), 0o700, ids[0], ids[1]),
+    ] {
+        let mut header = entry(EntryType::Directory, mode, 0);
+        header.set_uid(uid);
+        header.set_gid(gid);
+        layer.append_data(&mut header, path, &[][..])?;
+    }
+    // By their real paths; links are followed, so that each name is a file.
+    let mut all: BTreeMap<PathBuf, PathBuf> = BTreeMap::new();
+    let needed = libraries(&files)?;
+    for file in files.into_iter().chain(needed).chain(["/etc/passwd", "/etc/group"].map(PathBuf::from)) {
+        let (Some(parent), Some(name)) = (file.parent(), file.file_name()) else { continue };
+        all.insert(parent.canonicalize()?.join(name), file);
+    }
+    for (place, file) in all {
+        let (bytes, mode) = (fs::read(&file)?, fs::metadata(&file)?.permissions().mode());
+        let mut header = entry(EntryType::Regular, mode & 0o777, bytes.len());
+        layer.append_data(&mut header, place.strip_prefix("/")?, &bytes[..])?;
+    }
+    for (path, text) in texts {
+        layer.append_data(&mut entry(EntryType::Regular, 0o644, text.len()), path, text.as_bytes())?;
+    }
+    let path = format!("PATH=/usr/bin:/usr/sbin:{}", database_programs()?.display());
+    archive(name, &layer.into_inner()?, &json!({ "Env": [path, "LC_ALL=C"] }))
+}
+
+/// The directory of the programs of PostgreSQL's only, or newest, version.
+fn database_programs() -> Result<PathBuf> {
+    let versions = fs::read_dir("/usr/lib/postgresql").context("no PostgreSQL")?.flatten();
+    let newest = versions.map(|version| version.path()).max().context("no version of PostgreSQL")?;
+    Ok(newest.join("bin"))
+}
