@@ -124,8 +124,6 @@ pub struct Status {
     pub uplink_dropped_by: Vec<String>,
     /// Packets given to peers.
     pub packets_sent: u64,
-    /// Those of them that went by a trunk, where a large packet counts once.
-    pub packets_sent_whole: u64,
     /// Packets taken from peers.
     pub packets_received: u64,
     /// Packets dropped, by reason; reasons that never occurred are left out.

@@ -53,7 +53,7 @@ impl Site {
         for number in 0..NODES {
             let machine = Machine::new()?;
             plug(&machine.netns, number)?;
-            let node = Node::start(machine, &authority, &place::id(number), underlay(number), &pins, None)?;
+            let node = Node::start(machine, &authority, &place::id(number), underlay(number), &pins)?;
             containers.push(node.join(&table, &format!("c{number}"), place::container(number))?);
             nodes.push(node);
         }

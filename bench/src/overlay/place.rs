@@ -127,7 +127,6 @@ impl Authority {
             identity: Arc::new(whose),
             reset_key: Some(random()),
             underlay: ethernet(),
-            trunk: None,
         })
     }
 }
@@ -168,17 +167,16 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts the overlay on `machine`, at `underlay`. It takes trunks if it is given a port for them.
+    /// Starts the overlay on `machine`, at `underlay`.
     pub fn start(
         machine: Machine,
         authority: &Authority,
         id: &NodeId,
         underlay: Ipv4Addr,
         pins: &Pins,
-        trunk: Option<u16>,
     ) -> Result<Self> {
         let config = Config {
-            mesh: peer::Config { trunk, ..authority.mesh(id, (underlay, PORT).into())? },
+            mesh: authority.mesh(id, (underlay, PORT).into())?,
             run_dir: pins.of_next_node(),
             ingress: underlay.into(),
             upstreams: watch::channel(Vec::new()).1,
@@ -198,11 +196,6 @@ impl Node {
             self.overlay.attach(attach).await
         })??;
         Ok(Netns::open(&pin)?)
-    }
-
-    /// How many large packets this node has sent by trunks.
-    pub fn sent_whole(&self) -> Result<u64> {
-        Ok(self.machine.block_on(self.overlay.status())??.packets_sent_whole)
     }
 
     /// Waits until this node is connected to `peers` nodes.

@@ -1,5 +1,5 @@
 //! Speed and processor time of the same traffic by a plain route, by the kernel's VXLAN in plain text as
-//! Docker uses it (a bridge on each machine), by the overlay without and with trunks, and by `wireguard-go` if
+//! Docker uses it (a bridge on each machine), by the overlay, and by `wireguard-go` if
 //! it is installed, in turn.
 
 use super::flow::{Conditions, Ends};
@@ -27,7 +27,6 @@ const BULK: Duration = Duration::from_millis(1500);
 const WARM: Duration = Duration::from_millis(300);
 /// How long requests are sent.
 const ASK: Duration = Duration::from_millis(700);
-const TRUNK: u16 = 2378;
 const VXLAN_MTU: u32 = 1450;
 
 /// The networks that are compared, in the order of the first round.
@@ -36,19 +35,17 @@ enum Way {
     Route,
     Vxlan,
     Overlay,
-    Trunk,
     Wireguard,
 }
 
 impl Way {
-    const ALL: [Self; 5] = [Self::Route, Self::Vxlan, Self::Overlay, Self::Trunk, Self::Wireguard];
+    const ALL: [Self; 4] = [Self::Route, Self::Vxlan, Self::Overlay, Self::Wireguard];
 
     fn name(self) -> &'static str {
         match self {
             Self::Route => "plain route",
             Self::Vxlan => "VXLAN, plain text",
             Self::Overlay => "rswarm, encrypted",
-            Self::Trunk => "rswarm, trunk",
             Self::Wireguard => "wireguard-go",
         }
     }
@@ -72,11 +69,11 @@ struct Overlay {
 
 impl Overlay {
     /// Starts a node on each of two machines with a wire.
-    fn start([one, two]: [Machine; 2], trunk: Option<u16>, pins: &Pins) -> Result<Self> {
+    fn start([one, two]: [Machine; 2], pins: &Pins) -> Result<Self> {
         let authority = Authority::new()?;
         let table = place::table(&[wire_address(0), wire_address(1)])?;
         let start = |machine, number| {
-            Node::start(machine, &authority, &place::id(number), wire_address(number), pins, trunk)
+            Node::start(machine, &authority, &place::id(number), wire_address(number), pins)
         };
         let (first, of_first) = steady::with_data_thread(|| start(one, 0))?;
         let (second, of_second) = steady::with_data_thread(|| start(two, 1))?;
@@ -89,15 +86,14 @@ impl Overlay {
     }
 }
 
-/// Two machines with a wire, and on each a container for each network. Trunks have two machines of their own.
+/// Two machines with a wire, and on each a container for each network.
 struct Site {
     /// In the order of [`Way::ALL`]; the last may be missing.
     ends: Vec<Ends>,
-    /// The data threads without and with trunks.
-    data_threads: [[Pid; 2]; 2],
+    data_threads: [Pid; 2],
     tunnel: Option<Tunnel>,
-    nodes: [[Node; 2]; 2],
-    _poor_wires: [Option<PoorWire>; 2],
+    _nodes: [Node; 2],
+    _poor_wire: Option<PoorWire>,
 }
 
 fn wire_address(machine: usize) -> Ipv4Addr {
@@ -107,22 +103,20 @@ fn wire_address(machine: usize) -> Ipv4Addr {
 impl Site {
     /// A site whose wires have the faults of `link`. It has to end before the directory of its `pins`.
     fn build(link: Link, pins: &Pins) -> Result<Self> {
-        let (machines, first_wire) = joined_machines(link)?;
+        let (machines, wire) = joined_machines(link)?;
         let route = by_route(&machines).context("plain route")?;
         let vxlan = by_vxlan(&machines).context("VXLAN")?;
         let has_tunnel = link.is_whole() && wireguard::is_installed();
         let tunnel = has_tunnel.then(|| Tunnel::build(&machines, wire_address));
         let (tunnel, by_tunnel) = tunnel.transpose().context("wireguard-go")?.unzip();
 
-        let plain = Overlay::start(machines, None, pins).context("the overlay")?;
-        let (machines, second_wire) = joined_machines(link)?;
-        let trunk = Overlay::start(machines, Some(TRUNK), pins).context("the overlay with trunks")?;
+        let overlay = Overlay::start(machines, pins).context("the overlay")?;
         Ok(Self {
-            ends: [route, vxlan, plain.ends, trunk.ends].into_iter().chain(by_tunnel).collect(),
-            data_threads: [plain.data_threads, trunk.data_threads],
+            ends: [route, vxlan, overlay.ends].into_iter().chain(by_tunnel).collect(),
+            data_threads: overlay.data_threads,
             tunnel,
-            nodes: [plain.nodes, trunk.nodes],
-            _poor_wires: [first_wire, second_wire],
+            _nodes: overlay.nodes,
+            _poor_wire: wire,
         })
     }
 
@@ -140,8 +134,7 @@ impl Site {
     fn stream(&self, way: Way, conditions: &Conditions) -> Result<Stream> {
         let ends = &self.ends[way as usize];
         let data_threads: &[Pid] = match way {
-            Way::Overlay => &self.data_threads[0],
-            Way::Trunk => &self.data_threads[1],
+            Way::Overlay => &self.data_threads,
             Way::Route | Way::Vxlan | Way::Wireguard => &[],
         };
         let _pinned = Pinned::new(data_threads, conditions)?;
@@ -256,25 +249,22 @@ pub fn run(rounds: usize, interrupted: &AtomicBool) -> Result<Vec<Figure>> {
                 anyhow::Ok(stream)
             };
             // None of the networks is always the first one.
-            let mut streams = [None; 3];
-            for turn in 0..3 {
-                let at = (round + turn) % 3;
-                streams[at] = Some(measure([Way::Vxlan, Way::Overlay, Way::Trunk][at])?);
+            let mut streams = [None; 2];
+            for turn in 0..2 {
+                let at = (round + turn) % 2;
+                streams[at] = Some(measure([Way::Vxlan, Way::Overlay][at])?);
             }
-            if let [Some(vxlan), Some(overlay), Some(trunk)] = streams {
-                row.push(overlay, trunk, vxlan);
+            if let [Some(vxlan), Some(overlay)] = streams {
+                row.push(overlay, vxlan);
             }
         }
     }
-    // Without trunks the figures would be those of the overlay once more.
-    let whole = site.nodes[1][0].sent_whole()?;
-    anyhow::ensure!(rounds == 0 || whole > 0, "the node that should open trunks has opened none");
     let mut figures = figures(&seen);
     figures.extend(rows.iter().flat_map(steady::Row::figures));
     Ok(figures)
 }
 
-fn figures([route, vxlan, overlay, trunk, tunnel]: &[Seen; 5]) -> Vec<Figure> {
+fn figures([route, vxlan, overlay, tunnel]: &[Seen; 4]) -> Vec<Figure> {
     let each = |a: &Samples, b: &Samples, of: fn(f64, f64) -> f64| -> Samples {
         a.iter().zip(b.iter()).map(|(a, b)| of(a, b)).collect()
     };
@@ -284,8 +274,6 @@ fn figures([route, vxlan, overlay, trunk, tunnel]: &[Seen; 5]) -> Vec<Figure> {
     let against_route = each(&overlay.mbit, &route.mbit, ratio);
     let against_tunnel = each(&overlay.mbit, &tunnel.mbit, ratio);
     let price = each(&overlay.cpu_s_per_gb, &vxlan.cpu_s_per_gb, ratio);
-    let trunk_against_vxlan = each(&trunk.mbit, &vxlan.mbit, ratio);
-    let trunk_price = each(&trunk.cpu_s_per_gb, &vxlan.cpu_s_per_gb, ratio);
     let added = each(&overlay.p50_us, &vxlan.p50_us, |a, b| a - b);
     [
         median(
@@ -302,15 +290,6 @@ fn figures([route, vxlan, overlay, trunk, tunnel]: &[Seen; 5]) -> Vec<Figure> {
             .map(|figure| figure.target("<=1.7")),
         median("overlay.rr.added_p50_us", "question and answer, more than by VXLAN", &added, "us")
             .map(|figure| figure.target("<=60")),
-        median("overlay.trunk.tcp1.vs_vxlan", "one TCP stream by a trunk / VXLAN", &trunk_against_vxlan, "x")
-            .map(|figure| figure.target(">=0.8")),
-        median(
-            "overlay.trunk.cpu.vs_vxlan",
-            "processor time for a GB by a trunk / VXLAN's",
-            &trunk_price,
-            "x",
-        )
-        .map(|figure| figure.target("<=1.4")),
         median("overlay.tcp1_mbit", "one TCP stream by the overlay", &overlay.mbit, "Mbit/s"),
         median("overlay.vxlan.tcp1_mbit", "by VXLAN", &vxlan.mbit, "Mbit/s"),
         median("overlay.route.tcp1_mbit", "by a plain route", &route.mbit, "Mbit/s"),

@@ -34,20 +34,19 @@ pub struct Row {
     pub conditions: Conditions,
     /// The faults of the wire, in each direction.
     pub link: Link,
-    /// The name and the description of each figure: speed and price without trunks, then with them.
-    figures: [(&'static str, &'static str); 4],
-    samples: [Samples; 4],
+    /// The name and the description of each figure: speed, then CPU time.
+    figures: [(&'static str, &'static str); 2],
+    samples: [Samples; 2],
 }
 
 impl Row {
-    fn new(name: &'static str, conditions: Conditions, figures: [(&'static str, &'static str); 4]) -> Self {
+    fn new(name: &'static str, conditions: Conditions, figures: [(&'static str, &'static str); 2]) -> Self {
         Self { name, conditions, link: Link::default(), figures, samples: Default::default() }
     }
 
-    /// Adds measurements of the overlay without and with trunks, and one of VXLAN from the same round.
-    pub fn push(&mut self, overlay: Stream, trunk: Stream, vxlan: Stream) {
-        let beside = |stream: Stream| [stream.mbit / vxlan.mbit, stream.cpu_s_per_gb / vxlan.cpu_s_per_gb];
-        let values = beside(overlay).into_iter().chain(beside(trunk));
+    /// Adds a measurement of the overlay, and one of VXLAN from the same round.
+    pub fn push(&mut self, overlay: Stream, vxlan: Stream) {
+        let values = [overlay.mbit / vxlan.mbit, overlay.cpu_s_per_gb / vxlan.cpu_s_per_gb];
         self.samples.iter_mut().zip(values).for_each(|(samples, value)| samples.push(value));
     }
 
@@ -67,8 +66,6 @@ pub fn rows() -> Result<Vec<Row>> {
             [
                 ("overlay.pinned.tcp1.vs_vxlan", "one TCP stream / VXLAN's, neighbours on two processors"),
                 ("overlay.pinned.cpu.vs_vxlan", "processor time for a GB / VXLAN's, likewise"),
-                ("overlay.pinned.trunk.tcp1.vs_vxlan", "the stream by a trunk, likewise"),
-                ("overlay.pinned.trunk.cpu.vs_vxlan", "its processor time, likewise"),
             ],
         )),
         None => note("overlay: not measured with pinned threads (there is one processor)"),
@@ -79,8 +76,6 @@ pub fn rows() -> Result<Vec<Row>> {
         let figures = [
             ("overlay.cubic.tcp1.vs_vxlan", "one TCP stream / VXLAN's, containers use cubic"),
             ("overlay.cubic.cpu.vs_vxlan", "processor time for a GB / VXLAN's, likewise"),
-            ("overlay.cubic.trunk.tcp1.vs_vxlan", "the stream by a trunk, likewise"),
-            ("overlay.cubic.trunk.cpu.vs_vxlan", "its processor time, likewise"),
         ];
         rows.push(Row::new("cubic", cubic, figures));
     } else {
@@ -89,8 +84,6 @@ pub fn rows() -> Result<Vec<Row>> {
     let figures = [
         ("overlay.tcp4.vs_vxlan", "four TCP streams at once / VXLAN's"),
         ("overlay.tcp4.cpu.vs_vxlan", "processor time for a GB / VXLAN's, likewise"),
-        ("overlay.tcp4.trunk.vs_vxlan", "the streams by trunks, likewise"),
-        ("overlay.tcp4.trunk.cpu.vs_vxlan", "their processor time, likewise"),
     ];
     rows.push(Row::new("four streams", Conditions { more_streams: 3, ..Conditions::default() }, figures));
 
@@ -98,15 +91,11 @@ pub fn rows() -> Result<Vec<Row>> {
     let figures = [
         ("overlay.loss.tcp1.vs_vxlan", "one TCP stream / VXLAN's, the wire loses 1 % of the packets"),
         ("overlay.loss.cpu.vs_vxlan", "processor time for a GB / VXLAN's, with that of the wire"),
-        ("overlay.loss.trunk.tcp1.vs_vxlan", "the stream by a trunk, likewise"),
-        ("overlay.loss.trunk.cpu.vs_vxlan", "its processor time, likewise"),
     ];
     rows.push(Row { link: Link { loss: 100, ..Link::default() }, ..Row::new("1 % lost", usual, figures) });
     let figures = [
         ("overlay.delay.tcp1.vs_vxlan", "one TCP stream / VXLAN's, the wire takes 20 ms each way"),
         ("overlay.delay.cpu.vs_vxlan", "processor time for a GB / VXLAN's, with that of the wire"),
-        ("overlay.delay.trunk.tcp1.vs_vxlan", "the stream between nodes that may open trunks, likewise"),
-        ("overlay.delay.trunk.cpu.vs_vxlan", "its processor time, likewise"),
     ];
     let link = Link { delay_us: 20_000, ..Link::default() };
     rows.push(Row { link, ..Row::new("20 ms late", usual, figures) });
@@ -191,10 +180,10 @@ mod tests {
         for speed in [10.0, 20.0, 30.0] {
             let vxlan = Stream { mbit: speed, cpu_s_per_gb: 1.0 };
             let overlay = Stream { mbit: speed / 2.0, cpu_s_per_gb: 1.5 };
-            row.push(overlay, Stream { cpu_s_per_gb: 1.25, ..vxlan }, vxlan);
+            row.push(overlay, vxlan);
         }
         let values: Vec<f64> = row.figures().map(|figure| figure.value).collect();
-        assert_eq!(values, [0.5, 1.5, 1.0, 1.25]);
+        assert_eq!(values, [0.5, 1.5]);
     }
 
     #[test]

@@ -15,9 +15,8 @@ const OFFER: u8 = 16;
 /// The flags of a [`Barrier`] and of its answer, also without a network.
 const BARRIER: u8 = 4;
 const BARRIER_ANSWER: u8 = 8;
-/// The flags of a request for a [`Ticket`], and of a ticket, also without a network.
-const TICKET_WANTED: u8 = 32;
-const TICKET: u8 = 64;
+// Flags 32 and 64 are reserved: older nodes with `trunk-port` send 32 to request a TCP transport. It is read as
+// padding, and without a response they keep using UDP.
 
 /// An offer of a key for packets sealed without QUIC: the node that receives the offer may use the key for
 /// packets to the sender. The key itself is not in it; both ends derive it from the offer and from the secret
@@ -55,27 +54,6 @@ impl Barrier {
     }
 }
 
-/// Permission to open one trunk to the node that has sent the ticket, on request. The trunk's key is derived from
-/// it as that of an [`Offer`] is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Ticket {
-    /// The TCP port of trunks on that node.
-    pub port: u16,
-    /// The number and the random bytes of the ticket.
-    pub offer: Offer,
-}
-
-impl Ticket {
-    /// The request for a ticket as a datagram.
-    pub const WANTED: [u8; HEADER] = [TICKET_WANTED, 0, 0, 0];
-
-    /// The ticket as a datagram.
-    pub fn datagram(&self) -> Vec<u8> {
-        let Offer { index, salt } = &self.offer;
-        [&[TICKET, 0, 0, 0][..], &self.port.to_be_bytes(), &index.to_be_bytes(), salt].concat()
-    }
-}
-
 /// A received datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Datagram<'a> {
@@ -85,10 +63,6 @@ pub enum Datagram<'a> {
     Offer(Offer),
     /// A barrier, or its answer.
     Barrier(Barrier),
-    /// The sender would like to open a trunk.
-    TicketWanted,
-    /// The sender allows a trunk.
-    Ticket(Ticket),
     /// A packet, not yet checked.
     Packet {
         /// [`PARTIAL`] or 0.
@@ -123,11 +97,6 @@ pub fn read(datagram: &[u8]) -> Result<Datagram<'_>, Reason> {
 fn read_words<'a>(flags: u8, words: &[u8]) -> Option<Datagram<'a>> {
     match flags {
         OFFER => Some(Datagram::Offer(read_offer(words)?)),
-        TICKET_WANTED if words.is_empty() => Some(Datagram::TicketWanted),
-        TICKET => {
-            let (port, offer) = words.split_first_chunk()?;
-            Some(Datagram::Ticket(Ticket { port: u16::from_be_bytes(*port), offer: read_offer(offer)? }))
-        }
         BARRIER | BARRIER_ANSWER => {
             let number = u64::from_be_bytes(words.try_into().ok()?);
             Some(Datagram::Barrier(Barrier { number, is_answer: flags == BARRIER_ANSWER }))
@@ -157,10 +126,7 @@ mod tests {
         let offer = Offer { index: 0x8000_0001, salt: [7; 32] };
         assert_eq!(read(&offer.datagram()), Ok(Datagram::Offer(offer)));
         assert_eq!(read(&offer.datagram()[..39]), Ok(Datagram::Padding), "of a later version");
-        let ticket = Ticket { port: 2378, offer };
-        assert_eq!(read(&ticket.datagram()), Ok(Datagram::Ticket(ticket)));
-        assert_eq!(read(&ticket.datagram()[..41]), Ok(Datagram::Padding), "of a later version");
-        assert_eq!(read(&Ticket::WANTED), Ok(Datagram::TicketWanted));
+        assert_eq!(read(&[32, 0, 0, 0]), Ok(Datagram::Padding), "an older node requests a TCP transport");
         for is_answer in [false, true] {
             let mark = Barrier { number: 0x8000_0000_0000_0001, is_answer };
             assert_eq!(read(&mark.datagram()), Ok(Datagram::Barrier(mark)));

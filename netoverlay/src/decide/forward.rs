@@ -67,13 +67,11 @@ pub enum Reason {
     TooBig,
     /// The device did not take it.
     Device,
-    /// Too much waits on the trunk of its flow already.
-    Congested,
 }
 
 impl Reason {
     /// All reasons, in the order of their numbers.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 10] = [
         Self::Malformed,
         Self::UnknownNetwork,
         Self::NoRoute,
@@ -84,7 +82,6 @@ impl Reason {
         Self::Forged,
         Self::TooBig,
         Self::Device,
-        Self::Congested,
     ];
 }
 
@@ -101,7 +98,6 @@ impl fmt::Display for Reason {
             Self::Forged => "not genuine",
             Self::TooBig => "too big",
             Self::Device => "device",
-            Self::Congested => "congested",
         })
     }
 }

@@ -2,7 +2,6 @@
 //! which backend a connection gets, what a name means. No sockets, clocks or threads.
 
 pub mod balance;
-pub mod bulk;
 pub mod connect_retry;
 pub mod datagram;
 pub mod draining;

@@ -3,10 +3,6 @@
 //! arrives back into super-packets. Payload checksums stay partial throughout: the seal on the wire protects
 //! them, and the kernel completes them where a packet leaves for a real network.
 
-mod whole;
-
-pub use self::whole::{rebuild, whole};
-
 /// Length of the virtio header before each packet of the device, in bytes.
 pub const VIRTIO: usize = 10;
 /// Flag: the transport checksum covers the pseudo header only.
@@ -453,30 +449,6 @@ mod tests {
     }
 
     #[test]
-    fn a_packet_travels_whole_only_if_it_could_have_been_joined() {
-        let read = super_packet(true, 3, 1348, ACK | FIN, &[7; 5000]);
-        assert_eq!(whole(&read), Some((PARTIAL, 1348)));
-        assert_eq!(whole(&super_packet(true, 0, 1348, ACK, &[7; 100])), Some((PARTIAL, 0)));
-        assert_eq!(whole(&super_packet(false, 0, 1348, 0, &[7; 5000])), None, "UDP");
-        assert_eq!(whole(&super_packet(true, 0, 10, ACK, &[7; 5000])), None, "too many pieces");
-        let mut congested = read.clone();
-        congested[1] |= 0x80;
-        assert_eq!(whole(&congested), None, "the first piece differs from the others");
-        let packet = &read[VIRTIO..];
-        let alter = |at: usize, value: u8| {
-            let mut packet = packet.to_vec();
-            packet[at] = value;
-            rebuild(PARTIAL, 1348, &mut packet)
-        };
-        assert!(alter(8, 63).is_some(), "another hop count is nobody's harm");
-        for (at, value) in [(0, 0x46), (3, 1), (6, 0x20), (9, UDP), (33, ACK | 0x02), (33, ACK | 0x20)] {
-            assert_eq!(alter(at, value), None, "byte {at}");
-        }
-        assert_eq!(rebuild(0, 1348, &mut packet.to_vec()), None, "its checksum would be that of one piece");
-        assert_eq!(rebuild(PARTIAL, 5000, &mut packet.to_vec()), None, "one piece only");
-    }
-
-    #[test]
     fn a_complete_checksum_is_left_alone() {
         let mut packet = cut(&super_packet(false, 0, 100, 0, &[9; 50])).remove(0);
         packet.0 = 0;
@@ -501,21 +473,6 @@ mod tests {
             let packets = cut(&read);
             prop_assert_eq!(packets.len(), pieces);
             prop_assert_eq!(join(&packets), vec![read]);
-        }
-
-        #[test]
-        fn a_packet_that_has_travelled_whole_is_rebuilt(
-            options in 0usize..11, size in 100u16..1400, pieces in 2usize..=40, pushed: bool, checksums: [u8; 4],
-        ) {
-            let flags = if pushed { ACK | PSH } else { ACK };
-            let payload = vec![3; (pieces - 1) * usize::from(size) + 1];
-            let read = super_packet(true, options, size, flags, &payload);
-            prop_assert_eq!(whole(&read), Some((PARTIAL, size)));
-            let mut packet = read[VIRTIO..].to_vec();
-            packet[10..12].copy_from_slice(&checksums[..2]);
-            packet[36..38].copy_from_slice(&checksums[2..]);
-            let virtio = rebuild(PARTIAL, size, &mut packet).unwrap();
-            prop_assert_eq!([&virtio[..], &packet].concat(), read);
         }
 
         #[test]

@@ -630,7 +630,6 @@ impl Reconciler {
             sandboxes: self.sandboxes.keys().cloned().collect(),
             uplink_dropped_by: self.dropped_by.clone(),
             packets_sent: counters.sent(),
-            packets_sent_whole: counters.sent_whole(),
             packets_received: counters.received(),
             packets_dropped: Reason::ALL
                 .into_iter()

@@ -8,7 +8,6 @@ mod socket;
 mod stream;
 mod thread;
 mod tls;
-pub mod trunk;
 mod underlay;
 mod wake;
 
@@ -64,9 +63,6 @@ pub struct Config {
     pub reset_key: Option<[u8; 32]>,
     /// The largest packets between nodes, as far as this node's own link tells.
     pub underlay: Underlay,
-    /// The TCP port for trunks, which carry flows that move much data; none: this node neither takes nor opens
-    /// any, and all packets go by UDP.
-    pub trunk: Option<u16>,
 }
 
 impl fmt::Debug for Config {
@@ -131,8 +127,6 @@ pub struct PeerStatus {
 pub struct Counters {
     sent: AtomicU64,
     received: AtomicU64,
-    sent_whole: AtomicU64,
-    received_whole: AtomicU64,
     dropped: [AtomicU64; Reason::ALL.len()],
     restarts: AtomicU64,
 }
@@ -146,16 +140,6 @@ impl Counters {
     /// Packets taken from peers into local networks.
     pub fn received(&self) -> u64 {
         self.received.load(Ordering::Relaxed)
-    }
-
-    /// Those of the packets sent that went by a trunk, where a large packet counts once.
-    pub fn sent_whole(&self) -> u64 {
-        self.sent_whole.load(Ordering::Relaxed)
-    }
-
-    /// Those of the packets received that came by a trunk.
-    pub fn received_whole(&self) -> u64 {
-        self.received_whole.load(Ordering::Relaxed)
     }
 
     /// Packets dropped for `reason`.

@@ -24,7 +24,6 @@ use self::{
     outgoing::Batch,
     peers::{CODE_DONE, DIAL_PATIENCE, Peer},
     restart::Failure,
-    trunks::Trunks,
 };
 use super::{
     Command, Config, Counters, Event, OpenError, Stream,
@@ -54,7 +53,6 @@ mod restart;
 mod sealed;
 #[cfg(test)]
 mod tests;
-mod trunks;
 
 /// Reads from each device in one turn, each up to 64 KiB.
 const DEVICE_READS: usize = 4;
@@ -112,7 +110,6 @@ pub(super) struct Driver {
     batch: Batch,
     /// The places of a large packet's pieces.
     frames: Frames,
-    trunks: Trunks,
     refusals_from: Option<Instant>,
     /// Whether there is more to send, so that the thread does not sleep.
     busy: bool,
@@ -124,7 +121,6 @@ struct Ready {
     socket: bool,
     bell: bool,
     devices: Vec<NetworkId>,
-    trunks: bool,
 }
 
 impl Driver {
@@ -139,9 +135,7 @@ impl Driver {
         let (server, client) = tls::configs(&config.server, &config.client, config.underlay)?;
         let endpoint = Arc::new(tls::endpoint(config.reset_key, config.underlay));
         let quic = Quic { endpoint, server, client };
-        let trunks = config.trunk.map(|port| Trunks::listen((config.listen.ip(), port).into()));
-        let driver = Self::begin(config, quic, socket, wake, counters, events, accepted);
-        Ok(Self { trunks: trunks.unwrap_or_default(), ..driver })
+        Ok(Self::begin(config, quic, socket, wake, counters, events, accepted))
     }
 
     /// Makes a driver without connections, routes and devices.
@@ -186,7 +180,6 @@ impl Driver {
             out: Vec::with_capacity(1 << 17),
             batch: Batch::default(),
             frames: Frames::default(),
-            trunks: Trunks::default(),
             refusals_from: None,
             busy: false,
         }
@@ -220,9 +213,6 @@ impl Driver {
         if self.ready.socket {
             self.read_socket(now);
         }
-        if self.ready.trunks || self.trunks.alarm().is_some_and(|at| at <= now) {
-            self.drive_trunks(now);
-        }
         if self.barriers.are_due() {
             // Packets that have come since the sleep are also sent before the barriers.
             self.ready.devices.clear();
@@ -250,7 +240,6 @@ impl Driver {
     fn alarm(&mut self) -> Option<Instant> {
         let mut alarm = self.stopping;
         let mut at = |when: Option<Instant>| alarm = alarm.into_iter().chain(when).min();
-        at(self.trunks.alarm());
         for link in self.links.values_mut() {
             at(link.connection.next_timeout());
         }
@@ -275,7 +264,6 @@ impl Driver {
         });
         let mut fds = vec![PollFd::new(&self.socket, PollFlags::IN), PollFd::new(&*self.wake, PollFlags::IN)];
         fds.extend(self.devices.values().map(|device| PollFd::new(device, PollFlags::IN)));
-        fds.extend(self.trunks.sockets());
         match rustix::event::poll(&mut fds, timeout.as_ref()) {
             Ok(_) => {}
             Err(rustix::io::Errno::INTR) => {
@@ -290,7 +278,6 @@ impl Driver {
         self.ready.devices.clear();
         let devices = self.devices.keys().zip(&woken[2..]);
         self.ready.devices.extend(devices.filter(|(_, woken)| **woken).map(|(network, _)| *network));
-        self.ready.trunks = self.trunks.wake(&woken[2 + self.devices.len()..]);
         Ok(())
     }
 
@@ -468,7 +455,6 @@ impl Driver {
             self.links.remove(&handle);
             self.keys.retain(|_, whose| *whose != handle);
             self.barriers.forget(handle);
-            self.trunks.forget(handle);
         }
     }
 
@@ -486,8 +472,6 @@ impl Driver {
                     }
                 }
                 Ok(Datagram::Barrier(mark)) => self.barriers.take(handle, mark),
-                Ok(Datagram::TicketWanted) => self.issue_ticket(handle, now),
-                Ok(Datagram::Ticket(ticket)) => self.dial_trunk(handle, &ticket, now),
                 Ok(Datagram::Packet { .. }) => {
                     link.seals.bypassed();
                     arrived.push((slot, datagram));

@@ -6,13 +6,10 @@ use rswarm_netoverlay::{
         datagram::{self, Datagram, Offer},
         forward::{Routes, Slot},
         names::{self, Answer, Names, Transport},
-        segment::{Coalescer, VIRTIO, rebuild, split},
+        segment::{Coalescer, VIRTIO, split},
         too_big,
     },
-    peer::{
-        seal::{self, HEAD, Key, MATERIAL, Outer, Seals, TAG},
-        trunk::{CLAIMS, LENGTH, RECORD_MAX, Records},
-    },
+    peer::seal::{self, HEAD, Key, MATERIAL, Outer, Seals, TAG},
     table::{Access, Endpoint, Network, NetworkId, Node, NodeId, Service, Table},
 };
 
@@ -171,54 +168,6 @@ pub fn sealed(bytes: &[u8]) {
             assert!(!std::mem::replace(&mut known.2, true), "it is opened once");
         }
     }
-}
-
-/// The stream of a trunk. A peer that has the key sends records with any content, each behind its length in two
-/// bytes; a stranger sends the bytes as they are, or alters a byte of the peer's. The kernel gets only packets that
-/// could have arrived singly.
-pub fn trunk(bytes: &[u8]) {
-    const PEER: Slot = 0;
-    let routes = Routes::new(&table(), &NodeId::new("a"));
-    let ends = || Records::new(&material(bytes, 0));
-    let (mut from, mut stream, mut rest) = (ends(), Vec::new(), bytes);
-    while let Some((length, more)) = rest.split_first_chunk() {
-        let length = usize::from(u16::from_be_bytes(*length)).min(more.len());
-        let (content, more) = more.split_at(length);
-        rest = more;
-        let mut record = [&[0; LENGTH][..], content, &[0; TAG]].concat();
-        assert!(record.len() <= RECORD_MAX);
-        from.seal(&mut record);
-        stream.extend(record);
-    }
-    if let Some(byte) = bytes.first().and_then(|at| stream.get(usize::from(*at))) {
-        let mut altered = stream.clone();
-        altered[usize::from(bytes[0])] = byte ^ 1;
-        let (mut to, mut at) = (ends(), 0);
-        while let Ok(Some(content)) = to.open(&mut altered[at..]) {
-            at += content.end + TAG;
-        }
-        assert!(at <= usize::from(bytes[0]), "nothing opens from the altered record on");
-    }
-    assert!(!matches!(ends().open(&mut bytes.to_vec()), Ok(Some(_))), "a stranger's record opens");
-    let (mut to, mut at) = (ends(), 0);
-    while let Some(content) = to.open(&mut stream[at..]).expect("the peer's own") {
-        let record = &mut stream[at..][content.clone()];
-        at += content.end + TAG;
-        let Some((size, datagram)) = record.split_first_chunk_mut() else { continue };
-        let size = u16::from_be_bytes(*size);
-        let Ok(Datagram::Packet { flags, network, packet }) = datagram::read(datagram) else { continue };
-        if routes.incoming(network, PEER, packet).is_err() {
-            continue;
-        }
-        let packet = &mut record[CLAIMS..];
-        if let Some(virtio) = rebuild(flags, size, packet) {
-            let mut pieces = 0;
-            split(&[&virtio[..], &*packet].concat(), |_, _, _| pieces += 1).expect("it can be cut");
-            assert!((1..=64).contains(&pieces));
-            assert_eq!(packet[16..20], [10, 50, 0, 10], "it is for a task here");
-        }
-    }
-    assert_eq!(at, stream.len());
 }
 
 /// A packet from the device: how it is cut, where it goes, and the report if it is too large.

@@ -227,7 +227,6 @@ fn replay(target: &str, each: impl Fn(&[u8])) {
 fn inputs_kept_by_the_fuzzer_do_no_harm() {
     replay("overlay_datagrams", hostile::datagrams);
     replay("overlay_sealed", hostile::sealed);
-    replay("overlay_trunk", hostile::trunk);
     replay("overlay_packet", hostile::packet);
     replay("overlay_question", hostile::question);
 }
@@ -237,7 +236,6 @@ proptest! {
     fn no_bytes_do_harm(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
         hostile::datagrams(&bytes);
         hostile::sealed(&bytes);
-        hostile::trunk(&bytes);
         hostile::packet(&bytes);
         hostile::question(&bytes);
     }

@@ -60,7 +60,6 @@ fn start_on(authority: &Authority, name: &str, holder: &str, listen: SocketAddr,
         identity: Arc::new(authority.holder(NodeId::new)),
         reset_key: Some([7; 32]),
         underlay: Underlay::with_mtu(mtu, listen.ip()),
-        trunk: None,
     })
     .unwrap();
     Member { mesh, events, accept, id }

@@ -49,7 +49,6 @@ pub fn start(
             identity: Arc::new(whose),
             reset_key: Some(reset_key.as_ref().try_into().context("SHA-256 has 32 bytes")?),
             underlay,
-            trunk: config.trunk_port,
         },
         run_dir: config.run_dir.join("overlay"),
         ingress: IpAddr::from([0, 0, 0, 0]),

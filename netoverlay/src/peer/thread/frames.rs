@@ -124,27 +124,15 @@ impl Driver {
             None => rustix::io::read(device, &mut *buffer),
         };
         let Ok(length) = read else { return Read::Nothing };
-        let head = self.frames.head;
-        let head = if foreseen.is_some() { &head[..] } else { &buffer[..length] };
-        let head = head.get(VIRTIO..).unwrap_or_default();
-        let trunk = self.trunk_of(network, head, length.saturating_sub(VIRTIO), now);
-        if trunk.is_none()
-            && let Some(shape) = foreseen
-            && self.send_frames(network, shape, length, now).is_some()
-        {
-            self.frames.misses = 0;
-            return Read::Sent;
-        }
         if let Some(shape) = foreseen {
+            if self.send_frames(network, shape, length, now).is_some() {
+                self.frames.misses = 0;
+                return Read::Sent;
+            }
             self.frames.gather(shape, length, buffer);
         }
-        let Some(trunk) = trunk else {
-            self.frames.learn(&buffer[..length]);
-            return Read::Packet(length);
-        };
-        // The pieces of what goes whole need no places.
-        self.frames.shape = None;
-        if self.send_whole(trunk, network, buffer, length, now) { Read::Sent } else { Read::Packet(length) }
+        self.frames.learn(&buffer[..length]);
+        Read::Packet(length)
     }
 
     /// Sends the packet that lies in its places; `None`, with everything as it was, if it has another shape or

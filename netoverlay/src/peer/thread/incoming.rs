@@ -65,13 +65,7 @@ impl Driver {
             let (flags, network, packet) = match datagram::read(datagram) {
                 Ok(Datagram::Packet { flags, network, packet }) => (flags, network, packet),
                 // These arrive as QUIC datagrams only.
-                Ok(
-                    Datagram::Padding
-                    | Datagram::Offer(_)
-                    | Datagram::Barrier(_)
-                    | Datagram::TicketWanted
-                    | Datagram::Ticket(_),
-                ) => continue,
+                Ok(Datagram::Padding | Datagram::Offer(_) | Datagram::Barrier(_)) => continue,
                 Err(reason) => {
                     self.counters.count(reason);
                     continue;

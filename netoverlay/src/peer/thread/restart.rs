@@ -60,13 +60,13 @@ impl Driver {
     /// The thread's state after a restart, without connections. For `pause` it has received nothing.
     fn anew(self, pause: Duration, now: Instant) -> Self {
         let Self { config, quic, socket, wake, counters, events, accepted, .. } = self;
-        let Self { pending, routes, peers, devices, endpoint, links, trunks, .. } = self;
+        let Self { pending, routes, peers, devices, endpoint, links, .. } = self;
         // Their state may be such that even dropping them panics.
         if catch_unwind(AssertUnwindSafe(|| drop((endpoint, links)))).is_err() {
             tracing::error!("cannot drop the connections from before the restart; their memory is lost");
         }
         let mut anew = Self::begin(config, quic, socket, wake, counters, events, accepted);
-        (anew.pending, anew.devices, anew.trunks) = (pending, devices, trunks.anew());
+        (anew.pending, anew.devices) = (pending, devices);
         let peer = |mut peer: Peer| {
             peer.links.clear();
             peer.waiting.clear();

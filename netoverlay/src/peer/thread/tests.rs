@@ -80,7 +80,6 @@ pub(super) fn config(at: usize, authority: &Authority, reset_key: Option<[u8; 32
         identity: Arc::new(authority.holder(NodeId::new)),
         reset_key,
         underlay: ethernet(),
-        trunk: None,
     }
 }
 
@@ -122,7 +121,7 @@ impl Node {
         let due = mem::take(&mut self.driver.busy) || self.driver.alarm().is_some_and(|at| at <= now);
         self.driver.sleep(Some(Instant::now())).unwrap();
         let ready = &self.driver.ready;
-        let does = due || ready.socket || ready.bell || ready.trunks || !ready.devices.is_empty();
+        let does = due || ready.socket || ready.bell || !ready.devices.is_empty();
         if does {
             assert!(self.driver.turn(now));
         }

@@ -4,7 +4,6 @@ mod gateways;
 mod lasting;
 mod published;
 mod silence;
-mod trunks;
 
 use std::{
     future::Future,
@@ -149,17 +148,6 @@ impl Machine {
     }
 
     fn start_in(authority: &Arc<Authority>, number: u8, directory: Arc<Pins>, sockets: Sockets) -> Self {
-        Self::start_with(authority, number, directory, sockets, None)
-    }
-
-    /// Starts a node that takes trunks at that port.
-    fn start_with(
-        authority: &Arc<Authority>,
-        number: u8,
-        directory: Arc<Pins>,
-        sockets: Sockets,
-        trunk: Option<u16>,
-    ) -> Self {
         let keys = authority.keys(id(number).as_str(), peer::provider());
         let (overlay, events) = Overlay::start(Config {
             mesh: peer::Config {
@@ -171,7 +159,6 @@ impl Machine {
                 identity: Arc::new(authority.holder(NodeId::new)),
                 reset_key: Some([number; 32]),
                 underlay: peer::Underlay::with_mtu(1500, [127, 0, 0, 1].into()),
-                trunk,
             },
             run_dir: directory.0.path().to_owned(),
             ingress: underlay(number).into(),
