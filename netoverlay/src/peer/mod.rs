@@ -2,7 +2,6 @@
 //! all networks as datagrams and published ports as streams. A thread of its own drives them; [`Mesh`] is its
 //! handle.
 
-mod liveness;
 pub mod seal;
 mod socket;
 mod stream;
@@ -27,10 +26,13 @@ use tokio::sync::{mpsc, oneshot};
 
 pub(crate) use self::socket::DATAGRAM_MAX;
 pub use self::{
-    liveness::{FIRST_CONTACT, SUSPECT_AFTER},
     stream::{Receiver, Reset, Sender, Stream},
     tls::{Identity, provider},
     underlay::Underlay,
+};
+pub use crate::decide::{
+    connection::Fault,
+    liveness::{FIRST_CONTACT, SUSPECT_AFTER},
 };
 use crate::{
     decide::forward::{Reason, Routes},
@@ -110,6 +112,8 @@ pub struct PeerStatus {
     pub suspect: bool,
     /// Time since its last packet.
     pub silent: Duration,
+    /// Time since it last acknowledged a packet of this node.
+    pub unacknowledged: Duration,
     /// Measured round trip, while connected.
     pub rtt: Option<Duration>,
     /// The largest packet of a network that the path carries, in bytes, while connected.
@@ -119,7 +123,7 @@ pub struct PeerStatus {
     /// How many of them were lost.
     pub packets_lost: u64,
     /// Why the last connection or attempt ended.
-    pub error: Option<String>,
+    pub error: Option<Fault>,
 }
 
 /// Packet counts since the start.

@@ -22,7 +22,7 @@ use self::{
     frames::{Frames, Read},
     link::{Link, Watched, transmit_out},
     outgoing::Batch,
-    peers::{CODE_DONE, DIAL_PATIENCE, Peer},
+    peers::{CODE_DONE, Peer},
     restart::Failure,
 };
 use super::{
@@ -34,6 +34,7 @@ use super::{
 };
 use crate::{
     decide::{
+        connection::{Fault, Input},
         datagram::{self, Datagram},
         fast::FastMap,
         forward::Routes,
@@ -187,16 +188,17 @@ impl Driver {
 
     /// Runs until the thread is told to stop, or cannot go on.
     fn go(&mut self) -> Result<(), Failure> {
+        let mut now = Instant::now();
         loop {
-            let alarm = if mem::take(&mut self.busy) { Some(Instant::now()) } else { self.alarm() };
+            // An overdue alarm counts from the previous turn, so that no pause is excused twice.
+            let alarm =
+                if mem::take(&mut self.busy) { Some(now) } else { self.alarm().map(|at| at.max(now)) };
             self.sleep(alarm).map_err(Failure::Poll)?;
-            let now = Instant::now();
+            now = Instant::now();
             if let Some(late) = alarm.and_then(|alarm| now.checked_duration_since(alarm))
                 && late > HELD_UP
             {
-                for peer in &mut self.peers {
-                    peer.live.excuse(late, now);
-                }
+                (0..self.peers.len()).for_each(|slot| self.feed(slot, Input::Paused(late), now));
             }
             if !self.turn(now) {
                 return Ok(());
@@ -244,12 +246,7 @@ impl Driver {
             at(link.connection.next_timeout());
         }
         for peer in &self.peers {
-            at(peer.live.next(peer.link().is_some()));
-            match peer.dial {
-                Some((_, since)) => at(Some(since + DIAL_PATIENCE)),
-                None if peer.usable().is_none() && self.config.node < peer.id => at(Some(peer.dial_at)),
-                None => {}
-            }
+            at(peer.state.deadline());
         }
         alarm
     }
@@ -321,9 +318,8 @@ impl Driver {
     }
 
     fn open(&mut self, node: &NodeId) -> Result<Stream, OpenError> {
-        let peer =
-            self.peers.binary_search_by(|peer| peer.id.cmp(node)).map_err(|_| OpenError::NotConnected)?;
-        let handle = self.peers[peer].link().ok_or(OpenError::NotConnected)?;
+        let slot = self.slot_of(node).ok_or(OpenError::NotConnected)?;
+        let handle = self.peers[slot].state.current().ok_or(OpenError::NotConnected)?;
         let link = self.links.get_mut(&handle).ok_or(OpenError::NotConnected)?;
         let id = link.connection.streams().open(Dir::Bi).ok_or(OpenError::Exhausted)?;
         Ok(link.adopt(handle, id, &self.wake))
@@ -342,7 +338,7 @@ impl Driver {
             return;
         }
         match self.endpoint.accept(incoming, now, &mut self.out, None) {
-            Ok((handle, connection)) => self.add_link(handle, connection, None, now),
+            Ok((handle, connection)) => self.add_link(handle, connection, now),
             Err(error) => {
                 if let Some(transmit) = error.response {
                     transmit_out(&self.socket, &transmit, &self.out);
@@ -352,13 +348,7 @@ impl Driver {
         }
     }
 
-    fn add_link(
-        &mut self,
-        handle: ConnectionHandle,
-        connection: Connection,
-        dialled: Option<NodeId>,
-        now: Instant,
-    ) {
+    fn add_link(&mut self, handle: ConnectionHandle, connection: Connection, now: Instant) {
         self.serial += 1;
         let serial = self.serial;
         self.links.insert(
@@ -367,7 +357,6 @@ impl Driver {
                 connection: Watched::new(connection),
                 serial,
                 since: now,
-                dialled,
                 peer: None,
                 heard: 0,
                 opened: 0,
@@ -455,6 +444,8 @@ impl Driver {
             self.links.remove(&handle);
             self.keys.retain(|_, whose| *whose != handle);
             self.barriers.forget(handle);
+            // QUIC reuses the handle, and does not announce every end with an event.
+            self.report_closed(handle, Fault::Transport("the connection was closed".into()), now);
         }
     }
 

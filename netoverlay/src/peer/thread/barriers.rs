@@ -92,8 +92,7 @@ impl Driver {
     /// Sends a barrier to a peer, behind the packets that wait in the devices. `reply` receives whether it
     /// came back; `false` if there is no connection to the peer.
     pub(super) fn send_barrier(&mut self, node: &NodeId, reply: mpsc::Sender<bool>) {
-        let peer = self.peers.binary_search_by(|peer| peer.id.cmp(node)).ok().map(|at| &self.peers[at]);
-        if let Some(handle) = peer.and_then(|peer| peer.usable()) {
+        if let Some(handle) = self.slot_of(node).and_then(|slot| self.peers[slot].state.usable()) {
             self.barriers.ask(handle, reply);
         } else {
             let _ = reply.try_send(false);

@@ -147,7 +147,7 @@ impl Driver {
         let headers = Headers::of(virtio, packet).ok()?.filter(|headers| headers.shape() == shape)?;
         // If there is no way, the usual one counts why.
         let slot = self.routes.outgoing_by_headers(network, packet, length - VIRTIO).ok()?;
-        let handle = self.peers.get(slot as usize)?.usable()?;
+        let handle = self.peers.get(slot as usize)?.state.usable()?;
         let link = self.links.get_mut(&handle)?;
         let fits = usize::from(link.packet_max()?);
         if fits < shape.headers + shape.size || !link.seals.ready(now) {

@@ -23,7 +23,6 @@ use crate::{
         stream,
         wake::Wake,
     },
-    table::NodeId,
 };
 
 /// The most transmits of one connection in one turn, each up to 64 KiB.
@@ -94,9 +93,7 @@ pub(super) struct Link {
     pub serial: u64,
     /// When the connection was made, or first tried.
     pub since: Instant,
-    /// The node that this side has dialled.
-    pub dialled: Option<NodeId>,
-    /// The peer, once its certificate has been checked.
+    /// The slot of the peer that has adopted the connection, to attribute packets to it.
     pub peer: Option<Slot>,
     /// The count of genuine frames and packets when last looked at.
     pub heard: u64,

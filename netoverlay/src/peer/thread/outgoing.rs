@@ -80,7 +80,7 @@ impl Driver {
                 return None;
             }
         };
-        let mut link = peer.usable().and_then(|handle| self.links.get_mut(&handle));
+        let mut link = peer.state.usable().and_then(|handle| self.links.get_mut(&handle));
         let mut fits = link.as_mut().and_then(|link| link.packet_max());
         let is_sealed = link.as_mut().is_some_and(|link| link.seals.ready(now));
         let (mut sent, mut is_too_big) = (0, false);

@@ -1,4 +1,4 @@
-//! The peers: their state, and the connections to them.
+//! Connects each peer's [`PeerState`] to QUIC: turns QUIC's events into its inputs, and carries out its actions.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -8,27 +8,22 @@ use std::{
 };
 
 use bytes::Bytes;
-use quinn_proto::{ConnectionHandle, Dir, Event as QuicEvent, StreamEvent, VarInt};
-use tokio::sync::{mpsc, oneshot};
+use quinn_proto::{
+    ConnectionError, ConnectionHandle, Dir, Event as QuicEvent, StreamEvent, TransportErrorCode, VarInt,
+};
+use tokio::sync::oneshot;
 
-use super::{Driver, link::Link};
+use super::Driver;
 use crate::{
     decide::{
-        fast::FastMap,
+        connection::{Action, Fault, Input, PeerState},
         forward::{Routes, Slot},
+        liveness::Change,
     },
-    peer::{
-        Event, Identity, PeerStatus, Question,
-        liveness::{Change, Liveness},
-        tls,
-    },
+    peer::{Event, PeerStatus, Question, tls},
     table::NodeId,
 };
 
-/// First and longest pause between two attempts to reach a peer.
-pub(super) const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
-/// An attempt without an answer is given up after this long, because QUIC's own retries become ever rarer.
-pub(super) const DIAL_PATIENCE: Duration = Duration::from_millis(1500);
 /// Refusals are reported at most this often.
 const REFUSALS_EVERY: Duration = Duration::from_secs(1);
 
@@ -39,70 +34,82 @@ const CODE_REPLACED: u32 = 2;
 pub(super) struct Peer {
     pub id: NodeId,
     pub underlay: SocketAddr,
-    pub live: Liveness,
-    /// Established connections, oldest first; the last one is used.
-    pub links: Vec<ConnectionHandle>,
-    pub dial: Option<(ConnectionHandle, Instant)>,
-    pub dial_at: Instant,
-    pub backoff: Duration,
+    pub state: PeerState<ConnectionHandle>,
+    /// Packets that wait for a usable connection.
     pub waiting: VecDeque<Bytes>,
     /// Callers that wait for a sign of life.
     pub asking: Vec<oneshot::Sender<()>>,
-    pub error: Option<String>,
-}
-
-impl Peer {
-    pub fn link(&self) -> Option<ConnectionHandle> {
-        self.links.last().copied()
-    }
-
-    pub fn usable(&self) -> Option<ConnectionHandle> {
-        self.link().filter(|_| !self.live.suspect())
-    }
 }
 
 impl Driver {
     pub(super) fn route(&mut self, routes: Routes, now: Instant) {
         let mut known: HashMap<NodeId, Peer> =
             mem::take(&mut self.peers).into_iter().map(|peer| (peer.id.clone(), peer)).collect();
-        for (slot, (id, underlay)) in (0..).zip(&routes.peers) {
-            let mut peer = known.remove(id).unwrap_or_else(|| Peer {
+        for (slot, (id, underlay)) in routes.peers.iter().enumerate() {
+            self.peers.push(known.remove(id).unwrap_or_else(|| Peer {
                 id: id.clone(),
                 underlay: *underlay,
-                live: Liveness::new(now),
-                links: Vec::new(),
-                dial: None,
-                dial_at: now,
-                backoff: BACKOFF.0,
+                state: PeerState::new(self.config.node < *id, now),
                 waiting: VecDeque::new(),
                 asking: Vec::new(),
-                error: None,
-            });
-            if peer.underlay != *underlay {
-                peer.underlay = *underlay;
-                peer.dial_at = now;
-                for handle in
-                    peer.dial.take().into_iter().map(|(handle, _)| handle).chain(peer.links.drain(..))
-                {
-                    close(&mut self.links, handle, now, CODE_REPLACED, b"moved");
-                }
+            }));
+            if mem::replace(&mut self.peers[slot].underlay, *underlay) != *underlay {
+                self.feed(slot, Input::Reset, now);
             }
-            for handle in &peer.links {
+            for handle in self.peers[slot].state.established() {
                 if let Some(link) = self.links.get_mut(handle) {
-                    link.peer = Some(slot);
+                    link.peer = Slot::try_from(slot).ok();
                 }
             }
-            self.peers.push(peer);
         }
-        for peer in known.into_values() {
-            for handle in peer.links.iter().copied().chain(peer.dial.map(|(handle, _)| handle)) {
-                close(&mut self.links, handle, now, CODE_STRANGER, b"no longer a node");
-            }
+        for handle in known.values().flat_map(|peer| peer.state.connections()) {
+            self.close(handle, CODE_STRANGER, b"no longer a node", now);
         }
         self.routes = routes;
     }
 
-    /// Asks the peer for a packet; `reply` is sent by [`Driver::hear`] when it answers.
+    /// Gives an input to the peer in `slot`, and carries out the resulting actions.
+    pub(super) fn feed(&mut self, slot: usize, input: Input<ConnectionHandle>, now: Instant) {
+        for action in self.peers[slot].state.handle(input, now) {
+            let peer = self.peers[slot].id.clone();
+            // The receiver of events is gone only while the handle is being dropped.
+            match action {
+                Action::Dial => self.dial(slot, now),
+                Action::Ping(handle) => self.ping(handle, false, now),
+                Action::Close(handle) => self.close(handle, CODE_REPLACED, b"replaced", now),
+                Action::Adopt(handle) => {
+                    if let Some(link) = self.links.get_mut(&handle) {
+                        (link.peer, link.since) = (Slot::try_from(slot).ok(), now);
+                    }
+                    self.offer(handle, now);
+                    tracing::debug!(%peer, "overlay connection up");
+                    let _ = self.events.send(Event::Connected(peer));
+                }
+                Action::Report(Change::Suspect) => {
+                    tracing::warn!(%peer, "overlay peer does not answer");
+                    let _ = self.events.send(Event::Suspect(peer));
+                }
+                Action::Report(Change::Recovered) => {
+                    tracing::info!(%peer, "overlay peer answers again");
+                    let _ = self.events.send(Event::Recovered(peer));
+                }
+            }
+        }
+    }
+
+    /// Runs the peers' timers, and tests the paths on which large packets were sent.
+    pub(super) fn check_peers(&mut self, now: Instant) {
+        for slot in 0..self.peers.len() {
+            self.feed(slot, Input::Tick, now);
+            if let Some(handle) = self.peers[slot].state.current()
+                && self.links.get_mut(&handle).is_some_and(|link| link.try_path(now))
+            {
+                self.ping(handle, true, now);
+            }
+        }
+    }
+
+    /// Pings the peer; `reply` is sent by [`Driver::hear`] when it responds.
     pub(super) fn ask(
         &mut self,
         node: &NodeId,
@@ -110,36 +117,31 @@ impl Driver {
         reply: oneshot::Sender<()>,
         now: Instant,
     ) {
-        let Ok(at) = self.peers.binary_search_by(|peer| peer.id.cmp(node)) else { return };
-        let peer = &mut self.peers[at];
-        let Some(link) = peer.link().and_then(|handle| self.links.get_mut(&handle)) else { return };
+        let Some(peer) = self.slot_of(node).map(|slot| &mut self.peers[slot]) else { return };
+        let Some(handle) = peer.state.current() else { return };
         peer.asking.retain(|other| !other.is_closed());
         peer.asking.push(reply);
-        link.connection.ping();
-        self.busy |= link.transmit(&self.socket, &mut self.out, now);
-        if question == Question::Path {
-            // In a packet of its own behind the question, so that its loss does not lose the answer.
-            link.fill();
-            self.busy |= link.transmit(&self.socket, &mut self.out, now);
-        }
+        self.ping(handle, question == Question::Path, now);
     }
 
     pub(super) fn status(&mut self, now: Instant) -> Vec<PeerStatus> {
         let Self { peers, links, .. } = self;
         let status = |peer: &Peer| {
-            let mut link = peer.link().and_then(|handle| links.get_mut(&handle));
+            let mut link = peer.state.current().and_then(|handle| links.get_mut(&handle));
             let path = link.as_ref().map(|link| link.connection.stats().path);
+            let liveness = peer.state.liveness();
             PeerStatus {
                 node: peer.id.clone(),
                 underlay: peer.underlay,
                 connected: link.is_some(),
-                suspect: peer.live.suspect(),
-                silent: peer.live.silent(now),
+                suspect: liveness.suspect(),
+                silent: liveness.silent(now),
+                unacknowledged: liveness.unacknowledged(now),
                 rtt: path.map(|path| path.rtt),
                 packet_max: link.as_mut().and_then(|link| link.packet_max()),
                 packets_sent: path.map_or(0, |path| path.sent_packets),
                 packets_lost: path.map_or(0, |path| path.lost_packets),
-                error: peer.error.clone(),
+                error: peer.state.fault().cloned(),
             }
         };
         peers.iter().map(status).collect()
@@ -154,47 +156,27 @@ impl Driver {
     }
 
     pub(super) fn link_event(&mut self, handle: ConnectionHandle, event: QuicEvent, now: Instant) {
+        let Some(link) = self.links.get_mut(&handle) else { return };
         match event {
+            // Events that were queued before a connection was closed are still delivered.
+            QuicEvent::Connected if link.connection.is_closed() => {}
             QuicEvent::Connected => self.connected(handle, now),
             QuicEvent::ConnectionLost { reason } => {
-                let Some(link) = self.links.get_mut(&handle) else { return };
                 // The streams' halves notice this, and report a reset.
                 link.streams.clear();
-                let from = link.connection.remote_address();
-                let dialled = link.dialled.clone();
-                let mut known = false;
-                for peer in &mut self.peers {
-                    let had = peer.links.len();
-                    peer.links.retain(|other| *other != handle);
-                    let dialling = peer.dial.is_some_and(|(other, _)| other == handle);
-                    if dialling {
-                        peer.dial = None;
-                        peer.dial_at = now + peer.backoff;
-                        peer.backoff = (peer.backoff * 2).min(BACKOFF.1);
-                    }
-                    if dialling || had != peer.links.len() {
-                        known = true;
-                        peer.error = Some(reason.to_string());
-                        tracing::debug!(peer = %peer.id, %reason, "overlay connection ended");
-                    }
-                }
-                if !known && dialled.is_none() {
+                let (from, is_server) =
+                    (link.connection.remote_address(), link.connection.side().is_server());
+                if !self.report_closed(handle, fault_of(&reason), now) && is_server {
                     self.refuse(from, reason.to_string(), now);
                 }
             }
             QuicEvent::Stream(StreamEvent::Opened { dir: Dir::Bi }) => self.accept_streams(handle),
-            QuicEvent::Stream(StreamEvent::Readable { id } | StreamEvent::Writable { id }) => {
-                if let Some(link) = self.links.get_mut(&handle) {
-                    link.turn(id);
-                }
-            }
+            QuicEvent::Stream(StreamEvent::Readable { id } | StreamEvent::Writable { id }) => link.turn(id),
             QuicEvent::Stream(StreamEvent::Stopped { id, .. }) => {
-                if let Some(link) = self.links.get_mut(&handle) {
-                    if let Some(end) = link.streams.get_mut(&id) {
-                        end.stopped();
-                    }
-                    link.turn(id);
+                if let Some(end) = link.streams.get_mut(&id) {
+                    end.stopped();
                 }
+                link.turn(id);
             }
             QuicEvent::Stream(
                 StreamEvent::Opened { dir: Dir::Uni }
@@ -207,121 +189,12 @@ impl Driver {
         }
     }
 
-    /// Checks the peer of a connection whose handshake is done, and uses the connection.
-    pub(super) fn connected(&mut self, handle: ConnectionHandle, now: Instant) {
-        let Some(link) = self.links.get_mut(&handle) else { return };
-        link.since = now;
-        let from = link.connection.remote_address();
-        let identity: &dyn Identity = &*self.config.identity;
-        let node = tls::node_of(identity, link.connection.crypto_session().peer_identity());
-        let slot = node.as_ref().and_then(|node| self.peers.binary_search_by(|peer| peer.id.cmp(node)).ok());
-        let why = match (&node, slot, &link.dialled) {
-            (None, ..) => Some("its certificate names no node".to_string()),
-            (Some(node), None, _) => {
-                Some(format!("its certificate names {node}, which is no node of this cluster"))
-            }
-            (Some(node), Some(_), Some(dialled)) if node != dialled => {
-                Some(format!("its certificate names {node}, but {dialled} was expected there"))
-            }
-            (Some(node), Some(_), None) if *node > self.config.node => {
-                Some(format!("{node} has dialled, but the node with the lower id dials"))
-            }
-            _ => None,
-        };
-        if let Some(why) = why {
-            for peer in &mut self.peers {
-                if peer.dial.is_some_and(|(other, _)| other == handle) {
-                    peer.dial = None;
-                    peer.dial_at = now + BACKOFF.1;
-                    peer.error = Some(why.clone());
-                }
-            }
-            close(&mut self.links, handle, now, CODE_STRANGER, b"not expected here");
-            self.busy = true;
-            self.refuse(from, why, now);
-            return;
-        }
-        let Some(slot) = slot else { return };
-        link.peer = Slot::try_from(slot).ok();
-        let peer = &mut self.peers[slot];
-        let mine = peer.dial.is_some_and(|(other, _)| other == handle);
-        peer.backoff = BACKOFF.0;
-        peer.error = None;
-        // Only the dialling side closes the older one, so that both ends agree on which one stays.
-        let older = mem::take(&mut peer.links);
-        if mine {
-            peer.dial = None;
-        } else {
-            peer.links.clone_from(&older);
-        }
-        peer.links.push(handle);
-        self.offer(handle, now);
-        let peer = &mut self.peers[slot];
-        let _ = self.events.send(Event::Connected(peer.id.clone()));
-        tracing::debug!(peer = %peer.id, "overlay connection up");
-        if mine {
-            for handle in older {
-                close(&mut self.links, handle, now, CODE_REPLACED, b"replaced");
-            }
-            self.busy = true;
-        }
-    }
-
-    /// Asks silent peers, suspects dead ones, and dials those without a connection.
-    pub(super) fn check_peers(&mut self, now: Instant) {
-        for at in 0..self.peers.len() {
-            let peer = &mut self.peers[at];
-            if let Some(change) = peer.live.check(now) {
-                announce(&self.events, peer, change);
-            }
-            if let Some(link) = peer.link().and_then(|handle| self.links.get_mut(&handle)) {
-                let try_path = link.try_path(now);
-                if peer.live.ask(now) || try_path {
-                    link.connection.ping();
-                    self.busy |= link.transmit(&self.socket, &mut self.out, now);
-                }
-                if try_path {
-                    link.fill();
-                    self.busy |= link.transmit(&self.socket, &mut self.out, now);
-                }
-            }
-            if let Some((handle, since)) = peer.dial
-                && now >= since + DIAL_PATIENCE
-            {
-                peer.dial = None;
-                peer.dial_at = now;
-                peer.error = Some(format!("no answer from {}", peer.underlay));
-                close(&mut self.links, handle, now, CODE_DONE, b"");
-                self.busy = true;
-            }
-            let peer = &self.peers[at];
-            if peer.dial.is_none()
-                && peer.usable().is_none()
-                && self.config.node < peer.id
-                && now >= peer.dial_at
-            {
-                self.dial(at, now);
-            }
-        }
-    }
-
-    pub(super) fn dial(&mut self, at: usize, now: Instant) {
-        let peer = &mut self.peers[at];
-        let name = &self.config.server_name;
-        match self.endpoint.connect(now, self.quic.client.clone(), peer.underlay, name) {
-            Ok((handle, connection)) => {
-                peer.dial = Some((handle, now));
-                let id = peer.id.clone();
-                self.add_link(handle, connection, Some(id), now);
-                if let Some(link) = self.links.get_mut(&handle) {
-                    self.busy |= link.transmit(&self.socket, &mut self.out, now);
-                }
-            }
-            Err(error) => {
-                peer.error = Some(error.to_string());
-                peer.dial_at = now + BACKOFF.1;
-            }
-        }
+    /// Tells the peer that has this connection that it has ended; `false` if no peer has it.
+    pub(super) fn report_closed(&mut self, handle: ConnectionHandle, fault: Fault, now: Instant) -> bool {
+        let Some(slot) = self.owner_of(handle) else { return false };
+        tracing::debug!(peer = %self.peers[slot].id, %fault, "overlay connection ended");
+        self.feed(slot, Input::Closed(handle, fault), now);
+        true
     }
 
     /// Notes that the peer behind `handle` is alive, if a genuine packet has come.
@@ -331,24 +204,18 @@ impl Driver {
         if mem::replace(&mut link.heard, heard) == heard || link.connection.is_closed() {
             return;
         }
+        let Some(slot) = link.peer.map(|slot| slot as usize) else { return };
         let acknowledged = tls::acknowledged(&link.connection);
-        let answers = mem::replace(&mut link.acknowledged, acknowledged) != acknowledged;
-        let Some(peer) = link.peer.and_then(|slot| self.peers.get_mut(slot as usize)) else { return };
-        if let Some(change) = peer.live.hear(now, answers) {
-            announce(&self.events, peer, change);
-            // A new connection would replace this one and end all its streams.
-            if let Some((dialled, _)) = peer.dial.take() {
-                close(&mut self.links, dialled, now, CODE_DONE, b"not needed");
-                self.busy = true;
-            }
-        }
-        if answers {
+        let acknowledges = mem::replace(&mut link.acknowledged, acknowledged) != acknowledged;
+        self.feed(slot, Input::Received { on: handle, acknowledges }, now);
+        let peer = &mut self.peers[slot];
+        if acknowledges {
             for asked in peer.asking.drain(..) {
                 // A caller that has given up waiting needs no answer.
                 let _ = asked.send(());
             }
         }
-        if peer.waiting.is_empty() || peer.usable() != Some(handle) {
+        if peer.waiting.is_empty() || peer.state.usable() != Some(handle) {
             return;
         }
         let Some(link) = self.links.get_mut(&handle) else { return };
@@ -357,36 +224,89 @@ impl Driver {
             let _ = link.send(datagram, &self.counters);
         }
     }
-}
 
-pub(super) fn close(
-    links: &mut FastMap<ConnectionHandle, Link>,
-    handle: ConnectionHandle,
-    now: Instant,
-    code: u32,
-    why: &'static [u8],
-) {
-    if let Some(link) = links.get_mut(&handle) {
+    pub(super) fn slot_of(&self, node: &NodeId) -> Option<usize> {
+        self.peers.binary_search_by(|peer| peer.id.cmp(node)).ok()
+    }
+
+    fn owner_of(&self, handle: ConnectionHandle) -> Option<usize> {
+        self.peers.iter().position(|peer| peer.state.connections().any(|its| its == handle))
+    }
+
+    /// Authenticates the peer of a connection whose handshake is complete.
+    fn connected(&mut self, handle: ConnectionHandle, now: Instant) {
+        let Some(link) = self.links.get(&handle) else { return };
+        let from = link.connection.remote_address();
+        let node = tls::node_of(&*self.config.identity, link.connection.crypto_session().peer_identity());
+        let slot = node.as_ref().and_then(|node| self.slot_of(node));
+        let why = match (node, slot, self.owner_of(handle)) {
+            (None, ..) => "its certificate names no node".to_owned(),
+            (Some(node), None, _) => {
+                format!("its certificate names {node}, which is no node of this cluster")
+            }
+            (Some(node), Some(slot), Some(dialed)) if slot != dialed => {
+                format!("its certificate names {node}, but {} was expected there", self.peers[dialed].id)
+            }
+            (Some(_), Some(slot), _) if link.connection.side().is_client() => {
+                return self.feed(slot, Input::Connected(handle), now);
+            }
+            (Some(node), ..) if node > self.config.node => {
+                format!("{node} has dialled, but the node with the lower id dials")
+            }
+            (Some(_), Some(slot), _) => return self.feed(slot, Input::Accepted(handle), now),
+        };
+        self.report_closed(handle, Fault::Certificate(why.clone()), now);
+        self.close(handle, CODE_STRANGER, b"not expected here", now);
+        self.refuse(from, why, now);
+    }
+
+    fn dial(&mut self, slot: usize, now: Instant) {
+        let (client, name) = (self.quic.client.clone(), &self.config.server_name);
+        let dialed = match self.endpoint.connect(now, client, self.peers[slot].underlay, name) {
+            Ok((handle, connection)) => {
+                self.add_link(handle, connection, now);
+                self.busy = true;
+                Ok(handle)
+            }
+            Err(error) => Err(Fault::Transport(error.to_string())),
+        };
+        self.feed(slot, Input::Dialed(dialed), now);
+    }
+
+    /// Sends a ping and, to test the path, a packet of the largest size.
+    fn ping(&mut self, handle: ConnectionHandle, test_path: bool, now: Instant) {
+        let Some(link) = self.links.get_mut(&handle) else { return };
+        link.connection.ping();
+        self.busy |= link.transmit(&self.socket, &mut self.out, now);
+        if test_path {
+            // In a packet of its own behind the ping, so that its loss does not lose the acknowledgment.
+            link.fill();
+            self.busy |= link.transmit(&self.socket, &mut self.out, now);
+        }
+    }
+
+    /// Closes a connection that no peer has any more.
+    fn close(&mut self, handle: ConnectionHandle, code: u32, why: &'static [u8], now: Instant) {
+        let Some(link) = self.links.get_mut(&handle) else { return };
         link.peer = None;
         link.streams.clear();
         // The numbers of its keys are removed together with the connection.
         link.seals.clear().for_each(drop);
         link.connection.close(now, VarInt::from_u32(code), Bytes::from_static(why));
+        self.busy = true;
     }
 }
 
-fn announce(events: &mpsc::UnboundedSender<Event>, peer: &Peer, change: Change) {
-    let id = peer.id.clone();
-    let event = match change {
-        Change::Suspect => {
-            tracing::warn!(peer = %id, "overlay peer does not answer");
-            Event::Suspect(id)
+fn fault_of(error: &ConnectionError) -> Fault {
+    // TLS alerts from bad_certificate (42) to unknown_ca (48), and certificate_required (RFC 8446, 6).
+    let is_certificate = |code| (42..=48).chain([116]).any(|alert| TransportErrorCode::crypto(alert) == code);
+    match error {
+        ConnectionError::TransportError(local) if is_certificate(local.code) => {
+            Fault::Certificate(error.to_string())
         }
-        Change::Recovered => {
-            tracing::info!(peer = %id, "overlay peer answers again");
-            Event::Recovered(id)
+        ConnectionError::ConnectionClosed(remote) if is_certificate(remote.error_code) => {
+            Fault::Certificate(error.to_string())
         }
-    };
-    // The receiver is gone only while the handle is being dropped.
-    let _ = events.send(event);
+        _ => Fault::Transport(error.to_string()),
+    }
 }

@@ -10,11 +10,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{
-    Driver, NICE,
-    peers::{BACKOFF, Peer},
-};
-use crate::{peer::Event, supervisor::RestartDelay};
+use super::{Driver, NICE};
+use crate::{decide::connection::Input, peer::Event, supervisor::RestartDelay};
 
 /// The reason why the thread cannot go on.
 #[derive(Debug, thiserror::Error)]
@@ -67,15 +64,13 @@ impl Driver {
         }
         let mut anew = Self::begin(config, quic, socket, wake, counters, events, accepted);
         (anew.pending, anew.devices) = (pending, devices);
-        let peer = |mut peer: Peer| {
-            peer.links.clear();
-            peer.waiting.clear();
-            peer.asking.clear();
-            (peer.dial, peer.dial_at, peer.backoff) = (None, now, BACKOFF.0);
-            peer.live.excuse(pause, now);
-            peer
-        };
-        anew.peers = peers.into_iter().map(peer).collect();
+        anew.peers = peers;
+        for slot in 0..anew.peers.len() {
+            anew.peers[slot].waiting.clear();
+            anew.peers[slot].asking.clear();
+            anew.feed(slot, Input::Reset, now);
+            anew.feed(slot, Input::Paused(pause), now);
+        }
         anew.route(routes, now);
         anew.busy = true;
         anew

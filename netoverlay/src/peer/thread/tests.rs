@@ -19,6 +19,7 @@ use crate::{
 };
 
 mod bulk;
+mod stalls;
 
 pub(super) const NAMES: [&str; 2] = ["a", "b"];
 /// The most turns without a step of the clock.
@@ -141,7 +142,7 @@ impl Node {
     }
 
     fn link(&mut self) -> &mut Link {
-        let handle = self.driver.peers[0].link().expect("connected");
+        let handle = self.driver.peers[0].state.current().expect("connected");
         self.driver.links.get_mut(&handle).unwrap()
     }
 
@@ -263,6 +264,14 @@ impl Pair {
         panic!("packets stay QUIC's");
     }
 
+    /// Closes a node's connection to the other, and returns its handle.
+    fn disconnect(&mut self, node: usize) -> ConnectionHandle {
+        let driver = &mut self.nodes[node].driver;
+        let handle = driver.peers[0].state.current().expect("connected");
+        driver.feed(0, Input::Reset, self.now);
+        handle
+    }
+
     /// The events of each node since the last call.
     fn heard(&mut self) -> [Vec<Event>; 2] {
         self.nodes.each_mut().map(Node::events)
@@ -343,11 +352,7 @@ fn packets_in_flight_while_a_connection_is_replaced_arrive_at_most_once() {
             pair.send(0);
             pair.send(1);
             if round == 50 {
-                let now = pair.now;
-                let node = &mut pair.nodes[closes];
-                let handle = node.driver.peers[0].links.pop().expect("connected");
-                peers::close(&mut node.driver.links, handle, now, CODE_DONE, b"anew");
-                node.driver.busy = true;
+                pair.disconnect(closes);
             }
             pair.pass(Duration::from_millis(5));
             arrived.extend(pair.nodes.iter().flat_map(Node::arrived));
@@ -442,11 +447,8 @@ fn a_barrier_waits_for_earlier_packets_but_not_forever_for_later_ones() {
 #[test]
 fn a_barrier_to_a_node_without_a_connection_fails_at_once() {
     let mut pair = Pair::new(&Authority::new());
-    let now = pair.now;
     let mut back = mark(&mut pair);
-    let node = &mut pair.nodes[0];
-    let handle = node.driver.peers[0].links.pop().expect("connected");
-    peers::close(&mut node.driver.links, handle, now, CODE_DONE, b"gone");
+    let handle = pair.disconnect(0);
     assert_eq!(mark(&mut pair).try_recv(), Ok(false));
     pair.nodes[0].driver.barriers.forget(handle);
     assert_eq!(back.try_recv(), Ok(false), "the connection it was sent on has gone");

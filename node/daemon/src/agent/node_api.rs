@@ -263,7 +263,7 @@ fn peer(status: PeerStatus, questions: Questions) -> pb::OverlayPeer {
         packets_lost: status.packets_lost.saturating_sub(questions.lost),
         asked: questions.asked,
         answered: questions.answered,
-        error: status.error.unwrap_or_default(),
+        error: status.error.map(|fault| fault.to_string()).unwrap_or_default(),
     }
 }
 
@@ -355,6 +355,7 @@ mod tests {
             connected: true,
             suspect: false,
             silent: Duration::ZERO,
+            unacknowledged: Duration::ZERO,
             rtt: None,
             packet_max: None,
             packets_sent: 1110,

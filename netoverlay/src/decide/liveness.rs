@@ -95,6 +95,11 @@ impl Liveness {
         now.saturating_duration_since(self.heard)
     }
 
+    /// For how long it has acknowledged nothing.
+    pub fn unacknowledged(&self, now: Instant) -> Duration {
+        now.saturating_duration_since(self.answered)
+    }
+
     fn ask_at(&self) -> Instant {
         let first = (self.heard + ASK_AFTER).min(self.answered + PROVE_AFTER);
         self.asked.map_or(first, |asked| asked + ASK_AGAIN)

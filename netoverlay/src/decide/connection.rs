@@ -1,0 +1,238 @@
+//! The connection to one peer, as a sans-IO state machine: when to dial, which connection carries traffic, when to
+//! ping, and when the peer is suspect.
+//!
+//! [`PeerState`] is the only record of which connections belong to a peer. A connection leaves the record in the
+//! same step that closes it, and later events for it change nothing, so the order of events does not matter.
+//! Only the node with the lower id dials.
+
+use std::{
+    fmt, mem,
+    time::{Duration, Instant},
+};
+
+use super::liveness::{Change, Liveness};
+
+/// The delay before the next dial after a failure: at first, and at most.
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// A dial is abandoned after this long, because QUIC's own retransmissions become ever rarer.
+const DIAL_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The most connections kept for a peer that dials again without closing its earlier ones.
+const ESTABLISHED_MAX: usize = 4;
+
+/// Something that happened to a peer or to one of its connections, which are identified by `C`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Input<C> {
+    /// The result of [`Action::Dial`].
+    Dialed(Result<C, Fault>),
+    /// The handshake of a connection that this node dialed is complete, and the peer is authenticated.
+    Connected(C),
+    /// The same for a connection that the peer dialed.
+    Accepted(C),
+    /// An authentic packet has arrived.
+    Received {
+        /// The connection.
+        on: C,
+        /// Whether it acknowledges a packet of ours, which proves that the path works in both directions.
+        acknowledges: bool,
+    },
+    /// A connection or handshake has ended.
+    Closed(C, Fault),
+    /// All connections are obsolete: the peer has moved or left, or the transport has restarted.
+    Reset,
+    /// This node itself has not run for so long, which is not held against the peer.
+    Paused(Duration),
+    /// Time has passed; due at [`PeerState::deadline`].
+    Tick,
+}
+
+/// What the transport has to do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Action<C> {
+    /// Start a handshake, and report [`Input::Dialed`] before any other input.
+    Dial,
+    /// Begin to use this connection.
+    Adopt(C),
+    /// Send a packet that the peer must acknowledge.
+    Ping(C),
+    /// Close this connection, which is no longer needed.
+    Close(C),
+    /// Announce that the peer is suspect, or has recovered.
+    Report(Change),
+}
+
+/// Why the last connection or dial ended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Fault {
+    /// The handshake got no response.
+    Timeout,
+    /// One side rejected the other's certificate.
+    Certificate(String),
+    /// Any other transport error.
+    Transport(String),
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Timeout => f.write_str("the handshake timed out"),
+            Self::Certificate(message) | Self::Transport(message) => f.write_str(message),
+        }
+    }
+}
+
+/// The connections to one peer, and its liveness.
+#[derive(Debug)]
+pub struct PeerState<C> {
+    is_dialer: bool,
+    liveness: Liveness,
+    /// Oldest first; the last one carries traffic.
+    established: Vec<C>,
+    /// The handshake in progress, and its deadline.
+    dialing: Option<(C, Instant)>,
+    /// The earliest time of the next dial.
+    dial_at: Instant,
+    backoff: Duration,
+    fault: Option<Fault>,
+}
+
+impl<C: Copy + Eq> PeerState<C> {
+    /// A peer without connections, which this node dials if `is_dialer`.
+    pub fn new(is_dialer: bool, now: Instant) -> Self {
+        Self {
+            is_dialer,
+            liveness: Liveness::new(now),
+            established: Vec::new(),
+            dialing: None,
+            dial_at: now,
+            backoff: BACKOFF_MIN,
+            fault: None,
+        }
+    }
+
+    /// Applies one input.
+    #[must_use]
+    pub fn handle(&mut self, input: Input<C>, now: Instant) -> Vec<Action<C>> {
+        let mut actions = Vec::new();
+        match input {
+            Input::Dialed(Ok(connection)) => self.dialing = Some((connection, now + DIAL_TIMEOUT)),
+            Input::Dialed(Err(fault)) => self.fault = Some(fault),
+            Input::Connected(connection) if self.take_dial(connection) => {
+                // Only the dialer closes older connections, so both ends agree on the one that stays.
+                actions.extend(self.established.drain(..).map(Action::Close));
+                self.adopt(connection, now, &mut actions);
+            }
+            // The dial was abandoned while this event was queued.
+            Input::Connected(_) => {}
+            Input::Accepted(connection) => self.adopt(connection, now, &mut actions),
+            Input::Received { on, acknowledges } if self.established.contains(&on) => {
+                if let Some(change) = self.liveness.hear(now, acknowledges) {
+                    actions.push(Action::Report(change));
+                    // A new connection would replace this one and reset all its streams.
+                    actions.extend(self.dialing.take().map(|(dial, _)| Action::Close(dial)));
+                }
+            }
+            Input::Received { .. } => {}
+            Input::Closed(connection, fault) => self.remove(connection, fault, now),
+            Input::Reset => {
+                actions.extend(self.connections().map(Action::Close));
+                self.established.clear();
+                (self.dialing, self.dial_at, self.backoff) = (None, now, BACKOFF_MIN);
+            }
+            Input::Paused(pause) => self.liveness.excuse(pause, now),
+            Input::Tick => self.tick(now, &mut actions),
+        }
+        actions
+    }
+
+    /// When the next [`Input::Tick`] is due. After a tick it lies in the future, so a caller never spins.
+    pub fn deadline(&self) -> Option<Instant> {
+        let dial = match self.dialing {
+            Some((_, deadline)) => Some(deadline),
+            None => self.needs_dial().then_some(self.dial_at),
+        };
+        self.liveness.next(self.current().is_some()).into_iter().chain(dial).min()
+    }
+
+    /// The newest established connection, even if the peer is suspect.
+    pub fn current(&self) -> Option<C> {
+        self.established.last().copied()
+    }
+
+    /// The connection for packets: none while the peer is suspect.
+    pub fn usable(&self) -> Option<C> {
+        self.current().filter(|_| !self.liveness.suspect())
+    }
+
+    /// The established connections.
+    pub fn established(&self) -> &[C] {
+        &self.established
+    }
+
+    /// The established connections and the handshake in progress.
+    pub fn connections(&self) -> impl Iterator<Item = C> {
+        self.established.iter().copied().chain(self.dialing.map(|(connection, _)| connection))
+    }
+
+    /// Whether and when the peer has responded.
+    pub fn liveness(&self) -> &Liveness {
+        &self.liveness
+    }
+
+    /// Why the last connection or dial ended, unless a connection was established since.
+    pub fn fault(&self) -> Option<&Fault> {
+        self.fault.as_ref()
+    }
+
+    fn needs_dial(&self) -> bool {
+        self.is_dialer && self.dialing.is_none() && self.usable().is_none()
+    }
+
+    fn take_dial(&mut self, connection: C) -> bool {
+        self.dialing.take_if(|(dial, _)| *dial == connection).is_some()
+    }
+
+    fn adopt(&mut self, connection: C, now: Instant, actions: &mut Vec<Action<C>>) {
+        if self.established.len() == ESTABLISHED_MAX {
+            actions.push(Action::Close(self.established.remove(0)));
+        }
+        self.established.push(connection);
+        // A peer that does not list this node yet closes each connection at once. The delay keeps that from
+        // becoming a busy loop of handshakes.
+        (self.dial_at, self.backoff, self.fault) = (now + BACKOFF_MIN, BACKOFF_MIN, None);
+        actions.push(Action::Adopt(connection));
+    }
+
+    fn remove(&mut self, connection: C, fault: Fault, now: Instant) {
+        if self.take_dial(connection) {
+            let doubled = (self.backoff * 2).min(BACKOFF_MAX);
+            self.dial_at = now + mem::replace(&mut self.backoff, doubled);
+        } else if self.established.contains(&connection) {
+            self.established.retain(|other| *other != connection);
+        } else {
+            return;
+        }
+        self.fault = Some(fault);
+    }
+
+    fn tick(&mut self, now: Instant, actions: &mut Vec<Action<C>>) {
+        actions.extend(self.liveness.check(now).map(Action::Report));
+        if let Some(connection) = self.current()
+            && self.liveness.ask(now)
+        {
+            actions.push(Action::Ping(connection));
+        }
+        if let Some((dial, _)) = self.dialing.take_if(|(_, deadline)| *deadline <= now) {
+            actions.push(Action::Close(dial));
+            (self.dial_at, self.fault) = (now, Some(Fault::Timeout));
+        }
+        if self.needs_dial() && self.dial_at <= now {
+            // Applies if the handshake cannot even be started.
+            self.dial_at = now + BACKOFF_MAX;
+            actions.push(Action::Dial);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
