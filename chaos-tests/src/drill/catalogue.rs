@@ -5,7 +5,7 @@ use anyhow::{Context, Result};
 use super::phases::Scene;
 use super::{
     Drill, USUAL, clocks, containers, disks, http_updates, joins, machines, operations, overlap, roots,
-    updates,
+    stalls, updates,
 };
 
 /// Most drills run on three managers and two workers, with the usual load.
@@ -99,6 +99,17 @@ pub const ALL: &[Drill] = &[
         a_worker,
         machines::node_flap,
     ),
+    Drill {
+        nodes: 3,
+        load: stalls::LOAD,
+        ..drill(
+            "random-stalls",
+            "After daemons freeze at random for 10 ms to 3 s, every pair of nodes exchanges traffic, and no daemon spins.",
+            nobody,
+            stalls::random_stalls,
+        )
+        .needs_namespaces("it signals the daemons to the millisecond")
+    },
     drill(
         "mass-failure-brake",
         "When most nodes fall silent at once, the cluster moves nothing, and finds all as it was.",

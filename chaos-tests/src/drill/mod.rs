@@ -24,6 +24,7 @@ mod result;
 mod roots;
 mod scorecard;
 mod site;
+mod stalls;
 mod updates;
 
 use std::sync::atomic::AtomicBool;

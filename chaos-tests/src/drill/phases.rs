@@ -26,7 +26,7 @@ pub const SERVICE: &str = "drill-web";
 /// The prefix of the services in whose containers requests to virtual IPs are made; the node's name follows.
 const PROBE: &str = "drill-probe-";
 /// The network of these services.
-const NETWORK: &str = "drill-net";
+pub const NETWORK: &str = "drill-net";
 /// The published port of the service.
 const PORT: u16 = 8090;
 /// The port of the nodes' gateways.

@@ -338,7 +338,7 @@ impl Site<'_> {
 
 /// The local addresses of a network namespace, from its routes as the kernel prints them: an address, and on
 /// the next line its kind.
-fn local_addresses(table: &str) -> Vec<IpAddr> {
+pub(super) fn local_addresses(table: &str) -> Vec<IpAddr> {
     let lines: Vec<&str> = table.lines().map(str::trim).collect();
     let own = lines.windows(2).filter(|two| two[1] == "/32 host LOCAL");
     own.filter_map(|two| two[0].strip_prefix("|-- ")?.parse().ok()).collect()
