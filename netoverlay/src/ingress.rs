@@ -33,6 +33,7 @@ use crate::{
     view::View,
 };
 
+mod listen;
 mod measure;
 mod port_socket;
 mod routed;
@@ -171,11 +172,11 @@ impl Ingress {
     /// Keeps a listener for each published port, until stopped. Open connections survive their listener.
     async fn listen(self: Arc<Self>, events: mpsc::UnboundedSender<PortEvent>) {
         let mut view = self.view.clone();
-        let mut listeners: BTreeMap<(Protocol, u16), CancellationToken> = BTreeMap::new();
+        let mut listeners: BTreeMap<(Protocol, u16, IpAddr), CancellationToken> = BTreeMap::new();
         loop {
             let table = view.borrow_and_update().table.clone();
             let mut states = BTreeMap::new();
-            listeners.retain(|(protocol, port), listener| {
+            listeners.retain(|(protocol, port, _), listener| {
                 let keep =
                     table.ports.iter().any(|wanted| wanted.protocol == *protocol && wanted.port == *port);
                 if !keep {
@@ -184,21 +185,24 @@ impl Ingress {
                 keep
             });
             for published in &table.ports {
-                let key = (published.protocol, published.port);
-                let state = match listeners.entry(key) {
-                    Entry::Occupied(_) => PortState::Open,
-                    Entry::Vacant(vacant) => {
-                        let stop = self.closing.child_token();
-                        match self.clone().open(published, stop.clone()).await {
-                            Ok(()) => {
-                                vacant.insert(stop);
-                                PortState::Open
-                            }
-                            Err(error) => PortState::Failed(explain(published, &error)),
+                let mut state = PortState::Open;
+                for ip in listen::addresses(self.listen) {
+                    let Entry::Vacant(vacant) = listeners.entry((published.protocol, published.port, ip))
+                    else {
+                        continue;
+                    };
+                    let stop = self.closing.child_token();
+                    match self.clone().open(published, ip, stop.clone()) {
+                        Ok(()) => {
+                            vacant.insert(stop);
                         }
+                        Err(error) if state == PortState::Open => {
+                            state = PortState::Failed(explain(published, ip, &error));
+                        }
+                        Err(_) => {}
                     }
-                };
-                states.insert(key, state);
+                }
+                states.insert((published.protocol, published.port), state);
             }
             let failed = states.values().any(|state| *state != PortState::Open);
             self.report(states, &events);
@@ -211,16 +215,21 @@ impl Ingress {
     }
 
     /// Listens on one port until `stop`.
-    async fn open(self: Arc<Self>, published: &PublishedPort, stop: CancellationToken) -> io::Result<()> {
-        let address = SocketAddr::new(self.listen, published.port);
+    fn open(
+        self: Arc<Self>,
+        published: &PublishedPort,
+        ip: IpAddr,
+        stop: CancellationToken,
+    ) -> io::Result<()> {
+        let address = SocketAddr::new(ip, published.port);
         let left = format!("{address}/{}", published.protocol);
+        let Some(socket) = listen::open(address, published.protocol, self.handover.take(&left))? else {
+            return Ok(());
+        };
         let serving = self.serving.clone();
         match published.protocol {
             Protocol::Tcp => {
-                let listener = match self.handover.take(&left) {
-                    Some(listener) => TcpListener::from_std(listener)?,
-                    None => TcpListener::bind(address).await?,
-                };
+                let listener = TcpListener::from_std(socket.into())?;
                 let port = published.port;
                 serving.spawn(async move {
                     supervisor::keep("published port", || self.accept_clients(&listener, port, stop.clone()))
@@ -229,10 +238,7 @@ impl Ingress {
                 });
             }
             Protocol::Udp => {
-                let socket = match self.handover.take(&left) {
-                    Some(socket) => UdpSocket::from_std(socket)?,
-                    None => UdpSocket::bind(address).await?,
-                };
+                let socket = UdpSocket::from_std(socket.into())?;
                 let (door, port) = (Arc::new(PortSocket::new(socket)?), published.port);
                 serving.spawn(async move {
                     supervisor::keep("published port", || self.accept_datagrams(&door, port, stop.clone()))
@@ -335,13 +341,11 @@ impl Ingress {
     }
 }
 
-fn explain(port: &PublishedPort, error: &io::Error) -> String {
-    if error.kind() == io::ErrorKind::AddrInUse {
-        format!(
-            "port {}/{} of service {} is in use by another program on this node; stop it, or publish another port",
-            port.port, port.protocol, port.service
-        )
-    } else {
-        format!("cannot listen on port {}/{} of service {}: {error}", port.port, port.protocol, port.service)
+fn explain(port: &PublishedPort, ip: IpAddr, error: &io::Error) -> String {
+    let name = format!("port {}/{} of service {}", port.port, port.protocol, port.service);
+    let family = if ip.is_ipv6() { " for IPv6" } else { "" };
+    match error.kind() {
+        io::ErrorKind::AddrInUse => format!("{name} is in use by another program{family}"),
+        _ => format!("cannot listen on {name}{family}: {error}"),
     }
 }

@@ -7,6 +7,7 @@
 pub mod decide;
 pub mod device;
 mod handover;
+pub mod host;
 pub mod ingress;
 pub mod network;
 mod overlay;
@@ -19,4 +20,4 @@ mod testing;
 mod view;
 
 pub use handover::Sockets;
-pub use overlay::{Attach, Config, Error, Event, Joined, Overlay, Status};
+pub use overlay::{Attach, Config, Error, Event, Joined, Overlay, Problem, ProblemKind, Status};

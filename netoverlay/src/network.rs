@@ -37,12 +37,12 @@ mod filter;
 mod gateway_rules;
 mod policy_rules;
 mod sandbox;
-mod uplink;
+pub(crate) mod uplink;
 
 pub use filter::Vip;
 pub use gateway_rules::GatewayPorts;
 pub use sandbox::{DnsSockets, NAME_SERVER, Sandbox};
-pub use uplink::{Uplink, UplinkReport};
+pub use uplink::Uplink;
 
 /// The TUN that leads to the other nodes.
 pub const TUN_NAME: &str = "ov0";
@@ -105,7 +105,7 @@ pub struct Attachment {
     pub link: String,
     /// The container's address.
     pub address: Ipv4Addr,
-    /// Whether the container's default route goes here: true for its first network only.
+    /// Whether the container's default route goes here: true for one of its networks.
     pub default_route: bool,
 }
 
@@ -203,6 +203,14 @@ impl Network {
         // few seconds.
         if let Err(error) = netns.set_sysctls(&[("net/netfilter/nf_conntrack_tcp_timeout_time_wait", "10")]) {
             tracing::debug!(%error, "cannot shorten the tracking of closed connections");
+        }
+        // By default a connection is forgotten one or two minutes after one side has shut down, and a later response
+        // through a virtual IP is then lost. kube-proxy also waits an hour.
+        for state in ["close_wait", "fin_wait"] {
+            let key = format!("net/netfilter/nf_conntrack_tcp_timeout_{state}");
+            if let Err(error) = netns.set_sysctls(&[(&key, "3600")]) {
+                tracing::debug!(%error, "cannot extend the tracking of half-closed connections");
+            }
         }
         links.set_up("lo").await?;
         links.ensure_address("lo", spec.gateway.into(), 32).await?;

@@ -9,7 +9,7 @@ use std::{
     fmt, io,
     net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, atomic::AtomicUsize},
+    sync::{Arc, Mutex, PoisonError, atomic::AtomicUsize},
     time::Duration,
 };
 
@@ -20,8 +20,10 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+pub use self::problems::{Problem, ProblemKind};
 use self::{
     networks::Networks,
+    problems::{Monitor, Observation},
     reconciler::{Inbox, RECONCILE_EVERY, Reconciler},
 };
 use crate::{
@@ -31,6 +33,7 @@ use crate::{
     },
     device::{self, netns::Netns},
     handover::{CLAIMED_WITHIN, Handover, Sockets},
+    host::{HostState, HostWatch},
     ingress::{self, Ingress, MeasureError, PortEvent, PortState, Ports, Reached, Throughput, Unreached},
     peer::{self, Mesh, PeerStatus, StartError},
     resolver::Resolver,
@@ -39,6 +42,7 @@ use crate::{
 };
 
 mod networks;
+mod problems;
 mod reconciler;
 
 /// Calls that wait for the owning task, at most.
@@ -55,7 +59,7 @@ pub struct Config {
     /// Where namespaces are pinned: networks in `networks/`, containers in `sandboxes/`. Survives the daemon,
     /// but not the machine's restart.
     pub run_dir: PathBuf,
-    /// The address on which published ports are served.
+    /// The address on which published ports are served; `0.0.0.0` stands for all addresses of both families.
     pub ingress: IpAddr,
     /// The host's name servers, asked for names the overlay does not know. They may change.
     pub upstreams: watch::Receiver<Vec<SocketAddr>>,
@@ -70,7 +74,7 @@ pub struct Config {
 pub struct Attach {
     /// The container, unique on this node for all time.
     pub sandbox: String,
-    /// Its networks, with its address in each. The first one has its default route.
+    /// Its networks, with its address in each. The first one that is not internal has its default route.
     pub networks: Vec<(NetworkId, Ipv4Addr)>,
     /// Name servers for it to ask instead of the host's; if empty, the host's are asked.
     pub upstreams: Vec<SocketAddr>,
@@ -120,8 +124,6 @@ pub struct Status {
     pub networks: BTreeMap<NetworkId, Option<String>>,
     /// Containers attached by this daemon.
     pub sandboxes: Vec<String>,
-    /// Chains of the host's packet filter that drop packets from containers to the outside world.
-    pub uplink_dropped_by: Vec<String>,
     /// Packets given to peers.
     pub packets_sent: u64,
     /// Packets taken from peers.
@@ -188,6 +190,9 @@ pub struct Overlay {
     serving: TaskTracker,
     handover: Arc<Handover>,
     ingress: Arc<Ingress>,
+    host: watch::Receiver<HostState>,
+    network_problems: watch::Receiver<BTreeMap<NetworkId, String>>,
+    monitor: Arc<Mutex<Monitor>>,
     listen: SocketAddr,
     run_dir: PathBuf,
 }
@@ -253,11 +258,16 @@ impl Overlay {
         let (calls, call_receiver) = mpsc::channel(CALLS);
         let listen = mesh.listen();
         let (asked, asker) = (mesh.clone(), node.clone());
+        let (host_state, host_receiver) = watch::channel(HostState::default());
+        let host_rules = config.uplink.then(|| HostWatch::start(&host, &host_state, &tracker, &stop));
+        let (reported_problems, network_problems) = watch::channel(BTreeMap::new());
         let keeper = Reconciler {
             node,
             mesh,
             run_dir: config.run_dir.clone(),
             host: config.uplink.then_some(host),
+            host_rules,
+            reported_problems,
             networks,
             ports,
             resolver: Arc::new(resolver),
@@ -274,7 +284,6 @@ impl Overlay {
             sandboxes: BTreeMap::new(),
             retired: BTreeMap::new(),
             problems: BTreeMap::new(),
-            dropped_by: Vec::new(),
             look_at: Instant::now() + RECONCILE_EVERY,
         };
         let hearing = Inbox {
@@ -301,6 +310,9 @@ impl Overlay {
             serving,
             handover,
             ingress,
+            host: host_receiver,
+            network_problems,
+            monitor: Arc::default(),
             listen,
             run_dir: config.run_dir,
         };
@@ -377,6 +389,25 @@ impl Overlay {
     /// The overlay's present state.
     pub async fn status(&self) -> Result<Status, Error> {
         self.call(Call::Status).await
+    }
+
+    /// The current problems, sorted. Meant to be polled every few seconds: packet loss and a small path MTU are
+    /// found by comparing successive calls.
+    pub async fn problems(&self) -> Vec<Problem> {
+        let peers = self.mesh.status().await;
+        let observation = Observation {
+            listen: self.listen,
+            table: self.view.borrow().table.clone(),
+            peers,
+            ports: self.ingress.ports.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            networks: self.network_problems.borrow().clone(),
+            host: self.host.borrow().clone(),
+            restarts: self.mesh.counters().restarts(),
+        };
+        self.monitor
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .problems(&observation, std::time::Instant::now())
     }
 
     /// Stops serving, and tells the peers. Namespaces, links and rules stay for the containers, which go on.

@@ -6,6 +6,10 @@ use anyhow::Result;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+/// Says what was checked, because a firewall outside the nodes is invisible here.
+const NO_PROBLEMS: &str = "\nNothing is in the way. That covers the paths between nodes and the nodes' nftables rules;\n\
+                           `rswarm doctor` on a node tests its egress with a real packet.\n";
+
 /// Measure how the nodes reach each other over the overlay, and show what is wrong
 #[derive(Debug, clap::Args)]
 pub struct Doctor {
@@ -66,7 +70,7 @@ fn render(report: &pb::DoctorReport) -> Result<String> {
                 .map_or_else(|| "-".to_owned(), |told| rate(told.bits_per_second))
         })?;
     }
-    text += if troubles.is_empty() { "\nNothing is in the way.\n" } else { &troubles };
+    text += if troubles.is_empty() { NO_PROBLEMS } else { &troubles };
     text += "\nRound trips; `-` are two nodes that have nothing to say to each other, `!` is trouble.\n";
     if measured {
         text += "Then how fast one stream was, while no other way from or to these two nodes was measured.\n";

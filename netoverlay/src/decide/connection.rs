@@ -46,7 +46,7 @@ pub enum Input<C> {
     Tick,
 }
 
-/// What the transport has to do.
+/// An instruction for the transport.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action<C> {
     /// Start a handshake, and report [`Input::Dialed`] before any other input.

@@ -77,13 +77,13 @@ impl<T, S: Default> Flows<T, S> {
     /// no such flow.
     pub fn begin(&mut self, client: SocketAddr, make: impl FnOnce(u64, &S) -> T) -> bool {
         self.remove(client);
-        if !self.make_room(client.ip()) {
+        if !self.make_room(source_of(client)) {
             return false;
         }
         self.count += 1;
         let number = self.count;
         let mut value = None;
-        self.change(client.ip(), |source| {
+        self.change(source_of(client), |source| {
             source.flows += 1;
             source.loose.insert(number, client);
             value = Some(make(number, &source.value));
@@ -97,9 +97,9 @@ impl<T, S: Default> Flows<T, S> {
     pub fn hold(&mut self, client: SocketAddr) {
         let Some(number) = self.flows.get(&client).map(|flow| flow.number) else { return };
         let is_loose =
-            self.sources.get(&client.ip()).is_some_and(|source| source.loose.contains_key(&number));
+            self.sources.get(&source_of(client)).is_some_and(|source| source.loose.contains_key(&number));
         if is_loose {
-            self.change(client.ip(), |source| {
+            self.change(source_of(client), |source| {
                 source.loose.remove(&number);
             });
         }
@@ -134,7 +134,7 @@ impl<T, S: Default> Flows<T, S> {
 
     fn remove(&mut self, client: SocketAddr) {
         let Some(flow) = self.flows.remove(&client) else { return };
-        self.change(client.ip(), |source| {
+        self.change(source_of(client), |source| {
             source.flows -= 1;
             source.loose.remove(&flow.number);
         });
@@ -153,6 +153,14 @@ impl<T, S: Default> Flows<T, S> {
             before.map(|rank| self.ranks.remove(&rank));
             self.ranks.extend(after);
         }
+    }
+}
+
+/// The source that a client counts against: its address, or for IPv6 its /64, which one machine may own.
+fn source_of(client: SocketAddr) -> IpAddr {
+    match client.ip() {
+        IpAddr::V6(address) => IpAddr::V6((u128::from(address) >> 64 << 64).into()),
+        address @ IpAddr::V4(_) => address,
     }
 }
 

@@ -12,6 +12,8 @@ pub mod flows;
 pub mod forward;
 pub mod liveness;
 pub mod names;
+pub mod packet_filter;
+pub mod path_health;
 pub mod policy;
 pub mod proxy;
 pub mod released_addresses;

@@ -1,10 +1,11 @@
 //! Links, addresses, routes and policy rules of one namespace, over route netlink.
 
 use std::{
+    collections::BTreeMap,
     fmt,
     future::Future,
     io,
-    net::{IpAddr, Ipv4Addr},
+    net::{IpAddr, Ipv4Addr, UdpSocket},
     time::Duration,
 };
 
@@ -14,7 +15,7 @@ use rtnetlink::{
     packet_core::NetlinkMessage,
     packet_route::{
         RouteNetlinkMessage,
-        address::AddressAttribute,
+        address::{AddressAttribute, AddressMessage},
         link::{InfoData, InfoKind, InfoVeth, LinkAttribute, LinkFlags, LinkInfo, LinkMessage},
         route::{RouteAddress, RouteAttribute, RouteMessage, RouteScope, RouteType},
         rule::RuleAction,
@@ -291,19 +292,24 @@ impl Links {
             .try_collect()
             .await
             .map_err(self.failed(format!("list the addresses of link {name}")))?;
-        Ok(messages
-            .iter()
-            .filter_map(|message| {
-                let of = |local: bool| {
-                    message.attributes.iter().find_map(|attribute| match attribute {
-                        AddressAttribute::Local(address) if local => Some(*address),
-                        AddressAttribute::Address(address) if !local => Some(*address),
-                        _ => None,
-                    })
-                };
-                Some((of(true).or_else(|| of(false))?, message.header.prefix_len))
-            })
-            .collect())
+        Ok(messages.iter().filter_map(address_of).collect())
+    }
+
+    /// The addresses of all links with their prefix lengths, by link index.
+    pub async fn all_addresses(&self) -> Result<BTreeMap<u32, Vec<(IpAddr, u8)>>> {
+        let messages: Vec<_> = self
+            .handle
+            .address()
+            .get()
+            .execute()
+            .try_collect()
+            .await
+            .map_err(self.failed("list addresses"))?;
+        let mut addresses = BTreeMap::<u32, Vec<_>>::new();
+        for message in &messages {
+            addresses.entry(message.header.index).or_default().extend(address_of(message));
+        }
+        Ok(addresses)
     }
 
     /// Sets a route, replacing the one to the same destination in the same table.
@@ -478,6 +484,26 @@ impl From<LinkMessage> for Link {
         }
         link
     }
+}
+
+/// The source address of the default route in the calling thread's namespace.
+pub(crate) fn outward(is_ipv4: bool) -> io::Result<IpAddr> {
+    // Documentation addresses, to which nothing is sent: the kernel only looks for a route.
+    let (here, there) = if is_ipv4 { ("0.0.0.0:0", "192.0.2.1:9") } else { ("[::]:0", "[2001:db8::1]:9") };
+    let socket = UdpSocket::bind(here)?;
+    socket.connect(there)?;
+    Ok(socket.local_addr()?.ip())
+}
+
+fn address_of(message: &AddressMessage) -> Option<(IpAddr, u8)> {
+    let of = |local: bool| {
+        message.attributes.iter().find_map(|attribute| match attribute {
+            AddressAttribute::Local(address) if local => Some(*address),
+            AddressAttribute::Address(address) if !local => Some(*address),
+            _ => None,
+        })
+    };
+    Some((of(true).or_else(|| of(false))?, message.header.prefix_len))
 }
 
 fn kind_of(info: &LinkInfo) -> Option<String> {

@@ -5,6 +5,7 @@
 
 use std::{fmt, io};
 
+pub mod changes;
 pub mod conntrack;
 pub mod link;
 mod netlink;
@@ -45,4 +46,15 @@ impl Error {
     pub fn is_present(&self) -> bool {
         self.errno() == Some(libc::EEXIST)
     }
+}
+
+/// An error with all its causes.
+pub(crate) fn chain(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    let mut source = error.source();
+    while let Some(error) = source {
+        text = format!("{text}: {error}");
+        source = error.source();
+    }
+    text
 }

@@ -58,6 +58,17 @@ impl Netns {
         Self::open(path)
     }
 
+    /// Makes a namespace without a pin, which ends with its last handle and socket.
+    pub fn anonymous() -> Result<Self> {
+        let place = "a scratch netns";
+        let file = on_thread("netns-create", || {
+            unshare(CloneFlags::CLONE_NEWNET)?;
+            fs::File::open("/proc/thread-self/ns/net")
+        });
+        let file = file.map_err(|source| Error::new("create a network namespace", place, source))?;
+        Ok(Self { file: Arc::new(file), place: place.into() })
+    }
+
     /// Opens the namespace at `path`: a pin, or a `/proc/…/ns/net` link.
     pub fn open(path: &Path) -> Result<Self> {
         let place = place_of(path);

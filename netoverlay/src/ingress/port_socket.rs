@@ -3,15 +3,17 @@
 
 use std::{
     io::{self, IoSlice, IoSliceMut},
-    net::{Ipv4Addr, SocketAddr, SocketAddrV4},
+    net::{IpAddr, Ipv6Addr, SocketAddr},
     os::fd::{AsFd, AsRawFd, BorrowedFd},
 };
 
 use nix::sys::socket::{
-    ControlMessage, ControlMessageOwned, MsgFlags, SockaddrIn, recvmsg, sendmsg, setsockopt,
-    sockopt::Ipv4PacketInfo,
+    ControlMessage, ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, sendmsg, setsockopt,
+    sockopt::{Ipv4PacketInfo, Ipv6RecvPacketInfo},
 };
 use tokio::{io::Interest, net::UdpSocket};
+
+use crate::peer::{ipv4_source, ipv6_source};
 
 /// The port's socket.
 pub(super) struct PortSocket(UdpSocket);
@@ -19,42 +21,62 @@ pub(super) struct PortSocket(UdpSocket);
 impl PortSocket {
     /// Lets the kernel tell which address each datagram was sent to.
     pub fn new(socket: UdpSocket) -> io::Result<Self> {
-        setsockopt(&socket, Ipv4PacketInfo, &true)?;
+        match socket.local_addr()? {
+            SocketAddr::V4(_) => setsockopt(&socket, Ipv4PacketInfo, &true)?,
+            SocketAddr::V6(_) => setsockopt(&socket, Ipv6RecvPacketInfo, &true)?,
+        }
         Ok(Self(socket))
     }
 
     /// The length of the next datagram, its sender, and the address it was sent to. Cancel-safe.
-    pub async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr, Ipv4Addr)> {
+    pub async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr, Option<IpAddr>)> {
         let take = || {
-            let mut space = nix::cmsg_space!(libc::in_pktinfo);
+            let mut space = nix::cmsg_space!(libc::in6_pktinfo);
             let mut parts = [IoSliceMut::new(buffer)];
             let flags = MsgFlags::empty();
-            let received = recvmsg::<SockaddrIn>(self.0.as_raw_fd(), &mut parts, Some(&mut space), flags)?;
-            let from = received.address.ok_or(io::ErrorKind::InvalidData)?;
+            let received =
+                recvmsg::<SockaddrStorage>(self.0.as_raw_fd(), &mut parts, Some(&mut space), flags)?;
+            let from = received.address.and_then(|from| {
+                let v4 = from.as_sockaddr_in().map(|from| SocketAddr::V4((*from).into()));
+                v4.or_else(|| from.as_sockaddr_in6().map(|from| SocketAddr::V6((*from).into())))
+            });
             let asked = received.cmsgs()?.find_map(|message| match message {
                 ControlMessageOwned::Ipv4PacketInfo(info) => {
-                    Some(Ipv4Addr::from(info.ipi_spec_dst.s_addr.to_ne_bytes()))
+                    Some(info.ipi_spec_dst.s_addr.to_ne_bytes().into())
                 }
+                ControlMessageOwned::Ipv6PacketInfo(info) => Some(Ipv6Addr::from(info.ipi6_addr.s6_addr))
+                    .filter(|to| !to.is_multicast())
+                    .map(IpAddr::V6),
                 _ => None,
             });
-            let asked = asked.unwrap_or(Ipv4Addr::UNSPECIFIED);
-            Ok((received.bytes, SocketAddr::V4(SocketAddrV4::from(from)), asked))
+            Ok((received.bytes, from.ok_or(io::ErrorKind::InvalidData)?, asked))
         };
         self.0.async_io(Interest::READABLE, take).await
     }
 
     /// Answers `client` from `asked`, the address that the client has sent to.
-    pub async fn answer(&self, data: &[u8], client: SocketAddr, asked: Ipv4Addr) -> io::Result<()> {
-        let SocketAddr::V4(client) = client else { return Err(io::ErrorKind::Unsupported.into()) };
-        let source = libc::in_pktinfo {
-            ipi_ifindex: 0,
-            ipi_spec_dst: libc::in_addr { s_addr: u32::from_ne_bytes(asked.octets()) },
-            ipi_addr: libc::in_addr { s_addr: 0 },
-        };
+    pub async fn answer(&self, data: &[u8], client: SocketAddr, asked: Option<IpAddr>) -> io::Result<()> {
         let send = || {
-            let control = [ControlMessage::Ipv4PacketInfo(&source)];
-            let to = SockaddrIn::from(client);
-            sendmsg(self.0.as_raw_fd(), &[IoSlice::new(data)], &control, MsgFlags::empty(), Some(&to))?;
+            let (v4, v6);
+            let control = match asked {
+                Some(IpAddr::V4(source)) => {
+                    v4 = ipv4_source(source);
+                    Some(ControlMessage::Ipv4PacketInfo(&v4))
+                }
+                Some(IpAddr::V6(source)) => {
+                    v6 = ipv6_source(source);
+                    Some(ControlMessage::Ipv6PacketInfo(&v6))
+                }
+                None => None,
+            };
+            let to = SockaddrStorage::from(client);
+            sendmsg(
+                self.0.as_raw_fd(),
+                &[IoSlice::new(data)],
+                control.as_slice(),
+                MsgFlags::empty(),
+                Some(&to),
+            )?;
             Ok(())
         };
         self.0.async_io(Interest::WRITABLE, send).await
@@ -69,6 +91,8 @@ impl AsFd for PortSocket {
 
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
+
     use super::*;
 
     #[tokio::test]

@@ -42,6 +42,13 @@ const BACK_WITHIN: Duration = Duration::from_secs(2);
 /// For one client, the task is replaced at most this often.
 const EXCHANGES: usize = 8;
 
+/// The daemon acknowledges the task's own keepalive probes, so it has to detect a vanished client itself. These times
+/// do so within two minutes, and keep NAT mappings alive.
+const KEEPALIVE: socket2::TcpKeepalive = socket2::TcpKeepalive::new()
+    .with_time(Duration::from_secs(60))
+    .with_interval(Duration::from_secs(15))
+    .with_retries(4);
+
 /// The reason why a task on another node was not reached.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Unreachable {
@@ -135,6 +142,7 @@ impl Ingress {
 
     async fn serve_client(&self, client: TcpStream, from: SocketAddr, port: u16) {
         let _ = client.set_nodelay(true);
+        let _ = socket2::SockRef::from(&client).set_tcp_keepalive(&KEEPALIVE);
         let Ok(to) = client.local_addr() else { return reset(&client) };
         let call = Call { from, to };
         let mut passed = Passed::default();

@@ -8,10 +8,10 @@
 use std::{
     cell::RefCell,
     io, mem,
-    net::{SocketAddr, SocketAddrV4},
+    net::{IpAddr, SocketAddr, SocketAddrV4},
     sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU32, Ordering},
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
@@ -71,7 +71,7 @@ struct Flow {
 #[derive(Default)]
 struct Talk {
     /// The address of this node that the client has used last.
-    asked: AtomicU32,
+    asked: Mutex<Option<IpAddr>>,
     /// Whether the task has sent anything.
     answered: AtomicBool,
 }
@@ -168,7 +168,7 @@ impl Ingress {
                 });
             }
             let Some(flow) = flows.get(from) else { continue };
-            flow.talk.asked.store(asked.into(), Ordering::Relaxed);
+            *flow.talk.asked.lock().unwrap_or_else(PoisonError::into_inner) = asked;
             flow.offer(&buffer[..length], &self.limit.datagram_bytes);
             if flow.talk.answered.load(Ordering::Relaxed) {
                 flows.hold(from);
@@ -340,7 +340,7 @@ struct Client<'a> {
 impl Client<'_> {
     async fn answer(&self, data: &[u8]) {
         self.talk.answered.store(true, Ordering::Relaxed);
-        let asked = self.talk.asked.load(Ordering::Relaxed).into();
+        let asked = *self.talk.asked.lock().unwrap_or_else(PoisonError::into_inner);
         // A client that is gone makes the flow idle.
         let _ = self.door.answer(data, self.address, asked).await;
     }

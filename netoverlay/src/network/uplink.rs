@@ -1,6 +1,6 @@
 //! The path from a network's containers to the outside world: a veth to the host, and masquerading.
 //!
-//! Optional, and the only part of the overlay in the host's namespace.
+//! What the host needs for it is in [`HostRules`](crate::host::HostRules), to be synced after each change.
 
 use std::{
     collections::BTreeSet,
@@ -12,24 +12,18 @@ use crate::device::{
     Error, Result,
     link::{Links, Route},
     netns::Netns,
-    nft::{
-        Base, Chain, ChainKind, Family, Field, Hook, Nft, Rule, Ruleset, Statement, Table, Value, priority,
-    },
+    nft::{Base, Chain, ChainKind, Family, Field, Hook, Nft, Rule, Statement, Table, Value, priority},
 };
 
 /// The network's end of the veth.
 const NEAR: &str = "up0";
 /// The prefix of the host's ends.
-const HOST_PREFIX: &str = "ru";
-/// The host's table, and that of the network.
-const HOST_TABLE: &str = "rswarm";
+pub(crate) const HOST_PREFIX: &str = "ru";
+/// The network's table.
 const NEAR_TABLE: &str = "rswarm_uplink";
-/// A table without chains, which remembers that the host did not forward packets before.
-const WAS_OFF_TABLE: &str = "rswarm_forward_was_off";
 /// Addresses between host and networks, in pairs: 169.254.128.0/19, which no address of clouds is in.
-const POOL: Ipv4Addr = Ipv4Addr::new(169, 254, 128, 0);
-const POOL_PREFIX_LEN: u8 = 19;
-const FORWARD: &str = "net/ipv4/ip_forward";
+pub(crate) const POOL: Ipv4Addr = Ipv4Addr::new(169, 254, 128, 0);
+pub(crate) const POOL_PREFIX_LEN: u8 = 19;
 
 /// The uplink of one network.
 #[derive(Clone, Debug)]
@@ -40,24 +34,25 @@ pub struct Uplink {
     pub id: String,
 }
 
-/// The obstacles that an uplink has met.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct UplinkReport {
-    /// Chains of the host that drop forwarded packets by policy, as `table ip filter chain FORWARD`. Their
-    /// owner must accept links whose names begin with `ru`; an accept in a table of ours has no effect on
-    /// them.
-    pub dropped_by: Vec<String>,
-}
-
 impl Uplink {
     /// Makes the uplink of the network whose links are `near`, or repairs it.
-    pub async fn ensure(&self, near: &Links, mtu: u32) -> Result<UplinkReport> {
+    pub async fn ensure(&self, near: &Links, mtu: u32) -> Result<()> {
+        self.connect(near, mtu, false).await
+    }
+
+    /// Makes an uplink for a probe. Its addresses come from the end of the pool, so that it does not race with a
+    /// daemon for the same ones.
+    pub(crate) async fn ensure_transient(&self, near: &Links) -> Result<()> {
+        self.connect(near, 1280, true).await
+    }
+
+    async fn connect(&self, near: &Links, mtu: u32, from_end: bool) -> Result<()> {
         let host = Links::open(&self.host)?;
         let name = self.link_name();
         host.ensure_veth(&name, mtu, NEAR, near).await?;
         let (host_end, near_end) = match pair_of(&host, &name).await? {
             Some(pair) => pair,
-            None => self.free_pair(&host).await?,
+            None => self.free_pair(&host, from_end).await?,
         };
         host.ensure_address(&name, host_end.into(), 31).await?;
         near.ensure_address(NEAR, near_end.into(), 31).await?;
@@ -69,35 +64,15 @@ impl Uplink {
             NEAR_TABLE,
             Statement::Is(Field::OutputLink, Value::Link(NEAR.to_owned())),
         ))?;
-        let nft = Nft::open(&self.host)?;
-        if self.host.sysctl(FORWARD)? == "0" {
-            nft.replace(&Ruleset { tables: vec![Table::new(Family::Ip, WAS_OFF_TABLE)] })?;
-            self.host.set_sysctls(&[(FORWARD, "1")])?;
-        }
-        nft.ensure(&masquerade(
-            HOST_TABLE,
-            Statement::Within(Field::IpSource, POOL.into(), POOL_PREFIX_LEN),
-        ))?;
-        Ok(UplinkReport { dropped_by: nft.forward_drops()? })
+        Ok(())
     }
 
-    /// Removes the uplink, if it exists. With the last one, the host is restored to its state before the
-    /// first. `near` are the links of the network, if that goes on.
+    /// Removes the uplink, if it exists. `near` are the links of the network, if that goes on.
     pub async fn remove(&self, near: Option<&Links>) -> Result<()> {
         if let Some(near) = near {
             Nft::open(near.netns())?.remove(Family::Ip, NEAR_TABLE)?;
         }
-        let host = Links::open(&self.host)?;
-        host.delete(&self.link_name()).await?;
-        if host.list().await?.iter().any(|link| is_uplink(&link.name)) {
-            return Ok(());
-        }
-        let nft = Nft::open(&self.host)?;
-        if nft.tables()?.contains(&(Family::Ip, WAS_OFF_TABLE.to_owned())) {
-            self.host.set_sysctls(&[(FORWARD, "0")])?;
-            nft.remove(Family::Ip, WAS_OFF_TABLE)?;
-        }
-        nft.remove(Family::Ip, HOST_TABLE)
+        Links::open(&self.host)?.delete(&self.link_name()).await
     }
 
     /// The name of the host's end.
@@ -105,7 +80,7 @@ impl Uplink {
         short_name(HOST_PREFIX, &self.id)
     }
 
-    async fn free_pair(&self, host: &Links) -> Result<(Ipv4Addr, Ipv4Addr)> {
+    async fn free_pair(&self, host: &Links, from_end: bool) -> Result<(Ipv4Addr, Ipv4Addr)> {
         let mut taken = BTreeSet::new();
         for link in host.list().await? {
             if is_uplink(&link.name) {
@@ -115,6 +90,7 @@ impl Uplink {
         let pairs = 1_u32 << (31 - u32::from(POOL_PREFIX_LEN));
         let address = |number: u32| Ipv4Addr::from(u32::from(POOL) + number);
         (0..pairs)
+            .map(|pair| if from_end { pairs - 1 - pair } else { pair })
             .map(|pair| (address(pair * 2), address(pair * 2 + 1)))
             .find(|pair| !taken.contains(pair))
             .ok_or_else(|| -> Error {
@@ -123,7 +99,7 @@ impl Uplink {
     }
 }
 
-fn is_uplink(name: &str) -> bool {
+pub(crate) fn is_uplink(name: &str) -> bool {
     name.starts_with(HOST_PREFIX) && name.len() == HOST_PREFIX.len() + 13
 }
 
@@ -139,7 +115,7 @@ async fn pair_of(host: &Links, name: &str) -> Result<Option<(Ipv4Addr, Ipv4Addr)
     }))
 }
 
-fn masquerade(name: &str, which: Statement) -> Table {
+pub(crate) fn masquerade(name: &str, which: Statement) -> Table {
     let mut table = Table::new(Family::Ip, name);
     let base = Base::new(ChainKind::Nat, Hook::Postrouting, priority::SRCNAT);
     table.chains.push(Chain::base("masquerade", base, vec![Rule(vec![which, Statement::Masquerade])]));

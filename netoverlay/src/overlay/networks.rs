@@ -15,32 +15,71 @@ use crate::{
 
 /// The networks that exist on this node, for connections to tasks in them.
 #[derive(Debug, Default)]
-pub(super) struct Networks(RwLock<HashMap<NetworkId, Arc<network::Network>>>);
+pub(super) struct Networks {
+    networks: RwLock<HashMap<NetworkId, Arc<network::Network>>>,
+    /// For each address of a container, its address in the network that has its default route.
+    default_routes: RwLock<HashMap<Endpoint, Endpoint>>,
+}
+
+type Endpoint = (NetworkId, Ipv4Addr);
 
 impl Networks {
     pub fn get(&self, id: NetworkId) -> Option<Arc<network::Network>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).get(&id).cloned()
+        self.networks.read().unwrap_or_else(PoisonError::into_inner).get(&id).cloned()
     }
 
     pub fn insert(&self, id: NetworkId, network: Arc<network::Network>) {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).insert(id, network);
+        self.networks.write().unwrap_or_else(PoisonError::into_inner).insert(id, network);
     }
 
     pub fn remove(&self, id: NetworkId) {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).remove(&id);
+        self.networks.write().unwrap_or_else(PoisonError::into_inner).remove(&id);
     }
 
     pub fn ids(&self) -> BTreeSet<NetworkId> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()
+        self.networks.read().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()
+    }
+
+    pub fn set_default_route(&self, endpoint: Endpoint, default: Endpoint) {
+        self.default_routes.write().unwrap_or_else(PoisonError::into_inner).insert(endpoint, default);
+    }
+
+    pub fn forget_default_routes(&self, endpoints: &[Endpoint]) {
+        let mut routes = self.default_routes.write().unwrap_or_else(PoisonError::into_inner);
+        for endpoint in endpoints {
+            routes.remove(endpoint);
+        }
+    }
+
+    /// The network, source and destination by which a client reaches a container. Replies to a client's own address
+    /// follow the container's default route, so such a connection has to come through that network.
+    fn path(
+        &self,
+        id: NetworkId,
+        client: SocketAddr,
+        target: SocketAddrV4,
+    ) -> io::Result<(Arc<network::Network>, SocketAddrV4, SocketAddrV4)> {
+        let get = |id| self.get(id).ok_or_else(|| io::Error::from(io::ErrorKind::NetworkUnreachable));
+        let network = get(id)?;
+        let source = shown(client, &network);
+        if network.spec().holds(*source.ip()) {
+            return Ok((network, source, target));
+        }
+        let endpoint = (id, *target.ip());
+        let routes = self.default_routes.read().unwrap_or_else(PoisonError::into_inner);
+        let (id, address) = routes.get(&endpoint).copied().unwrap_or(endpoint);
+        let network = get(id)?;
+        let source = shown(client, &network);
+        Ok((network, source, SocketAddrV4::new(address, target.port())))
     }
 }
 
 impl Connect for Networks {
     fn connect(&self, network: NetworkId, client: SocketAddr, target: SocketAddrV4) -> Connecting {
-        let network = self.get(network);
+        let path = self.path(network, client, target);
         Box::pin(async move {
-            let network = network.ok_or_else(|| io::Error::from(io::ErrorKind::NetworkUnreachable))?;
-            network.connect_from(shown(client, &network), target).await
+            let (network, source, target) = path?;
+            network.connect_from(source, target).await
         })
     }
 
@@ -50,8 +89,8 @@ impl Connect for Networks {
         client: SocketAddr,
         target: SocketAddrV4,
     ) -> io::Result<std::net::UdpSocket> {
-        let network = self.get(network).ok_or_else(|| io::Error::from(io::ErrorKind::NetworkUnreachable))?;
-        network.datagrams_from(shown(client, &network), target)
+        let (network, source, target) = self.path(network, client, target)?;
+        network.datagrams_from(source, target)
     }
 
     fn sockets(

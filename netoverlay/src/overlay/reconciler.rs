@@ -30,7 +30,8 @@ use crate::{
         policy::Policy,
         released_addresses::ReleasedAddresses,
     },
-    device::netns::Netns,
+    device::{chain, netns::Netns},
+    host::HostWatch,
     ingress::{self, PortEvent, Ports},
     network::{self, Attachment, Backends, GatewayPorts, Sandbox, Spec, Uplink, Vip},
     peer::{self, Mesh},
@@ -44,6 +45,10 @@ use crate::{
 pub(super) const RECONCILE_EVERY: Duration = Duration::from_secs(30);
 /// A failed change is tried again after this long.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// How long a new network waits for the host's firewall. After that its containers start, and get egress later.
+const FIREWALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a node that leaves waits for its firewall exceptions to be removed.
+const FIREWALL_CLEANUP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time for a peer to receive the report that a task has ended.
 const TELL_PATIENCE: Duration = Duration::from_secs(5);
 
@@ -65,6 +70,7 @@ pub(super) struct Reconciler {
     pub run_dir: PathBuf,
     /// The host's namespace, if containers may reach the world through it.
     pub host: Option<Netns>,
+    pub host_rules: Option<HostWatch>,
     pub networks: Arc<Networks>,
     pub ports: Ports,
     pub resolver: Arc<Resolver>,
@@ -85,8 +91,8 @@ pub(super) struct Reconciler {
     /// Sandboxes whose containers have ended, with the addresses of these.
     pub retired: BTreeMap<String, Vec<(NetworkId, Ipv4Addr)>>,
     pub problems: BTreeMap<NetworkId, String>,
-    /// The host's chains in the way of uplinks, when last looked at.
-    pub dropped_by: Vec<String>,
+    /// A copy of `problems` after each pass, readable while this task is busy.
+    pub reported_problems: watch::Sender<BTreeMap<NetworkId, String>>,
     /// When to compare with the kernel next.
     pub look_at: Instant,
 }
@@ -286,6 +292,7 @@ impl Reconciler {
 
     /// Compares the kernel with the table and with everything made before, and repairs the differences.
     async fn mend(&mut self) {
+        self.look_at = Instant::now() + RECONCILE_EVERY;
         for id in self.networks.ids() {
             let Some(network) = self.networks.get(id) else { continue };
             if let Err(error) = self.mend_network(id, &network).await {
@@ -302,7 +309,7 @@ impl Reconciler {
         network.settle().await?;
         let internal = self.told.network(id).is_some_and(|network| network.internal);
         if let Some(uplink) = self.uplink(id).filter(|_| !internal) {
-            self.dropped_by = uplink.ensure(network.links(), network.spec().mtu).await?.dropped_by;
+            uplink.ensure(network.links(), network.spec().mtu).await?;
         }
         self.attach_all(id, network).await
     }
@@ -312,9 +319,11 @@ impl Reconciler {
         let mut all = Ok(());
         for (name, attached) in &self.sandboxes {
             let places = attached.networks.iter().zip(0..);
-            for ((_, address), number) in places.filter(|((network, _), _)| *network == id) {
+            for (_, number) in places.filter(|((network, _), _)| *network == id) {
                 let attached = match Sandbox::ensure(name, &sandbox_pin(&self.run_dir, name)).await {
-                    Ok(sandbox) => network.attach(&sandbox, &attachment(*address, number)).await,
+                    Ok(sandbox) => {
+                        network.attach(&sandbox, &self.attachment(&attached.networks, number)).await
+                    }
                     Err(error) => Err(error),
                 };
                 // A broken container keeps no other off the network.
@@ -416,8 +425,11 @@ impl Reconciler {
             }
         }
         self.send_barriers();
-        let pause = if self.problems.is_empty() { RECONCILE_EVERY } else { RETRY_AFTER };
-        self.look_at = Instant::now() + pause;
+        self.reported_problems.send_replace(self.problems.clone());
+        // Never later than planned, or frequent changes would postpone the repair forever.
+        if !self.problems.is_empty() {
+            self.look_at = self.look_at.min(Instant::now() + RETRY_AFTER);
+        }
     }
 
     /// Keeps the connections of tasks that have just left a service for a moment.
@@ -502,7 +514,8 @@ impl Reconciler {
         let mtu = spec.mtu;
         let (network, tun) = network::Network::ensure(spec).await?;
         if let Some(uplink) = self.uplink(id).filter(|_| !internal) {
-            self.dropped_by = uplink.ensure(network.links(), mtu).await?.dropped_by;
+            uplink.ensure(network.links(), mtu).await?;
+            self.sync_host(FIREWALL_TIMEOUT).await;
         }
         for queue in tun {
             self.mesh.add_device(id, queue);
@@ -520,6 +533,26 @@ impl Reconciler {
         }
         network::Network::remove(&network_pin(&self.run_dir, id)).await?;
         Ok(())
+    }
+
+    async fn sync_host(&self, timeout: Duration) {
+        if let Some(rules) = &self.host_rules {
+            rules.sync(timeout).await;
+        }
+    }
+
+    /// A container's attachment to the `number`-th of its networks.
+    fn attachment(&self, networks: &[(NetworkId, Ipv4Addr)], number: usize) -> Attachment {
+        // A network that is missing from a remembered table keeps the route that it may have.
+        let has_egress =
+            |(id, _): &(NetworkId, Ipv4Addr)| self.told.network(*id).is_none_or(|its| !its.internal);
+        let default = networks.iter().position(has_egress).unwrap_or(0);
+        self.networks.set_default_route(networks[number], networks[default]);
+        Attachment {
+            link: format!("eth{number}"),
+            address: networks[number].1,
+            default_route: number == default,
+        }
     }
 
     fn uplink(&self, id: NetworkId) -> Option<Uplink> {
@@ -544,10 +577,10 @@ impl Reconciler {
         self.retired.remove(&name);
         let pin = sandbox_pin(&self.run_dir, &name);
         let sandbox = Sandbox::ensure(&name, &pin).await?;
-        for ((id, address), number) in networks.iter().zip(0..) {
+        for ((id, _), number) in networks.iter().zip(0..) {
             let attached = match self.ensure_network(*id).await {
                 Ok(network) => {
-                    network.attach(&sandbox, &attachment(*address, number)).await.map_err(Into::into)
+                    network.attach(&sandbox, &self.attachment(&networks, number)).await.map_err(Into::into)
                 }
                 Err(error) => Err(error),
             };
@@ -601,6 +634,7 @@ impl Reconciler {
     async fn remove_sandbox(&mut self, name: &str) -> Result<(), Error> {
         if let Some(attached) = self.sandboxes.get(name) {
             attached.dns.cancel();
+            self.networks.forget_default_routes(&attached.networks);
             for ((id, _), number) in attached.networks.iter().zip(0..) {
                 if let Some(network) = self.networks.get(*id) {
                     network.detach(name, &format!("eth{number}")).await?;
@@ -628,7 +662,6 @@ impl Reconciler {
                 .map(|id| (id, self.problems.get(&id).cloned()))
                 .collect(),
             sandboxes: self.sandboxes.keys().cloned().collect(),
-            uplink_dropped_by: self.dropped_by.clone(),
             packets_sent: counters.sent(),
             packets_received: counters.received(),
             packets_dropped: Reason::ALL
@@ -656,6 +689,7 @@ impl Reconciler {
         for id in networks {
             self.remove_network(id).await?;
         }
+        self.sync_host(FIREWALL_CLEANUP_TIMEOUT).await;
         for directory in [NETWORKS, SANDBOXES] {
             let path = self.run_dir.join(directory);
             match std::fs::remove_dir(&path) {
@@ -673,11 +707,6 @@ impl Reconciler {
         let names = file_names(&self.run_dir.join(NETWORKS)).unwrap_or_default();
         names.iter().filter_map(|name| NetworkId::new(u32::from_str_radix(name, 16).ok()?)).collect()
     }
-}
-
-/// A container's attachment to the `number`-th of its networks.
-fn attachment(address: Ipv4Addr, number: usize) -> Attachment {
-    Attachment { link: format!("eth{number}"), address, default_route: number == 0 }
 }
 
 /// The virtual addresses of `network` with the backends to use, its policy, and the ports for the gateway of `node`.
@@ -706,14 +735,4 @@ fn backends(view: &View, homes: &Homes<'_>, node: &NodeId, network: NetworkId) -
         gateway: GatewayPorts::new(&view.table, node, network),
         outdated: view.table.generation == REMEMBERED,
     }
-}
-
-fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(error) = source {
-        text = format!("{text}: {error}");
-        source = error.source();
-    }
-    text
 }

@@ -24,7 +24,7 @@ use std::{
 
 use tokio::sync::{mpsc, oneshot};
 
-pub(crate) use self::socket::DATAGRAM_MAX;
+pub(crate) use self::socket::{DATAGRAM_MAX, ipv4_source, ipv6_source};
 pub use self::{
     stream::{Receiver, Reset, Sender, Stream},
     tls::{Identity, provider},
@@ -49,7 +49,8 @@ const MARK_AGAIN: Duration = Duration::from_millis(200);
 pub struct Config {
     /// This node.
     pub node: NodeId,
-    /// Where its socket listens, in the calling thread's network namespace.
+    /// Where its socket listens, in the calling thread's network namespace. A wildcard of either family stands for
+    /// both, as far as the kernel has them.
     pub listen: SocketAddr,
     /// TLS as the accepting side: TLS 1.3, asks for a client certificate and verifies it.
     pub server: Arc<rustls::ServerConfig>,

@@ -2,7 +2,7 @@
 
 use std::{
     io, mem,
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, SocketAddrV6, UdpSocket},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, SocketAddrV6, UdpSocket},
     os::fd::{AsFd, AsRawFd, BorrowedFd},
     sync::atomic::{AtomicBool, Ordering},
     time::Duration,
@@ -18,12 +18,14 @@ const SEND_PATIENCE: Duration = Duration::from_millis(5);
 /// Largest UDP payload, in bytes.
 pub const DATAGRAM_MAX: usize = 65507;
 /// Room for the control messages of one call, in words of 8 bytes.
-const CONTROL: usize = 8;
+const CONTROL: usize = 12;
 
 /// A non-blocking UDP socket with segmentation offload.
 #[derive(Debug)]
 pub struct Udp {
     socket: UdpSocket,
+    /// Whether IPv4 addresses have to be mapped into IPv6 (RFC 4291, 2.5.5.2).
+    is_ipv6: bool,
     /// Cleared when the kernel or the device refuses to segment.
     segments: AtomicBool,
 }
@@ -35,13 +37,35 @@ pub struct Received {
     pub length: usize,
     /// Length of each datagram, in bytes; at least 1.
     pub segment: usize,
-    /// The sender.
-    pub from: SocketAddr,
+    /// The sender, and the address that it has sent to.
+    pub path: Path,
+}
+
+/// The two ends of a datagram's path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Path {
+    /// The peer.
+    pub remote: SocketAddr,
+    /// This node's address; `None` leaves the choice to the kernel. A node often has several, especially with IPv6,
+    /// and a peer accepts responses only from the one that it has dialed.
+    pub local: Option<IpAddr>,
 }
 
 impl Udp {
-    /// Binds `address` in the calling thread's network namespace.
+    /// Binds `address` in the calling thread's network namespace. A wildcard is dual-stack if the kernel has IPv6.
     pub fn bind(address: SocketAddr) -> io::Result<Self> {
+        if !address.ip().is_unspecified() {
+            return Self::bind_exactly(address);
+        }
+        match Self::bind_exactly((Ipv6Addr::UNSPECIFIED, address.port()).into()) {
+            Err(error) if error.raw_os_error() == Some(libc::EAFNOSUPPORT) => {
+                Self::bind_exactly((Ipv4Addr::UNSPECIFIED, address.port()).into())
+            }
+            bound => bound,
+        }
+    }
+
+    fn bind_exactly(address: SocketAddr) -> io::Result<Self> {
         let socket = Socket::new(Domain::for_address(address), Type::DGRAM, None)?;
         for (forced, plain) in
             [(libc::SO_RCVBUFFORCE, libc::SO_RCVBUF), (libc::SO_SNDBUFFORCE, libc::SO_SNDBUF)]
@@ -52,17 +76,21 @@ impl Udp {
             }
         }
         // The path's size is probed by QUIC; the kernel must neither fragment nor believe a forged report.
+        set(&socket, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, libc::IP_PMTUDISC_PROBE)?;
+        let is_wildcard = libc::c_int::from(address.ip().is_unspecified());
         if address.is_ipv4() {
-            set(&socket, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, libc::IP_PMTUDISC_PROBE)?;
+            set(&socket, libc::IPPROTO_IP, libc::IP_PKTINFO, is_wildcard)?;
         } else {
+            socket.set_only_v6(false)?;
             set(&socket, libc::IPPROTO_IPV6, libc::IPV6_MTU_DISCOVER, libc::IPV6_PMTUDISC_PROBE)?;
+            set(&socket, libc::IPPROTO_IPV6, libc::IPV6_RECVPKTINFO, is_wildcard)?;
         }
         // Kernels before 5.0 have neither offload; then each datagram takes its own call.
         let _ = set(&socket, libc::SOL_UDP, libc::UDP_GRO, 1);
         let segments = set(&socket, libc::SOL_UDP, libc::UDP_SEGMENT, 0).is_ok();
         socket.set_nonblocking(true)?;
         socket.bind(&address.into())?;
-        Ok(Self { socket: socket.into(), segments: AtomicBool::new(segments) })
+        Ok(Self { socket: socket.into(), is_ipv6: address.is_ipv6(), segments: AtomicBool::new(segments) })
     }
 
     /// The address it is bound to.
@@ -71,7 +99,7 @@ impl Udp {
     }
 
     /// Sends `bytes` as datagrams of `segment` bytes. Datagrams that the network does not take are lost.
-    pub fn send(&self, to: SocketAddr, bytes: &[u8], segment: usize) {
+    pub fn send(&self, to: Path, bytes: &[u8], segment: usize) {
         if bytes.len() > segment && self.segments.load(Ordering::Relaxed) {
             match self.send_patiently(to, bytes, Some(segment)) {
                 // EIO means that the device cannot segment at all. After another refusal, which may pass, the
@@ -85,12 +113,12 @@ impl Udp {
         }
         for datagram in bytes.chunks(segment.max(1)) {
             if let Err(error) = self.send_patiently(to, datagram, None) {
-                tracing::trace!(%to, %error, "datagram not sent");
+                tracing::trace!(?to, %error, "datagram not sent");
             }
         }
     }
 
-    fn send_patiently(&self, to: SocketAddr, bytes: &[u8], segment: Option<usize>) -> io::Result<()> {
+    fn send_patiently(&self, to: Path, bytes: &[u8], segment: Option<usize>) -> io::Result<()> {
         match self.send_once(to, bytes, segment) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 let retry_times = Timespec {
@@ -105,8 +133,14 @@ impl Udp {
         }
     }
 
-    fn send_once(&self, to: SocketAddr, bytes: &[u8], segment: Option<usize>) -> io::Result<()> {
-        let to = socket2::SockAddr::from(to);
+    fn send_once(&self, to: Path, bytes: &[u8], segment: Option<usize>) -> io::Result<()> {
+        let mapped = |ip| match ip {
+            IpAddr::V4(ip) if self.is_ipv6 => IpAddr::V6(ip.to_ipv6_mapped()),
+            ip => ip,
+        };
+        let (mut remote, local) = (to.remote, to.local.map(mapped));
+        remote.set_ip(mapped(remote.ip()));
+        let to = socket2::SockAddr::from(remote);
         let mut iov = libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() };
         let mut control = [0u64; CONTROL];
         // SAFETY: all-zero is a valid msghdr.
@@ -115,20 +149,21 @@ impl Udp {
         message.msg_namelen = to.len();
         message.msg_iov = &raw mut iov;
         message.msg_iovlen = 1;
+        let mut used = 0;
         if let Some(segment) = segment {
             let segment = u16::try_from(segment).map_err(|_| io::Error::from_raw_os_error(libc::EINVAL))?;
-            message.msg_control = control.as_mut_ptr().cast();
-            // SAFETY: these compute sizes; the header and two bytes of data fit into `control`, which is
-            // aligned.
-            unsafe {
-                message.msg_controllen = libc::CMSG_SPACE(2) as usize;
-                let header = libc::CMSG_FIRSTHDR(&raw const message);
-                (*header).cmsg_level = libc::SOL_UDP;
-                (*header).cmsg_type = libc::UDP_SEGMENT;
-                (*header).cmsg_len = libc::CMSG_LEN(2) as usize;
-                libc::CMSG_DATA(header).cast::<u16>().write_unaligned(segment);
-            }
+            used += put_control(&mut control[used..], libc::SOL_UDP, libc::UDP_SEGMENT, segment);
         }
+        let rest = &mut control[used..];
+        used += match local {
+            Some(IpAddr::V4(ip)) => put_control(rest, libc::IPPROTO_IP, libc::IP_PKTINFO, ipv4_source(ip)),
+            Some(IpAddr::V6(ip)) => {
+                put_control(rest, libc::IPPROTO_IPV6, libc::IPV6_PKTINFO, ipv6_source(ip))
+            }
+            None => 0,
+        };
+        message.msg_control = control.as_mut_ptr().cast();
+        message.msg_controllen = used * 8;
         // SAFETY: every pointer in `message` lives until the call returns, and the call only reads through
         // them.
         let sent = unsafe { libc::sendmsg(self.socket.as_raw_fd(), &raw const message, libc::MSG_NOSIGNAL) };
@@ -166,27 +201,66 @@ impl Udp {
         // SAFETY: every pointer in `message` lives until the call returns and its length is the buffer's.
         let length = unsafe { libc::recvmsg(self.socket.as_raw_fd(), &raw mut message, 0) };
         let length = usize::try_from(length).map_err(|_| io::Error::last_os_error())?;
-        let mut segment = length;
+        let (mut segment, mut local) = (length, None);
         // SAFETY: the kernel has filled in `msg_controllen` bytes of well-formed headers, which these macros
         // walk.
         unsafe {
             let mut header = libc::CMSG_FIRSTHDR(&raw const message);
             while !header.is_null() {
-                if (*header).cmsg_level == libc::SOL_UDP && (*header).cmsg_type == libc::UDP_GRO {
-                    let size = libc::CMSG_DATA(header).cast::<libc::c_int>().read_unaligned();
-                    segment = usize::try_from(size).unwrap_or(length);
+                let data = libc::CMSG_DATA(header);
+                match ((*header).cmsg_level, (*header).cmsg_type) {
+                    (libc::SOL_UDP, libc::UDP_GRO) => {
+                        segment =
+                            usize::try_from(data.cast::<libc::c_int>().read_unaligned()).unwrap_or(length);
+                    }
+                    (libc::IPPROTO_IP, libc::IP_PKTINFO) => {
+                        let info = data.cast::<libc::in_pktinfo>().read_unaligned();
+                        local = Some(IpAddr::from(info.ipi_spec_dst.s_addr.to_ne_bytes()));
+                    }
+                    (libc::IPPROTO_IPV6, libc::IPV6_PKTINFO) => {
+                        let info = data.cast::<libc::in6_pktinfo>().read_unaligned();
+                        local = Some(Ipv6Addr::from(info.ipi6_addr.s6_addr).to_canonical());
+                    }
+                    _ => {}
                 }
                 header = libc::CMSG_NXTHDR(&raw const message, header);
             }
         }
-        let Some(from) = address(&from) else { return Ok(None) };
-        Ok(Some(Received { length, segment: segment.clamp(1, length.max(1)), from }))
+        let Some(mut remote) = address(&from) else { return Ok(None) };
+        remote.set_ip(remote.ip().to_canonical());
+        Ok(Some(Received { length, segment: segment.clamp(1, length.max(1)), path: Path { remote, local } }))
     }
 }
 
 impl AsFd for Udp {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.socket.as_fd()
+    }
+}
+
+/// The control message that sets the source address of an IPv4 datagram.
+pub(crate) fn ipv4_source(source: Ipv4Addr) -> libc::in_pktinfo {
+    let ipi_spec_dst = libc::in_addr { s_addr: u32::from_ne_bytes(source.octets()) };
+    libc::in_pktinfo { ipi_ifindex: 0, ipi_spec_dst, ipi_addr: libc::in_addr { s_addr: 0 } }
+}
+
+/// The same for IPv6.
+pub(crate) fn ipv6_source(source: Ipv6Addr) -> libc::in6_pktinfo {
+    libc::in6_pktinfo { ipi6_addr: libc::in6_addr { s6_addr: source.octets() }, ipi6_ifindex: 0 }
+}
+
+/// Writes a control message to the start of `control`, and returns the number of words that it takes.
+fn put_control<T: Copy>(control: &mut [u64], level: libc::c_int, kind: libc::c_int, value: T) -> usize {
+    let size = mem::size_of::<T>() as u32;
+    // SAFETY: the slice is aligned for a header, and indexing checks that the header and the value fit.
+    unsafe {
+        let words = libc::CMSG_SPACE(size) as usize / 8;
+        let header = control[..words].as_mut_ptr().cast::<libc::cmsghdr>();
+        (*header).cmsg_level = level;
+        (*header).cmsg_type = kind;
+        (*header).cmsg_len = libc::CMSG_LEN(size) as usize;
+        libc::CMSG_DATA(header).cast::<T>().write_unaligned(value);
+        words
     }
 }
 
@@ -240,13 +314,13 @@ mod tests {
         let here: SocketAddr = "127.0.0.1:0".parse().unwrap();
         let (a, b) = (Udp::bind(here).unwrap(), Udp::bind(here).unwrap());
         let sent: Vec<u8> = (0..10_500u32).map(|at| (at % 251) as u8).collect();
-        a.send(b.local_addr().unwrap(), &sent, 1000);
+        a.send(Path { remote: b.local_addr().unwrap(), local: None }, &sent, 1000);
         let mut got = vec![];
         let mut buffer = [0; DATAGRAM_MAX];
         while got.len() < sent.len() {
             wait(&b);
             while let Some(received) = b.receive(&mut buffer) {
-                assert_eq!(received.from, a.local_addr().unwrap());
+                assert_eq!(received.path.remote, a.local_addr().unwrap());
                 assert!(received.segment == 1000 || received.length == 500);
                 got.extend_from_slice(&buffer[..received.length]);
             }

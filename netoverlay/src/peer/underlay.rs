@@ -1,13 +1,13 @@
 //! The largest packet between two nodes, as far as this node's own link tells.
 
-use std::{
-    io,
-    net::{IpAddr, SocketAddr, UdpSocket},
-};
+use std::net::{IpAddr, SocketAddr};
 
 use crate::{
     decide::datagram::HEADER,
-    device::{link::Links, netns::Netns},
+    device::{
+        link::{Links, outward},
+        netns::Netns,
+    },
 };
 
 /// The MTU of an Ethernet, in bytes.
@@ -55,15 +55,6 @@ impl Underlay {
     pub fn packet(self) -> u16 {
         self.payload - QUIC as u16 - HEADER as u16
     }
-}
-
-/// The address that this machine uses towards the outside world.
-fn outward(is_ipv4: bool) -> io::Result<IpAddr> {
-    // Documentation addresses, to which nothing is sent: the kernel only looks for a route.
-    let (here, there) = if is_ipv4 { ("0.0.0.0:0", "192.0.2.1:9") } else { ("[::]:0", "[2001:db8::1]:9") };
-    let socket = UdpSocket::bind(here)?;
-    socket.connect(there)?;
-    Ok(socket.local_addr()?.ip())
 }
 
 /// The MTU of the link that has `address`.

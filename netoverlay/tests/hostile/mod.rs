@@ -9,7 +9,7 @@ use rswarm_netoverlay::{
         segment::{Coalescer, VIRTIO, split},
         too_big,
     },
-    peer::seal::{self, HEAD, Key, MATERIAL, Outer, Seals, TAG},
+    peer::seal::{self, HEAD, Key, MATERIAL, Outer, Seals},
     table::{Access, Endpoint, Network, NetworkId, Node, NodeId, Service, Table},
 };
 

@@ -948,28 +948,23 @@ async fn an_uplink_leads_out_and_leaves_nothing() {
     let (a, b) = (pins.container(&one, 2).await, pins.container(&two, 3).await);
     let uplink = |id: &str| Uplink { host: host.clone(), id: id.to_owned() };
     for _ in 0..2 {
-        assert_eq!(uplink("1").ensure(one.links(), 1400).await.unwrap().dropped_by, Vec::<String>::new());
+        uplink("1").ensure(one.links(), 1400).await.unwrap();
         spawnable(uplink("2").ensure(two.links(), 1400)).await.unwrap();
     }
+    let mut rules = rswarm_netoverlay::host::HostRules::new(host.clone());
+    rules.sync().await.unwrap();
     let world_address = Ipv4Addr::new(192, 0, 2, 2);
     assert_eq!(call(a.netns(), world_address).unwrap(), "world saw 192.0.2.1");
     assert_eq!(call(b.netns(), world_address).unwrap(), "world saw 192.0.2.1");
 
     let nft = Nft::open(&host).unwrap();
-    let mut filter = nft::Table::new(nft::Family::Ip, "filter");
-    let mut base = nft::Base::new(nft::ChainKind::Filter, nft::Hook::Forward, nft::priority::FILTER);
-    base.drop = true;
-    filter.chains.push(nft::Chain::base("FORWARD", base, vec![]));
-    nft.ensure(&filter).unwrap();
-    let report = uplink("1").ensure(one.links(), 1400).await.unwrap();
-    assert_eq!(report.dropped_by, ["table ip filter chain FORWARD"]);
-    nft.remove(nft::Family::Ip, "filter").unwrap();
-
     uplink("1").remove(None).await.unwrap();
+    rules.sync().await.unwrap();
     assert_eq!(call(b.netns(), world_address).unwrap(), "world saw 192.0.2.1");
     for _ in 0..2 {
         spawnable(uplink("2").remove(Some(two.links()))).await.unwrap();
     }
+    rules.sync().await.unwrap();
     assert_eq!(nft.tables().unwrap(), []);
     assert_eq!(Nft::open(two.netns()).unwrap().tables().unwrap(), []);
     assert_eq!(host.sysctl("net/ipv4/ip_forward").unwrap(), "0");

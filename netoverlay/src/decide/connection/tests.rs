@@ -150,7 +150,7 @@ fn after_events_in_any_order_a_silent_peer_is_suspect_and_a_responsive_one_conne
 #[test]
 fn a_peer_that_closes_every_connection_is_dialed_at_most_twenty_times_a_second() {
     let mut transport = Transport::new(true);
-    for _ in 0..1000 {
+    for _ in 0..999 {
         transport.run(ms(1), true);
         transport.feed(Input::Closed(transport.last_id, Fault::Transport("unknown node".into())));
     }

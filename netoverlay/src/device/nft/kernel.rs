@@ -1,16 +1,15 @@
 //! Transactions with the kernel, and the few requests that read back.
 
 use super::{
-    Chain, Family, Hook, Ruleset, Set, Table,
+    Chain, Family, Ruleset, Set, Table,
     encode::{
-        CHAIN_HOOK, CHAIN_NAME, CHAIN_POLICY, CHAIN_TABLE, ELEMENTS_LIST, ELEMENTS_SET, ELEMENTS_TABLE,
-        GET_CHAIN, GET_ELEMENTS, GET_RULE, GET_SET, GET_TABLE, HOOK_NUMBER, SET_NAME, SET_TABLE, TABLE_NAME,
-        TABLE_USERDATA, Transaction,
+        ELEMENTS_LIST, ELEMENTS_SET, ELEMENTS_TABLE, GET_CHAIN, GET_ELEMENTS, GET_RULE, GET_SET, GET_TABLE,
+        SET_NAME, SET_TABLE, TABLE_NAME, TABLE_USERDATA, Transaction,
     },
 };
 use crate::device::{
     Result,
-    netlink::{NLM_F_DUMP, Socket, Writer, attribute, attributes, number, text},
+    netlink::{NLM_F_DUMP, Socket, Writer, attribute, attributes, text},
     netns::Netns,
 };
 
@@ -33,7 +32,7 @@ pub struct Holds {
 /// and no packet sees it half done. Calls block for as long as the kernel works, some milliseconds at most.
 #[derive(Debug)]
 pub struct Nft {
-    socket: Socket,
+    pub(super) socket: Socket,
 }
 
 impl Nft {
@@ -110,35 +109,13 @@ impl Nft {
             })?;
             holds.sets += sets.len();
             for (table, set) in sets {
-                let mut request = Writer::default();
-                request.message(GET_ELEMENTS, NLM_F_DUMP, family.number(), 0, "list elements", |w| {
-                    w.text(ELEMENTS_TABLE, &table);
-                    w.text(ELEMENTS_SET, &set);
-                });
-                self.socket.dump(&request, |found| {
+                self.socket.dump(&elements_request(family, &table, &set), |found| {
                     let list = attribute(found, ELEMENTS_LIST).unwrap_or_default();
                     holds.elements += attributes(list).count();
                 })?;
             }
         }
         Ok(holds)
-    }
-
-    /// The chains that drop forwarded packets by policy, as `table ip filter chain FORWARD`. Rules set by
-    /// the old iptables programs (not through nftables) do not show here.
-    pub fn forward_drops(&self) -> Result<Vec<String>> {
-        let mut found = Vec::new();
-        for family in [Family::Inet, Family::Ip] {
-            self.socket.dump(&request(GET_CHAIN, family, "list chains"), |attributes| {
-                let hook = attribute(attributes, CHAIN_HOOK).and_then(|hook| attribute(hook, HOOK_NUMBER));
-                let drops = attribute(attributes, CHAIN_POLICY).is_some_and(|policy| number(policy) == 0);
-                if drops && hook.is_some_and(|hook| number(hook) == Hook::Forward.number()) {
-                    let name = |kind| attribute(attributes, kind).map(text).unwrap_or_default();
-                    found.push(format!("table {family} {} chain {}", name(CHAIN_TABLE), name(CHAIN_NAME)));
-                }
-            })?;
-        }
-        Ok(found)
     }
 
     fn userdata(&self, family: Family, table: &str) -> Result<Option<Vec<u8>>> {
@@ -158,7 +135,16 @@ impl Drop for Nft {
     }
 }
 
-fn request(kind: u16, family: Family, label: &str) -> Writer {
+pub(super) fn elements_request(family: Family, table: &str, set: &str) -> Writer {
+    let mut request = Writer::default();
+    request.message(GET_ELEMENTS, NLM_F_DUMP, family.number(), 0, "list elements", |w| {
+        w.text(ELEMENTS_TABLE, table);
+        w.text(ELEMENTS_SET, set);
+    });
+    request
+}
+
+pub(super) fn request(kind: u16, family: Family, label: &str) -> Writer {
     let mut request = Writer::default();
     request.message(kind, NLM_F_DUMP, family.number(), 0, label, |_| {});
     request

@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeMap, fmt, net::IpAddr};
 
+mod decode;
 mod encode;
 mod kernel;
 
@@ -168,6 +169,8 @@ pub mod ct {
     pub const INVALID: u32 = 1;
     /// [`super::Field::CtState`]: belongs to a known connection.
     pub const ESTABLISHED: u32 = 1 << 1;
+    /// [`super::Field::CtState`]: an ICMP error that belongs to a known connection.
+    pub const RELATED: u32 = 1 << 2;
     /// [`super::Field::CtState`]: opens a connection.
     pub const NEW: u32 = 1 << 3;
     /// [`super::Field::CtState`]: not tracked.

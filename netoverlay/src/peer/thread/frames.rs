@@ -174,7 +174,7 @@ impl Driver {
         }
         link.sent(shape.headers + shape.size);
         self.counters.sent.fetch_add(sent, Ordering::Relaxed);
-        self.socket.send(link.connection.remote_address(), &bytes[..sealed], stride(shape));
+        self.socket.send(link.path(), &bytes[..sealed], stride(shape));
         Some(())
     }
 }

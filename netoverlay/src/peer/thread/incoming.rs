@@ -1,7 +1,7 @@
 //! The path of a packet from a peer into a device. The packets of one read are written before the next read,
 //! while the processor's caches still hold them.
 
-use std::{io::IoSlice, net::SocketAddr, os::fd::OwnedFd, sync::atomic::Ordering, time::Instant};
+use std::{io::IoSlice, os::fd::OwnedFd, sync::atomic::Ordering, time::Instant};
 
 use bytes::BytesMut;
 use quinn_proto::DatagramEvent;
@@ -13,7 +13,10 @@ use crate::{
         forward::{Reason, Slot},
         segment::Coalescer,
     },
-    peer::seal::{self, HEAD},
+    peer::{
+        seal::{self, HEAD},
+        socket::Path,
+    },
     table::NetworkId,
 };
 
@@ -29,8 +32,8 @@ impl Driver {
             let datagrams = buffer[..received.length].chunks_mut(received.segment);
             for (at, datagram) in (0..).step_by(received.segment).zip(datagrams) {
                 if !seal::is_foreign(datagram) {
-                    self.read_quic(BytesMut::from(&*datagram), received.from, now);
-                } else if let Some((slot, length)) = self.open_sealed(datagram, received.from, now) {
+                    self.read_quic(BytesMut::from(&*datagram), received.path, now);
+                } else if let Some((slot, length)) = self.open_sealed(datagram, received.path, now) {
                     opened.push((slot, at + HEAD..at + HEAD + length));
                 }
             }
@@ -39,9 +42,9 @@ impl Driver {
         self.incoming = buffer;
     }
 
-    fn read_quic(&mut self, datagram: BytesMut, from: SocketAddr, now: Instant) {
+    fn read_quic(&mut self, datagram: BytesMut, from: Path, now: Instant) {
         self.out.clear();
-        match self.endpoint.handle(now, from, None, None, datagram, &mut self.out) {
+        match self.endpoint.handle(now, from.remote, from.local, None, datagram, &mut self.out) {
             Some(DatagramEvent::ConnectionEvent(handle, event)) => {
                 if let Some(link) = self.links.get_mut(&handle) {
                     link.connection.handle_event(event);

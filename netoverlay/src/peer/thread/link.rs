@@ -19,7 +19,7 @@ use crate::{
     peer::{
         Command, Counters, Stream,
         seal::Seals,
-        socket::{DATAGRAM_MAX, Udp},
+        socket::{DATAGRAM_MAX, Path, Udp},
         stream,
         wake::Wake,
     },
@@ -143,6 +143,11 @@ impl Link {
         u16::try_from(datagram.checked_sub(HEADER)?).ok()
     }
 
+    /// The addresses for packets that are sealed beside QUIC.
+    pub fn path(&self) -> Path {
+        Path { remote: self.connection.remote_address(), local: self.connection.local_ip() }
+    }
+
     /// Whether the path's size has been probed.
     pub fn is_probed(&self, now: Instant) -> bool {
         now.duration_since(self.since) >= PROBING
@@ -228,7 +233,7 @@ impl Link {
 
 pub(super) fn transmit_out(socket: &Udp, transmit: &Transmit, bytes: &[u8]) {
     socket.send(
-        transmit.destination,
+        Path { remote: transmit.destination, local: transmit.src_ip },
         &bytes[..transmit.size],
         transmit.segment_size.unwrap_or(transmit.size),
     );

@@ -1,6 +1,6 @@
 //! The path of a packet from a device to a peer: sealed if there is a key for it, else as a QUIC datagram.
 
-use std::{net::SocketAddr, sync::atomic::Ordering, time::Instant};
+use std::{sync::atomic::Ordering, time::Instant};
 
 use bytes::{BufMut, BytesMut};
 
@@ -13,7 +13,7 @@ use crate::{
     },
     peer::{
         seal::OVERHEAD,
-        socket::{DATAGRAM_MAX, Udp},
+        socket::{DATAGRAM_MAX, Path, Udp},
     },
     table::NetworkId,
 };
@@ -28,7 +28,7 @@ pub(super) const SEGMENTS: usize = 64;
 #[derive(Default)]
 pub(super) struct Batch {
     bytes: Vec<u8>,
-    to: Option<SocketAddr>,
+    to: Option<Path>,
     segment: usize,
     count: usize,
     /// Whether a shorter packet has ended the batch.
@@ -37,7 +37,7 @@ pub(super) struct Batch {
 
 impl Batch {
     /// Makes room for a packet of `length` bytes for `to`, and returns the buffer to append it to.
-    fn room(&mut self, to: SocketAddr, length: usize, socket: &Udp) -> &mut Vec<u8> {
+    fn room(&mut self, to: Path, length: usize, socket: &Udp) -> &mut Vec<u8> {
         if self.closed
             || self.to != Some(to)
             || length > self.segment
@@ -93,7 +93,7 @@ impl Driver {
                 return;
             }
             if is_sealed && let Some(link) = &mut link {
-                let to = link.connection.remote_address();
+                let to = link.path();
                 let out = self.batch.room(to, OVERHEAD + length, &self.socket);
                 if link.seals.seal([&header, head, payload], out) {
                     link.sent(length);

@@ -1,9 +1,6 @@
 //! The packets that arrive sealed without QUIC, and the keys for them.
 
-use std::{
-    net::SocketAddr,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use quinn_proto::ConnectionHandle;
 use ring::rand::SecureRandom;
@@ -14,7 +11,10 @@ use crate::{
         datagram::Offer,
         forward::{Reason, Slot},
     },
-    peer::seal::{self, Due, Outer},
+    peer::{
+        seal::{self, Due, Outer},
+        socket::Path,
+    },
 };
 
 /// Senders are told at most this often that a key is not known.
@@ -28,7 +28,7 @@ impl Driver {
     pub(super) fn open_sealed(
         &mut self,
         datagram: &mut [u8],
-        from: SocketAddr,
+        from: Path,
         now: Instant,
     ) -> Option<(Slot, usize)> {
         match seal::read(datagram) {
@@ -51,7 +51,8 @@ impl Driver {
             // This message may be forged. Its only effect is that packets are sent as QUIC datagrams until
             // there is another key.
             Outer::Unknown { index } => {
-                let there = self.links.values_mut().filter(|link| link.connection.remote_address() == from);
+                let there =
+                    self.links.values_mut().filter(|link| link.connection.remote_address() == from.remote);
                 there.for_each(|link| link.seals.forget(index));
             }
             Outer::Other => self.counters.count(Reason::Malformed),
@@ -60,7 +61,7 @@ impl Driver {
     }
 
     /// Tells a sender that its key is not known: it may be one from before a restart.
-    fn tell_unknown(&mut self, index: u32, from: SocketAddr, now: Instant) {
+    fn tell_unknown(&mut self, index: u32, from: Path, now: Instant) {
         self.counters.count(Reason::Forged);
         if self.unknown_at.is_none_or(|last| now.duration_since(last) >= UNKNOWN_EVERY) {
             self.unknown_at = Some(now);

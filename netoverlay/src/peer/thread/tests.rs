@@ -493,7 +493,7 @@ impl Earlier {
         while let Some(received) = self.socket.receive(&mut self.buffer) {
             for datagram in self.buffer[..received.length].chunks(received.segment) {
                 out.clear();
-                match self.endpoint.handle(now, received.from, None, None, datagram.into(), &mut out) {
+                match self.endpoint.handle(now, received.path.remote, None, None, datagram.into(), &mut out) {
                     Some(DatagramEvent::ConnectionEvent(_, event)) => {
                         self.connection.as_mut().unwrap().1.handle_event(event);
                     }

@@ -1,5 +1,7 @@
 //! Whole overlays with containers in namespaces: several nodes in one host namespace that the test makes.
 
+mod addresses;
+mod firewalls;
 mod gateways;
 mod lasting;
 mod published;
@@ -71,6 +73,13 @@ fn on_a_host<F: Future<Output = ()>>(body: impl FnOnce(Links) -> F + Send + 'sta
     if let Err(panic) = host.join() {
         std::panic::resume_unwind(panic);
     }
+}
+
+/// Runs a shell script in the calling thread's namespace, and returns its output.
+fn sh(script: &str) -> String {
+    let output = std::process::Command::new("sh").args(["-ec", script]).output().unwrap();
+    assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
 }
 
 fn underlay(node: u8) -> Ipv4Addr {
@@ -148,8 +157,17 @@ impl Machine {
     }
 
     fn start_in(authority: &Arc<Authority>, number: u8, directory: Arc<Pins>, sockets: Sockets) -> Self {
+        Self::start_with(authority, number, directory, |config| config.sockets = sockets)
+    }
+
+    fn start_with(
+        authority: &Arc<Authority>,
+        number: u8,
+        directory: Arc<Pins>,
+        adjust: impl FnOnce(&mut Config),
+    ) -> Self {
         let keys = authority.keys(id(number).as_str(), peer::provider());
-        let (overlay, events) = Overlay::start(Config {
+        let mut config = Config {
             mesh: peer::Config {
                 node: id(number),
                 listen: (underlay(number), 2377).into(),
@@ -164,9 +182,10 @@ impl Machine {
             ingress: underlay(number).into(),
             upstreams: tokio::sync::watch::channel(vec![]).1,
             uplink: number == 2,
-            sockets,
-        })
-        .unwrap();
+            sockets: Sockets::new(),
+        };
+        adjust(&mut config);
+        let (overlay, events) = Overlay::start(config).unwrap();
         Self { number, overlay, events, authority: authority.clone(), directory }
     }
 

@@ -176,12 +176,13 @@ async fn ports_open(machines: &[Machine], count: usize) {
     .await;
 }
 
-/// Answers each datagram to port 80 of `container` with `name`.
+/// Answers each datagram to port 80 of `container` with its own bytes, followed by `name`.
 fn serve_udp(container: &Netns, name: &'static str) {
     let socket = container.run(|| UdpSocket::bind("0.0.0.0:80").unwrap()).unwrap();
     std::thread::spawn(move || {
-        while let Ok((_, from)) = socket.recv_from(&mut [0; 100]) {
-            let _ = socket.send_to(name.as_bytes(), from);
+        let mut request = [0; 100];
+        while let Ok((length, from)) = socket.recv_from(&mut request) {
+            let _ = socket.send_to(&[&request[..length], name.as_bytes()].concat(), from);
         }
     });
 }
@@ -189,13 +190,17 @@ fn serve_udp(container: &Netns, name: &'static str) {
 /// Sends datagrams until a task answers; returns its name and how long that took.
 fn answering_task(socket: &UdpSocket) -> (String, Duration) {
     let begun = Instant::now();
+    // Tells the response from late ones to the retransmissions of an earlier call.
+    let request = format!("{begun:?}");
     socket.set_read_timeout(Some(Duration::from_millis(50))).unwrap();
     while begun.elapsed() < Duration::from_secs(10) {
         // This may fail, if the previous task has refused.
-        let _ = socket.send(b"who?");
+        let _ = socket.send(request.as_bytes());
         let mut buffer = [0; 100];
-        if let Ok(length) = socket.recv(&mut buffer) {
-            return (String::from_utf8(buffer[..length].to_vec()).unwrap(), begun.elapsed());
+        while let Ok(length) = socket.recv(&mut buffer) {
+            if let Some(name) = buffer[..length].strip_prefix(request.as_bytes()) {
+                return (String::from_utf8(name.to_vec()).unwrap(), begun.elapsed());
+            }
         }
     }
     panic!("nobody answers");

@@ -9,9 +9,8 @@ use rswarm_containers::image::Store;
 use rswarm_containers::rfc3339::{nanos, stamp};
 use rswarm_containers::wall_clock;
 use rswarm_control::ids::TaskId;
-use rswarm_netoverlay::Overlay;
-use rswarm_netoverlay::ingress::PortState;
 use rswarm_netoverlay::peer::PeerStatus;
+use rswarm_netoverlay::{Overlay, ProblemKind};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::enter_input::What as Input;
 use rswarm_proto::v1::enter_open::Door;
@@ -183,16 +182,12 @@ impl pb::agent_server::Agent for NodeApi {
         let at = wall_clock::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let (at_ms, restarts) = (at.as_millis() as u64, status.restarts);
         let peers = peers.collect();
-        let closed = status.ports.into_values().filter_map(|state| match state {
-            PortState::Failed(why) => Some(why),
-            PortState::Open => None,
-        });
-        let dropped = status.uplink_dropped_by.iter().map(|chain| {
-            format!(
-                "containers do not reach the world: {chain} drops what it does not know\nhelp: accept what comes from and goes to links named `ru*` there"
-            )
-        });
-        let troubles = closed.chain(dropped).collect();
+        // The leader judges the paths and the restarts from the figures.
+        let is_local =
+            |kind: &ProblemKind| kind.peer().is_none() && *kind != ProblemKind::DataThreadRestarted;
+        let problems = self.overlay.problems().await.into_iter().filter(|problem| is_local(&problem.kind));
+        let troubles =
+            problems.map(|problem| format!("{}\nhelp: {}", problem.message, problem.fix)).collect();
         Ok(Response::new(pb::PeersAnswer { at_ms, peers, restarts, troubles }))
     }
 

@@ -7,6 +7,7 @@ use crate::clock;
 use crate::rpc::dial::Dialer;
 use futures_util::future::join_all;
 use rswarm_control::model::{Node, NodeStatus};
+use rswarm_netoverlay::peer::SUSPECT_AFTER;
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -123,7 +124,7 @@ fn restart_trouble(restarts: u64) -> String {
     match restarts {
         0 => String::new(),
         _ => format!(
-            "its overlay broke off and began anew {restarts} times since the daemon's start, at which connections to published ports were lost\nhelp: the daemon's log there says over what (`broken off`); please report it"
+            "its overlay's data thread has failed and restarted {restarts} times, which reset connections to published ports\nhelp: report this bug with the daemon's log: `journalctl -u rswarm -g 'data thread'`"
         ),
     }
 }
@@ -165,12 +166,22 @@ fn pair_trouble(peer: &pb::OverlayPeer, answers: bool, mtu: u32) -> String {
     }
     if !peer.connected || peer.suspect || (peer.asked > 0 && peer.answered == 0) {
         let silent = peer.silent_ms;
-        return if answers {
-            format!(
-                "no packet comes from UDP {addr} for {silent} ms, though the node answers the managers by TCP\nhelp: let UDP to {addr} and back through every firewall on the way"
-            )
-        } else {
-            format!("silent for {silent} ms, and does not answer the managers either: it is down, or cut off")
+        if !answers {
+            return format!(
+                "silent for {silent} ms, and does not answer the managers either: it is down, or cut off"
+            );
+        }
+        // Packets that have just arrived rule out a firewall that blocks both directions.
+        return match (u128::from(silent) < SUSPECT_AFTER.as_millis(), peer.connected) {
+            (true, false) => format!(
+                "there is no overlay connection to {addr}, and no sign of a blocked path\nhelp: the nodes may be reconnecting; if this lasts, restart the daemon on this node and upgrade it"
+            ),
+            (true, true) => format!(
+                "packets arrive from UDP {addr}, but it acknowledges none\nhelp: allow UDP to {addr} in every firewall on the way; `rswarm status` shows the command if it is a node's own"
+            ),
+            (false, _) => format!(
+                "no packet comes from UDP {addr} for {silent} ms, though the node answers the managers by TCP\nhelp: let UDP to {addr} and back through every firewall on the way; `rswarm status` shows the command if it is a node's own"
+            ),
         };
     }
     let mut troubles = Vec::new();
@@ -221,7 +232,11 @@ mod tests {
             pair_trouble(&peer, answers, 1400)
         };
         assert_eq!(told(|_| {}, true), "");
-        assert!(told(|peer| peer.answered = 0, true).contains("let UDP to 192.0.2.1:2377"));
+        let silent = told(|peer| (peer.answered, peer.silent_ms) = (0, 900), true);
+        assert!(silent.contains("let UDP to 192.0.2.1:2377"), "{silent}");
+        assert!(told(|peer| peer.answered = 0, true).contains("it acknowledges none"));
+        let unconnected = told(|peer| (peer.connected, peer.silent_ms) = (false, 26), true);
+        assert!(unconnected.contains("no overlay connection") && !unconnected.contains("firewall"));
         assert!(told(|peer| peer.connected = false, false).contains("it is down, or cut off"));
         assert!(told(|peer| peer.packet_max = 1162, true).contains("--mtu 1162"));
         assert!(told(|peer| peer.packets_lost = 11, true).starts_with("packets are lost: 11 of 110"));

@@ -1,0 +1,120 @@
+//! Predicts whether the host's nftables rules stop a packet, by interpreting them as the kernel would.
+//!
+//! A chain's policy alone does not tell: firewalld accepts by policy and ends in a reject rule. Whatever cannot be
+//! decided (an unknown address, a rate limit, an unfamiliar expression) is followed both ways, so a packet is only
+//! reported as blocked if no path accepts it.
+
+use std::collections::BTreeMap;
+
+use self::rule::Match;
+pub use self::{
+    packet::{Interface, Packet},
+    rule::{Comparison, Element, Expression, Load, Set, Verdict},
+};
+
+mod packet;
+mod rule;
+mod xtables;
+
+/// The number of the input hook.
+pub const INPUT: u32 = 1;
+/// The number of the forward hook.
+pub const FORWARD: u32 = 2;
+
+/// An nftables table.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Table {
+    /// `inet`, `ip` or `ip6`.
+    pub family: String,
+    /// Its name.
+    pub name: String,
+    /// Its chains by name.
+    pub chains: BTreeMap<String, Chain>,
+    /// Its sets and maps by name. One that is missing here may contain anything.
+    pub sets: BTreeMap<String, Set>,
+}
+
+/// A chain of rules.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Chain {
+    /// The hook of a base chain.
+    pub hook: Option<u32>,
+    /// Whether it is a NAT chain.
+    pub is_nat: bool,
+    /// Whether its policy is to drop.
+    pub drops: bool,
+    /// Its rules in order.
+    pub rules: Vec<Vec<Expression>>,
+}
+
+/// The first base chain at `hook` that certainly stops `packet`, with its table.
+pub fn blocking_chain<'a>(tables: &'a [Table], hook: u32, packet: &Packet) -> Option<(&'a Table, &'a str)> {
+    let family = if packet.is_ipv6 { "ip6" } else { "ip" };
+    tables.iter().filter(|table| table.family == "inet" || table.family == family).find_map(|table| {
+        let mut walk = Walk { table, packet, visited: BTreeMap::new() };
+        let mut base = table.chains.iter().filter(|(_, chain)| chain.hook == Some(hook) && !chain.is_nat);
+        let (name, _) = base.find(|(name, chain)| {
+            let outcome = walk.chain(name);
+            !outcome.may_accept && (chain.drops || !outcome.may_return)
+        })?;
+        Some((table, name.as_str()))
+    })
+}
+
+/// The possible results of a chain, other than a drop.
+#[derive(Debug, Clone, Copy, Default)]
+struct Outcome {
+    may_accept: bool,
+    may_return: bool,
+}
+
+struct Walk<'a> {
+    table: &'a Table,
+    packet: &'a Packet,
+    visited: BTreeMap<&'a str, Outcome>,
+}
+
+impl<'a> Walk<'a> {
+    fn chain(&mut self, name: &'a str) -> Outcome {
+        const UNKNOWN: Outcome = Outcome { may_accept: true, may_return: true };
+        if let Some(outcome) = self.visited.get(name) {
+            return *outcome;
+        }
+        // A listing that was taken during a change may lack chains, or contain a loop.
+        let Some(chain) = self.table.chains.get(name) else { return UNKNOWN };
+        self.visited.insert(name, UNKNOWN);
+        let mut outcome = Outcome::default();
+        let falls_through = chain.rules.iter().all(|rule| {
+            let (matched, verdicts) = rule::evaluate(rule, self.packet, &self.table.sets);
+            let mut continues = matched != Match::Yes || verdicts.is_empty();
+            for verdict in verdicts {
+                continues |= self.follow(verdict, &mut outcome);
+            }
+            continues
+        });
+        outcome.may_return |= falls_through;
+        self.visited.insert(name, outcome);
+        outcome
+    }
+
+    /// Adds the effect of a verdict to `outcome`; `true` if the packet may reach the next rule.
+    fn follow(&mut self, verdict: &'a Verdict, outcome: &mut Outcome) -> bool {
+        match verdict {
+            Verdict::Continue => return true,
+            Verdict::Drop => {}
+            Verdict::Accept => outcome.may_accept = true,
+            Verdict::Return => outcome.may_return = true,
+            Verdict::Jump(target) => {
+                let inner = self.chain(target);
+                outcome.may_accept |= inner.may_accept;
+                return inner.may_return;
+            }
+            Verdict::Goto(target) => {
+                let inner = self.chain(target);
+                outcome.may_accept |= inner.may_accept;
+                outcome.may_return |= inner.may_return;
+            }
+        }
+        false
+    }
+}

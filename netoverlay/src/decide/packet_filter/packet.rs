@@ -1,0 +1,107 @@
+//! A hypothetical packet, and the values that nftables expressions load from it.
+
+use std::net::IpAddr;
+
+use super::Load;
+use crate::table::Protocol;
+
+/// An ephemeral port, for the client's end.
+pub(super) const SOURCE_PORT: u16 = 49_999;
+pub(super) const SYN: u8 = 0x02;
+const ACK: u8 = 0x10;
+
+/// A network interface.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Interface {
+    /// Its index.
+    pub index: u32,
+    /// Its name.
+    pub name: String,
+}
+
+/// A packet whose fate is to be predicted.
+#[derive(Debug, Clone)]
+pub struct Packet {
+    /// Its address family.
+    pub is_ipv6: bool,
+    /// Where it arrives.
+    pub input: Interface,
+    /// Where it leaves, if it is forwarded.
+    pub output: Option<Interface>,
+    /// Its source; `None` stands for any.
+    pub source: Option<IpAddr>,
+    /// Its destination; `None` stands for any.
+    pub destination: Option<IpAddr>,
+    /// Its protocol.
+    pub protocol: Protocol,
+    /// Its destination port.
+    pub port: u16,
+    /// Whether it belongs to an established connection; otherwise it opens one.
+    pub is_reply: bool,
+}
+
+impl Packet {
+    /// The bit of its conntrack state.
+    pub(super) fn state(&self) -> u32 {
+        if self.is_reply { 1 << 1 } else { 1 << 3 }
+    }
+
+    pub(super) fn tcp_flags(&self) -> u8 {
+        if self.is_reply { ACK } else { SYN }
+    }
+
+    /// The bytes that `load` yields, if known. Keys are numbered as in `linux/netfilter/nf_tables.h`.
+    pub(super) fn load(&self, load: Load) -> Option<Vec<u8>> {
+        let protocol = if self.protocol == Protocol::Tcp { 6 } else { 17 };
+        let name = |interface: Option<&Interface>| {
+            let mut name = interface.map_or(Vec::new(), |interface| interface.name.clone().into_bytes());
+            name.resize(16, 0);
+            name
+        };
+        Some(match load {
+            Load::Meta(4) => self.input.index.to_ne_bytes().into(),
+            Load::Meta(5) => self.output.as_ref().map_or(0, |output| output.index).to_ne_bytes().into(),
+            Load::Meta(6) => name(Some(&self.input)),
+            Load::Meta(7) => name(self.output.as_ref()),
+            Load::Meta(15) => vec![if self.is_ipv6 { 10 } else { 2 }],
+            Load::Meta(16) => vec![protocol],
+            // The packet type: unicast to this host.
+            Load::Meta(19) => vec![0],
+            Load::Conntrack(0) => self.state().to_ne_bytes().into(),
+            // The status bits of a connection that is new, and not translated.
+            Load::Conntrack(2) if !self.is_reply => vec![0; 4],
+            Load::Payload { base, offset, length } => {
+                let header = self.header(base, protocol);
+                header.get(offset..offset.checked_add(length)?)?.iter().copied().collect::<Option<_>>()?
+            }
+            Load::Meta(_) | Load::Conntrack(_) => return None,
+        })
+    }
+
+    /// The known bytes of the network (1) or transport (2) header.
+    fn header(&self, base: u32, protocol: u8) -> [Option<u8>; 40] {
+        let mut header = [None; 40];
+        let mut put = |offset: usize, bytes: &[u8]| {
+            header[offset..].iter_mut().zip(bytes).for_each(|(slot, byte)| *slot = Some(*byte));
+        };
+        let octets = |address: Option<IpAddr>| match address {
+            Some(IpAddr::V4(address)) => address.octets().to_vec(),
+            Some(IpAddr::V6(address)) => address.octets().to_vec(),
+            None => Vec::new(),
+        };
+        if base == 1 {
+            let [protocol_at, source_at, destination_at] =
+                if self.is_ipv6 { [6, 8, 24] } else { [9, 12, 16] };
+            put(protocol_at, &[protocol]);
+            put(source_at, &octets(self.source));
+            put(destination_at, &octets(self.destination));
+        } else if base == 2 {
+            put(0, &SOURCE_PORT.to_be_bytes());
+            put(2, &self.port.to_be_bytes());
+            if self.protocol == Protocol::Tcp {
+                put(13, &[self.tcp_flags()]);
+            }
+        }
+        header
+    }
+}

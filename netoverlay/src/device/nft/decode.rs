@@ -1,0 +1,184 @@
+//! Reads the rules that any program has installed, for [`packet_filter`](crate::decide::packet_filter). Attributes
+//! are numbered as in the kernel's header `linux/netfilter/nf_tables.h`.
+
+use super::{
+    Family, Nft,
+    encode::{
+        CHAIN_HOOK, CHAIN_NAME, CHAIN_POLICY, CHAIN_TABLE, CHAIN_TYPE, ELEMENTS_LIST, GET_CHAIN, GET_RULE,
+        GET_SET, GET_TABLE, HOOK_NUMBER, RULE_CHAIN, RULE_EXPRESSIONS, RULE_TABLE, SET_FLAGS, SET_NAME,
+        SET_TABLE, TABLE_NAME,
+    },
+    kernel::{elements_request, request},
+};
+use crate::{
+    decide::packet_filter::{Chain, Comparison, Element, Expression, Load, Set, Table, Verdict},
+    device::{
+        Result,
+        netlink::{attribute, attributes, number, text},
+    },
+};
+
+/// Larger sets, such as block lists, are treated as unknown.
+const ELEMENTS_MAX: usize = 4096;
+const TABLE_FLAGS: u16 = 2;
+const TABLE_DORMANT: u32 = 1;
+const SET_INTERVAL: u32 = 4;
+const FAMILIES: [Family; 3] = [Family::Inet, Family::Ip, Family::Ip6];
+
+impl Nft {
+    /// All active tables with their chains and rules, but without their sets.
+    pub fn rules(&self) -> Result<Vec<Table>> {
+        let mut all = Vec::new();
+        for family in FAMILIES {
+            let mut tables: Vec<Table> = Vec::new();
+            self.socket.dump(&request(GET_TABLE, family, "list tables"), |found| {
+                if number_of(found, TABLE_FLAGS).unwrap_or(0) & TABLE_DORMANT == 0 {
+                    let name = text_of(found, TABLE_NAME);
+                    tables.push(Table { family: family.to_string(), name, ..Table::default() });
+                }
+            })?;
+            self.socket.dump(&request(GET_CHAIN, family, "list chains"), |found| {
+                let chain = Chain {
+                    hook: attribute(found, CHAIN_HOOK).and_then(|hook| number_of(hook, HOOK_NUMBER)),
+                    is_nat: text_of(found, CHAIN_TYPE) == "nat",
+                    drops: number_of(found, CHAIN_POLICY) == Some(0),
+                    rules: Vec::new(),
+                };
+                let table = text_of(found, CHAIN_TABLE);
+                if let Some(table) = tables.iter_mut().find(|other| other.name == table) {
+                    table.chains.insert(text_of(found, CHAIN_NAME), chain);
+                }
+            })?;
+            self.socket.dump(&request(GET_RULE, family, "list rules"), |found| {
+                let table = text_of(found, RULE_TABLE);
+                let table = tables.iter_mut().find(|other| other.name == table);
+                if let Some(chain) = table.and_then(|table| table.chains.get_mut(&text_of(found, RULE_CHAIN)))
+                {
+                    chain.rules.push(rule(attribute(found, RULE_EXPRESSIONS).unwrap_or_default()));
+                }
+            })?;
+            all.extend(tables);
+        }
+        Ok(all)
+    }
+
+    /// Adds their sets to `tables`, as far as these can be interpreted.
+    pub fn read_sets(&self, tables: &mut [Table]) -> Result<()> {
+        for family in FAMILIES {
+            let mut listed = Vec::new();
+            self.socket.dump(&request(GET_SET, family, "list sets"), |found| {
+                listed.push((
+                    text_of(found, SET_TABLE),
+                    text_of(found, SET_NAME),
+                    number_of(found, SET_FLAGS),
+                ));
+            })?;
+            for (table, name, flags) in listed {
+                let is_its = |other: &&mut Table| other.name == table && other.family == family.to_string();
+                let Some(owner) = tables.iter_mut().find(is_its) else { continue };
+                let mut set =
+                    Set { has_intervals: flags.unwrap_or(0) & SET_INTERVAL != 0, elements: Vec::new() };
+                let mut is_complete = true;
+                let dumped = self.socket.dump(&elements_request(family, &table, &name), |found| {
+                    for (_, found) in attributes(attribute(found, ELEMENTS_LIST).unwrap_or_default()) {
+                        match element(found).filter(|_| set.elements.len() < ELEMENTS_MAX) {
+                            Some(element) => set.elements.push(element),
+                            None => is_complete = false,
+                        }
+                    }
+                });
+                // The set may have been deleted since it was listed.
+                if dumped.is_ok() && is_complete {
+                    owner.sets.insert(name, set);
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn rule(expressions: &[u8]) -> Vec<Expression> {
+    let decoded = attributes(expressions).filter_map(|(_, item)| {
+        let (name, data) = (text_of(item, 1), attribute(item, 2).unwrap_or_default());
+        let has_no_effect = matches!(name.as_str(), "counter" | "log")
+            || (name == "target" && matches!(text_of(data, 1).as_str(), "LOG" | "NFLOG" | "TCPMSS" | "MARK"));
+        (!has_no_effect).then(|| expression(&name, data).unwrap_or(Expression::Unknown))
+    });
+    decoded.collect()
+}
+
+fn expression(name: &str, data: &[u8]) -> Option<Expression> {
+    let int = |kind| number_of(data, kind);
+    let value = |kind| Some(attribute(attribute(data, kind)?, 1)?.to_vec());
+    // Registers 1 to 4 have 16 bytes, and overlay those from 8 on, which have 4.
+    let register =
+        |kind| int(kind).map(|number| number as usize).map(|n| if n < 8 { n * 16 } else { (n - 4) * 4 });
+    Some(match name {
+        "meta" => Expression::Load { register: register(1)?, load: Load::Meta(int(2)?) },
+        "ct" => Expression::Load { register: register(1)?, load: Load::Conntrack(int(2)?) },
+        "payload" => {
+            let load = Load::Payload { base: int(2)?, offset: int(3)? as usize, length: int(4)? as usize };
+            Expression::Load { register: register(1)?, load }
+        }
+        "cmp" => {
+            use Comparison::{Equal, Greater, GreaterOrEqual, Less, LessOrEqual, NotEqual};
+            let comparison =
+                *[Equal, NotEqual, Less, LessOrEqual, Greater, GreaterOrEqual].get(int(2)? as usize)?;
+            Expression::Compare { register: register(1)?, comparison, value: value(3)? }
+        }
+        "range" => Expression::Range {
+            register: register(1)?,
+            negate: int(2)? != 0,
+            first: value(3)?,
+            last: value(4)?,
+        },
+        "bitwise" => {
+            Expression::Bitwise { from: register(1)?, to: register(2)?, mask: value(4)?, xor: value(5)? }
+        }
+        "lookup" if int(3).unwrap_or(0) == 0 => Expression::Lookup {
+            register: register(2)?,
+            set: text_of(data, 1),
+            negate: int(5).unwrap_or(0) & 1 != 0,
+            is_verdict_map: int(3).is_some(),
+        },
+        "match" => Expression::Xtables {
+            name: text_of(data, 1),
+            revision: int(2)?,
+            info: attribute(data, 3)?.to_vec(),
+        },
+        "immediate" => Expression::Verdict(verdict(attribute(data, 2)?)?),
+        "reject" => Expression::Verdict(Verdict::Drop),
+        "target" if text_of(data, 1) == "REJECT" => Expression::Verdict(Verdict::Drop),
+        // Another program or an unknown extension decides.
+        "queue" | "target" | "synproxy" => Expression::Verdict(Verdict::Accept),
+        _ => return None,
+    })
+}
+
+fn verdict(data: &[u8]) -> Option<Verdict> {
+    let verdict = attribute(data, 2)?;
+    Some(match number_of(verdict, 1)? as i32 {
+        0 => Verdict::Drop,
+        -1 | -2 => Verdict::Continue,
+        -3 => Verdict::Jump(text_of(verdict, 2)),
+        -4 => Verdict::Goto(text_of(verdict, 2)),
+        -5 => Verdict::Return,
+        _ => Verdict::Accept,
+    })
+}
+
+/// `None` for a catch-all element, which has no key, and for a range of concatenated keys.
+fn element(found: &[u8]) -> Option<Element> {
+    const KEY_END: u16 = 10;
+    let key = attribute(attribute(found, 1)?, 1).filter(|_| attribute(found, KEY_END).is_none())?.to_vec();
+    let ends_interval = number_of(found, 3).unwrap_or(0) & 1 != 0;
+    Some(Element { key, ends_interval, verdict: attribute(found, 2).and_then(verdict) })
+}
+
+fn text_of(bytes: &[u8], kind: u16) -> String {
+    attribute(bytes, kind).map(text).unwrap_or_default()
+}
+
+fn number_of(bytes: &[u8], kind: u16) -> Option<u32> {
+    attribute(bytes, kind).map(number)
+}

@@ -1,0 +1,98 @@
+//! Finds the kernel features that are missing, by using each one in a scratch namespace. That also works where they
+//! are built in, and loads them where they are modules.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use super::blocking;
+use crate::device::{
+    Result, chain,
+    conntrack::Conntrack,
+    link::Links,
+    netns::Netns,
+    nft::{
+        Base, Chain, ChainKind, Family, Field, Hook, Nft, Pick, Refusal, Rule, Ruleset, Statement, Table,
+        Target, Value, ct,
+    },
+    tun,
+};
+
+/// A kernel feature that does not work on this host.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MissingFeature {
+    /// The module that provides it.
+    pub module: &'static str,
+    /// Its use in rswarm.
+    pub purpose: &'static str,
+    /// Whether container networks cannot work without it.
+    pub required: bool,
+    /// The kernel's error.
+    pub error: String,
+}
+
+impl MissingFeature {
+    /// How to get the feature.
+    pub fn fix(&self) -> String {
+        format!(
+            "run `modprobe {}`; if that fails, reboot into the installed kernel or install its extra modules",
+            self.module
+        )
+    }
+}
+
+/// The features that do not work. Fails if not even a network namespace can be created.
+pub async fn missing_features() -> Result<Vec<MissingFeature>> {
+    let scratch = Netns::anonymous()?;
+    let links = Links::open(&scratch)?;
+    let mut results = vec![
+        ("veth", "container interfaces", true, links.create_veth("veth0", 1500, "veth1", &scratch).await),
+        ("bridge", "benchmarks", false, links.ensure_bridge("bridge0").await),
+    ];
+    results.extend(blocking(&scratch, |scratch| Ok(try_devices_and_rules(scratch))).await?);
+    let missing = results.into_iter().filter_map(|(module, purpose, required, result)| {
+        Some(MissingFeature { module, purpose, required, error: chain(&result.err()?) })
+    });
+    Ok(missing.collect())
+}
+
+type Attempt = (&'static str, &'static str, bool, Result<()>);
+
+fn try_devices_and_rules(scratch: &Netns) -> Vec<Attempt> {
+    let options = tun::Options { persist: false, ..tun::Options::default() };
+    let conntrack = Conntrack::open(scratch).and_then(|conntrack| conntrack.list());
+    let mut attempts = vec![
+        ("tun", "traffic between nodes", true, tun::open(scratch, "tun0", options).map(drop)),
+        ("nf_conntrack_netlink", "connection draining", true, conntrack.map(drop)),
+    ];
+    let nft = match Nft::open(scratch).and_then(|nft| nft.tables().map(|_| nft)) {
+        Ok(nft) => nft,
+        Err(error) => {
+            attempts.push(("nf_tables", "all packet filtering", true, Err(error)));
+            return attempts;
+        }
+    };
+    let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
+    let balance = |pick| Statement::Dnat(Target::Of(pick, vec![address]));
+    let (filter, nat) = ((ChainKind::Filter, Hook::Prerouting), (ChainKind::Nat, Hook::Prerouting));
+    let rules = [
+        ("nft_ct", "connection tracking", true, filter, Statement::AnyOf(Field::CtState, ct::NEW)),
+        (
+            "nft_socket",
+            "published ports",
+            true,
+            filter,
+            Statement::Is(Field::SocketTransparent, Value::Byte(1)),
+        ),
+        ("nft_reject_ipv4", "allow lists", true, filter, Statement::Reject(Refusal::PortUnreachable)),
+        ("nft_nat", "virtual IPs and DNS", true, nat, Statement::Dnat(Target::One(address, None))),
+        ("nft_numgen", "load balancing", true, nat, balance(Pick::RoundRobin)),
+        ("nft_hash", "client affinity", false, nat, balance(Pick::BySource)),
+        ("nft_redir", "port redirection", false, nat, Statement::Redirect(1)),
+        ("nft_masq", "egress", true, (ChainKind::Nat, Hook::Postrouting), Statement::Masquerade),
+    ];
+    for (module, purpose, required, (kind, hook), statement) in rules {
+        let mut table = Table::new(Family::Ip, module);
+        table.chains.push(Chain::base("probe", Base::new(kind, hook, 0), vec![Rule(vec![statement])]));
+        attempts.push((module, purpose, required, nft.replace(&Ruleset { tables: vec![table] })));
+    }
+    attempts
+}

@@ -1,0 +1,256 @@
+//! Which firewall the host runs, what it blocks, and the command that changes that.
+
+use std::{fmt, net::IpAddr};
+
+use super::{
+    blocking,
+    exceptions::{has_legacy_filter, iptables_rules},
+    interfaces::{self, Interface},
+};
+use crate::{
+    decide::packet_filter::{self, FORWARD, INPUT, Packet, Table},
+    device::{
+        Result,
+        link::{Links, outward},
+        netns::Netns,
+        nft::Nft,
+    },
+    network::uplink::{HOST_PREFIX, POOL, POOL_PREFIX_LEN},
+    table::Protocol,
+};
+
+/// A program that manages packet filter rules.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[allow(missing_docs)]
+pub enum FirewallKind {
+    Firewalld,
+    Ufw,
+    Docker,
+    Iptables,
+    /// Its rules are not visible through nftables, so they are not evaluated.
+    IptablesLegacy,
+    Nftables,
+}
+
+impl fmt::Display for FirewallKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Firewalld => "firewalld",
+            Self::Ufw => "ufw",
+            Self::Docker => "Docker",
+            Self::Iptables => "iptables",
+            Self::IptablesLegacy => "iptables-legacy",
+            Self::Nftables => "nftables",
+        })
+    }
+}
+
+/// Traffic that the host's firewall certainly stops.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Blocked {
+    /// The firewall, or the chain.
+    pub by: String,
+    /// The shell command that allows the traffic.
+    pub fix: String,
+}
+
+/// The host's packet filter at one moment.
+#[derive(Debug, Clone, Default)]
+pub struct Firewall {
+    tables: Vec<Table>,
+    interfaces: Vec<Interface>,
+    /// The source addresses of the default routes.
+    outward: Vec<IpAddr>,
+    has_legacy: bool,
+}
+
+impl Firewall {
+    /// Reads the rules of the calling thread's namespace.
+    pub async fn inspect() -> Result<Self> {
+        Self::of(&Netns::current()?).await
+    }
+
+    /// Reads the rules of `host`.
+    pub async fn of(host: &Netns) -> Result<Self> {
+        let interfaces = interfaces::list(&Links::open(host)?).await?;
+        blocking(host, |host| {
+            let nft = Nft::open(host)?;
+            let mut tables = nft.rules()?;
+            tables.retain(|table| !table.name.starts_with("rswarm"));
+            nft.read_sets(&mut tables)?;
+            let outward = [true, false].into_iter().flat_map(outward).collect();
+            Ok(Self { tables, interfaces, outward, has_legacy: has_legacy_filter() })
+        })
+        .await
+    }
+
+    /// The programs whose rules filter incoming or forwarded packets.
+    pub fn kinds(&self) -> Vec<FirewallKind> {
+        let mut kinds = Vec::new();
+        for table in &self.tables {
+            let has_docker = table.name.starts_with("docker") || table.chains.contains_key("DOCKER-USER");
+            kinds.extend(has_docker.then_some(FirewallKind::Docker));
+            for (name, chain) in &table.chains {
+                let filters = !chain.is_nat && (chain.drops || !chain.rules.is_empty());
+                if filters && (chain.hook == Some(INPUT) || (chain.hook == Some(FORWARD) && !has_docker)) {
+                    kinds.push(kind_of(table, name));
+                }
+            }
+        }
+        kinds.extend(self.has_legacy.then_some(FirewallKind::IptablesLegacy));
+        kinds.sort_unstable();
+        kinds.dedup();
+        kinds
+    }
+
+    /// Whether new connections to a port of the host are blocked. `local` is the address that clients connect to; if
+    /// it is `None` or on no interface (as behind NAT), the port must be blocked on every external interface. `from`
+    /// is the client; if it is `None`, the port must be blocked for every client.
+    pub fn blocks_port(
+        &self,
+        protocol: Protocol,
+        port: u16,
+        local: Option<IpAddr>,
+        from: Option<IpAddr>,
+    ) -> Option<Blocked> {
+        let is_ipv6 = from.or(local).map_or(self.external(false).is_empty(), |address| address.is_ipv6());
+        let holder = local.filter(|local| local.is_ipv6() == is_ipv6).and_then(|local| {
+            self.interfaces.iter().find(|interface| interface.has(local)).map(|interface| (interface, local))
+        });
+        let arrivals = holder.map_or_else(|| self.external(is_ipv6), |holder| vec![holder]);
+        let blocked = arrivals.into_iter().map(|(interface, address)| {
+            let (input, destination) = (identify(interface), Some(address));
+            let packet = Packet {
+                is_ipv6,
+                input,
+                output: None,
+                source: from,
+                destination,
+                protocol,
+                port,
+                is_reply: false,
+            };
+            packet_filter::blocking_chain(&self.tables, INPUT, &packet)
+        });
+        let (table, chain) = *blocked.collect::<Option<Vec<_>>>()?.first()?;
+        let fix = match kind_of(table, chain) {
+            FirewallKind::Firewalld => {
+                format!("firewall-cmd --permanent --add-port={port}/{protocol} && firewall-cmd --reload")
+            }
+            FirewallKind::Ufw => format!("ufw allow {port}/{protocol}"),
+            FirewallKind::Iptables => {
+                let program = if is_ipv6 { "ip6tables" } else { "iptables" };
+                format!("{program} -I INPUT -p {protocol} --dport {port} -j ACCEPT")
+            }
+            _ => format!(
+                "nft insert rule {} {} {chain} {protocol} dport {port} accept",
+                table.family, table.name
+            ),
+        };
+        Some(Blocked { by: describe(table, chain), fix })
+    }
+
+    /// Whether containers' connections to `destination` (`None`: to anywhere), or the replies, are blocked on every
+    /// external interface. `None` also while the host has no uplink.
+    pub fn blocks_egress(
+        &self,
+        protocol: Protocol,
+        port: u16,
+        destination: Option<IpAddr>,
+    ) -> Option<Blocked> {
+        let uplink = identify(self.interfaces.iter().find(|interface| interface.is_uplink())?);
+        let container = Some(IpAddr::V4((u32::from(POOL) + 1).into()));
+        let blocked = self.external(false).into_iter().map(|(interface, _)| {
+            let request = Packet {
+                is_ipv6: false,
+                input: uplink.clone(),
+                output: Some(identify(interface)),
+                source: container,
+                destination,
+                protocol,
+                port,
+                is_reply: false,
+            };
+            let reply = Packet {
+                input: identify(interface),
+                output: Some(uplink.clone()),
+                source: destination,
+                destination: container,
+                is_reply: true,
+                ..request.clone()
+            };
+            [request, reply]
+                .iter()
+                .find_map(|packet| packet_filter::blocking_chain(&self.tables, FORWARD, packet))
+        });
+        let (table, chain) = *blocked.collect::<Option<Vec<_>>>()?.first()?;
+        let fix = match kind_of(table, chain) {
+            FirewallKind::Firewalld => {
+                format!("firewall-cmd --zone=trusted --change-interface={HOST_PREFIX}+")
+            }
+            FirewallKind::Ufw => format!("ufw route prepend allow in on {HOST_PREFIX}+"),
+            FirewallKind::Iptables => iptables_egress_fix("iptables"),
+            _ => {
+                let insert = format!("nft insert rule {} {} {chain}", table.family, table.name);
+                format!(
+                    "{insert} 'iifname \"{HOST_PREFIX}*\" ip saddr {POOL}/{POOL_PREFIX_LEN} accept' && \
+                     {insert} 'oifname \"{HOST_PREFIX}*\" ct state established,related accept'"
+                )
+            }
+        };
+        Some(Blocked { by: describe(table, chain), fix })
+    }
+
+    /// Whether the rules of `iptables-legacy` are in use, whose changes the kernel does not announce.
+    pub(super) fn has_legacy(&self) -> bool {
+        self.has_legacy
+    }
+
+    /// The interfaces on which other machines reach the host, each with one address of the family. A bridge without
+    /// the default route leads to local containers or virtual machines.
+    fn external(&self, is_ipv6: bool) -> Vec<(&Interface, IpAddr)> {
+        let is_usable = |address: &IpAddr| match address {
+            IpAddr::V4(address) => !is_ipv6 && !address.is_loopback(),
+            IpAddr::V6(address) => is_ipv6 && !address.is_loopback() && !address.is_unicast_link_local(),
+        };
+        let external = self.interfaces.iter().filter(|interface| {
+            let is_outward = self.outward.iter().any(|address| interface.has(*address));
+            interface.link.name != "lo"
+                && !interface.is_uplink()
+                && (interface.link.kind != "bridge" || is_outward)
+        });
+        external
+            .filter_map(|interface| {
+                Some((interface, interface.addresses.iter().map(|its| its.0).find(is_usable)?))
+            })
+            .collect()
+    }
+}
+
+/// The commands that accept containers' traffic ahead of all other iptables rules.
+pub(super) fn iptables_egress_fix(program: &str) -> String {
+    // Without the comment, which marks the rules that the daemon may move.
+    iptables_rules().map(|rule| format!("{program} -I FORWARD {rule} -j ACCEPT")).join(" && ")
+}
+
+fn kind_of(table: &Table, chain: &str) -> FirewallKind {
+    let has_ufw = ["ufw-user-input", "ufw6-user-input"].iter().any(|name| table.chains.contains_key(*name));
+    match (table.name.as_str(), chain) {
+        ("firewalld", _) => FirewallKind::Firewalld,
+        ("filter", "INPUT" | "FORWARD") if has_ufw => FirewallKind::Ufw,
+        ("filter", "INPUT" | "FORWARD") if table.family != "inet" => FirewallKind::Iptables,
+        _ => FirewallKind::Nftables,
+    }
+}
+
+fn describe(table: &Table, chain: &str) -> String {
+    match kind_of(table, chain) {
+        FirewallKind::Iptables => format!("iptables chain {chain}"),
+        FirewallKind::Nftables => format!("nftables chain {chain} of table {} {}", table.family, table.name),
+        kind => kind.to_string(),
+    }
+}
+
+fn identify(interface: &Interface) -> packet_filter::Interface {
+    packet_filter::Interface { index: interface.link.index, name: interface.link.name.clone() }
+}

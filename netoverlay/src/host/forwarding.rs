@@ -1,0 +1,159 @@
+//! IP forwarding and masquerading for the uplinks, without making the host a router.
+//!
+//! The host-wide `net.ipv4.ip_forward` belongs to the administrator and to other programs. While it is off,
+//! forwarding is enabled per interface, and a filter drops new connections that would be forwarded from those
+//! interfaces. They are marked by the value 2, which the kernel treats like 1. When Docker, libvirt or a VPN turns
+//! the host-wide setting on, the kernel overwrites all marks with 1, and so the filter covers nothing any more.
+//!
+//! All functions block.
+
+use super::interfaces::Interface;
+use crate::{
+    decide::packet_filter,
+    device::{
+        Result,
+        netns::Netns,
+        nft::{
+            Base, Chain, ChainKind, Family, Field, Hook, Nft, Rule, Ruleset, Statement, Table, Value,
+            Verdict, ct, priority,
+        },
+    },
+    network::uplink::{POOL, POOL_PREFIX_LEN, masquerade},
+};
+
+const TABLE: &str = "rswarm";
+/// An empty table by which older versions recorded that they had turned the host-wide setting on.
+const INHERITED_TABLE: &str = "rswarm_forward_was_off";
+const HOST_WIDE: &str = "net/ipv4/ip_forward";
+const MARKED: &str = "2";
+
+/// Enables forwarding while there are uplinks, and undoes that when there are none. `inherited` remembers across a
+/// flush of the ruleset that an older version has turned the host-wide setting on.
+pub(super) fn sync(
+    host: &Netns,
+    nft: &Nft,
+    tables: &[packet_filter::Table],
+    interfaces: &[Interface],
+    inherited: &mut bool,
+) -> Result<()> {
+    let find = |name: &str| tables.iter().find(|table| table.family == "ip" && table.name == name);
+    let is_wanted = interfaces.iter().any(Interface::is_uplink);
+    let is_recorded = find(INHERITED_TABLE).is_some();
+    *inherited = (*inherited || is_recorded) && host.sysctl(HOST_WIDE)? != "0";
+    let has_guests = interfaces.iter().any(|interface| interface.is_external() && !is_physical(interface));
+    if *inherited && !has_guests {
+        *inherited = false;
+        if !has_foreign_nat(tables) {
+            host.set_sysctls(&[(HOST_WIDE, "0")])?;
+        }
+    }
+    *inherited &= is_wanted;
+    match (is_recorded, *inherited) {
+        (true, false) => nft.remove(Family::Ip, INHERITED_TABLE)?,
+        (false, true) => nft.replace(&Ruleset { tables: vec![Table::new(Family::Ip, INHERITED_TABLE)] })?,
+        _ => {}
+    }
+
+    let is_off = host.sysctl(HOST_WIDE)? == "0";
+    let mut marked = Vec::new();
+    for interface in interfaces {
+        let is_needed = is_wanted && is_off && (interface.is_external() || interface.is_uplink());
+        match unless_missing(host.sysctl(&setting(interface)))?.as_deref() {
+            Some(MARKED) if is_off => marked.push(interface),
+            // It was marked just when another program turned the host-wide setting on.
+            Some(MARKED) => drop(unless_missing(host.set_sysctls(&[(&setting(interface), "1")]))?),
+            Some("0") if is_needed => marked.push(interface),
+            _ => {}
+        }
+    }
+    // The filter is there before forwarding is enabled, and stays until it is disabled.
+    if is_wanted {
+        let guard = if *inherited { guard_physical(interfaces) } else { guard_marked(&marked) };
+        ensure(nft, table(guard), find(TABLE))?;
+    }
+    for interface in marked {
+        unless_missing(host.set_sysctls(&[(&setting(interface), if is_wanted { MARKED } else { "0" })]))?;
+    }
+    if !is_wanted && find(TABLE).is_some() {
+        nft.remove(Family::Ip, TABLE)?;
+    }
+    Ok(())
+}
+
+fn setting(interface: &Interface) -> String {
+    format!("net/ipv4/conf/{}/forwarding", interface.link.name)
+}
+
+/// An interface may disappear at any time.
+fn unless_missing<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if error.is_missing() => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Whether the interface leads to one of the host's networks, rather than to containers, virtual machines or a VPN.
+fn is_physical(interface: &Interface) -> bool {
+    matches!(interface.link.kind.as_str(), "" | "veth" | "vlan" | "bond" | "macvlan" | "ipvlan")
+}
+
+/// Whether another program translates addresses, which suggests that the host is meant to route.
+fn has_foreign_nat(tables: &[packet_filter::Table]) -> bool {
+    let foreign = tables.iter().filter(|table| table.name != TABLE);
+    foreign.flat_map(|table| table.chains.values()).any(|chain| chain.is_nat && !chain.rules.is_empty())
+}
+
+/// Drops what arrives on the interfaces that forward only for the sake of the uplinks.
+fn guard_marked(marked: &[&Interface]) -> Vec<Rule> {
+    let rule = |interface: &&Interface| {
+        let name = || Value::Link(interface.link.name.clone());
+        let mut rule = vec![Statement::Is(Field::InputLink, name())];
+        // With br_netfilter, frames between the ports of a bridge pass this hook too.
+        rule.extend((interface.link.kind == "bridge").then(|| Statement::IsNot(Field::OutputLink, name())));
+        rule.push(Statement::Verdict(Verdict::Drop));
+        Rule(rule)
+    };
+    marked.iter().filter(|interface| !interface.is_uplink()).map(rule).collect()
+}
+
+/// Drops what would pass from one physical interface to another. An older version has turned forwarding on for the
+/// whole host, and it has to stay on for the programs that have come to rely on it.
+fn guard_physical(interfaces: &[Interface]) -> Vec<Rule> {
+    let physical = interfaces.iter().filter(|interface| interface.is_external() && is_physical(interface));
+    let names: Vec<Value> = physical.map(|interface| Value::Link(interface.link.name.clone())).collect();
+    let pairs =
+        names.iter().flat_map(|from| names.iter().filter(move |to| *to != from).map(move |to| (from, to)));
+    let rule = |(from, to): (&Value, &Value)| {
+        Rule(vec![
+            Statement::Is(Field::InputLink, from.clone()),
+            Statement::Is(Field::OutputLink, to.clone()),
+            Statement::Verdict(Verdict::Drop),
+        ])
+    };
+    pairs.map(rule).collect()
+}
+
+fn table(mut guard: Vec<Rule>) -> Table {
+    let mut table = masquerade(TABLE, Statement::Within(Field::IpSource, POOL.into(), POOL_PREFIX_LEN));
+    if !guard.is_empty() {
+        let is_reply = Statement::AnyOf(Field::CtState, ct::ESTABLISHED | ct::RELATED);
+        guard.insert(0, Rule(vec![is_reply, Statement::Verdict(Verdict::Accept)]));
+        let base = Base::new(ChainKind::Filter, Hook::Forward, priority::FILTER);
+        table.chains.push(Chain::base("not_a_router", base, guard));
+    }
+    table
+}
+
+/// Installs the table unless it is there already. A flush of one table removes its rules but keeps its fingerprint.
+fn ensure(nft: &Nft, table: Table, present: Option<&packet_filter::Table>) -> Result<()> {
+    let has_rules = |chain: &Chain| {
+        present
+            .and_then(|table| table.chains.get(&chain.name))
+            .is_some_and(|its| its.rules.len() == chain.rules.len())
+    };
+    if table.chains.iter().all(has_rules) {
+        nft.ensure(&table).map(drop)
+    } else {
+        nft.replace(&Ruleset { tables: vec![table] })
+    }
+}

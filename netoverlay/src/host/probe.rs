@@ -1,0 +1,130 @@
+//! Tests egress with real packets: from a scratch namespace with an uplink like that of a container network, and
+//! from the host for comparison.
+
+use std::{
+    io,
+    net::{SocketAddr, TcpStream, UdpSocket},
+    sync::atomic::{AtomicU64, Ordering},
+    time::{Duration, Instant, SystemTime},
+};
+
+use super::{Blocked, Firewall, HostRules, blocking, firewall::iptables_egress_fix, interfaces};
+use crate::{
+    device::{Result, chain, link::Links, netns::Netns},
+    network::uplink::{POOL, POOL_PREFIX_LEN, Uplink},
+    table::Protocol,
+};
+
+const DNS_PORT: u16 = 53;
+/// A query for the root zone's name servers. Any response will do, even an error.
+const DNS_QUERY: [u8; 17] = [0x72, 0x73, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 2, 0, 1];
+const DNS_RETRY: Duration = Duration::from_millis(300);
+
+/// The result of an egress probe.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Egress {
+    /// Containers reach the target.
+    Reachable,
+    /// The host cannot reach the target either, so nothing is known about egress.
+    HostUnreachable {
+        /// The host's error.
+        error: String,
+    },
+    /// The host reaches the target, but containers do not.
+    ContainersBlocked {
+        /// The container's error.
+        error: String,
+        /// The firewall or chain that is responsible, if it was found.
+        by: Option<String>,
+        /// A shell command if `by` is known, otherwise advice.
+        fix: String,
+    },
+    /// Packets to this target would not take the path of egress.
+    Untestable {
+        /// Why not.
+        reason: &'static str,
+    },
+}
+
+/// Probes `target` with a DNS query if its port is 53, and otherwise with a TCP handshake. A target that refuses is
+/// reachable. The host's forwarding and firewall are set up as a daemon would, and restored afterwards, so the future
+/// should be run to completion.
+pub async fn probe_egress(target: SocketAddr, timeout: Duration) -> Result<Egress> {
+    let target = SocketAddr::new(target.ip().to_canonical(), target.port());
+    if target.is_ipv6() {
+        return Ok(Egress::Untestable { reason: "it is an IPv6 address, and container networks are IPv4" });
+    }
+    let host = Netns::current()?;
+    let is_own = interfaces::list(&Links::open(&host)?).await?.iter().any(|its| its.has(target.ip()));
+    if is_own || target.ip().is_loopback() || target.ip().is_unspecified() {
+        return Ok(Egress::Untestable { reason: "it is an address of this host" });
+    }
+    // The uplink disappears with this namespace, even if the process is killed.
+    let scratch = Netns::anonymous()?;
+    let uplink = Uplink { host: host.clone(), id: unique_id() };
+    let mut rules = HostRules::new(host.clone());
+    let probed = async {
+        uplink.ensure_transient(&Links::open(&scratch)?).await?;
+        rules.sync_forwarding().await?;
+        if let Err(error) = rules.sync_exceptions().await {
+            tracing::debug!(error = chain(&error), "probing without firewall exceptions");
+        }
+        compare(&host, &scratch, target, timeout).await
+    }
+    .await;
+    uplink.remove(None).await?;
+    rules.sync_forwarding().await?;
+    if let Err(error) = rules.sync_exceptions().await {
+        tracing::debug!(error = chain(&error), "cannot remove the probe's firewall exceptions");
+    }
+    probed
+}
+
+async fn compare(host: &Netns, scratch: &Netns, target: SocketAddr, timeout: Duration) -> Result<Egress> {
+    let from = |netns| blocking(netns, move |_| Ok(contact(target, timeout)));
+    let (from_host, from_container) = tokio::try_join!(from(host), from(scratch))?;
+    let Err(error) = from_container else { return Ok(Egress::Reachable) };
+    let is_refusal = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
+    if let Some(error) = from_host.as_ref().err().filter(|error| !is_refusal(error)) {
+        return Ok(Egress::HostUnreachable { error: error.to_string() });
+    }
+    let firewall = Firewall::of(host).await?;
+    let protocol = if target.port() == DNS_PORT { Protocol::Udp } else { Protocol::Tcp };
+    // A firewall's reject looks like a refusal by the target, unless the host gets through or the rule is found.
+    let (by, fix) = match firewall.blocks_egress(protocol, target.port(), Some(target.ip())) {
+        Some(Blocked { by, fix }) => (Some(by), fix),
+        None if is_refusal(&error) && from_host.is_err() => return Ok(Egress::Reachable),
+        None if firewall.has_legacy() => (None, format!("try: {}", iptables_egress_fix("iptables-legacy"))),
+        None => (
+            None,
+            format!(
+                "let the host forward packets from {POOL}/{POOL_PREFIX_LEN} and the replies; check `nft list ruleset` \
+                 and `ip rule`"
+            ),
+        ),
+    };
+    Ok(Egress::ContainersBlocked { error: error.to_string(), by, fix })
+}
+
+fn contact(target: SocketAddr, timeout: Duration) -> io::Result<()> {
+    if target.port() != DNS_PORT {
+        return TcpStream::connect_timeout(&target, timeout).map(drop);
+    }
+    let socket = UdpSocket::bind("0.0.0.0:0")?;
+    socket.connect(target)?;
+    socket.set_read_timeout(Some(DNS_RETRY))?;
+    let started = Instant::now();
+    while started.elapsed() < timeout {
+        socket.send(&DNS_QUERY)?;
+        match socket.recv(&mut [0; 12]) {
+            Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {}
+            received => return received.map(drop),
+        }
+    }
+    Err(io::Error::new(io::ErrorKind::TimedOut, "no response to a DNS query"))
+}
+
+fn unique_id() -> String {
+    static COUNT: AtomicU64 = AtomicU64::new(0);
+    format!("probe/{}/{:?}/{}", std::process::id(), SystemTime::now(), COUNT.fetch_add(1, Ordering::Relaxed))
+}

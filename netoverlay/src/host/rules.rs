@@ -1,0 +1,93 @@
+//! Everything that uplinks need in the host's namespace. It is derived from the uplinks that exist, so a daemon and a
+//! probe can both maintain it, and whoever removes the last uplink removes the rest.
+
+use std::io;
+
+use super::{
+    blocking, exceptions, forwarding,
+    interfaces::{self, Interface},
+};
+use crate::{
+    decide::packet_filter::{Chain, Table},
+    device::{Result, link::Links, netns::Netns, nft::Nft},
+};
+
+/// Maintains forwarding, masquerading and firewall exceptions for the uplinks of one host.
+#[derive(Debug, Clone)]
+pub struct HostRules {
+    host: Netns,
+    inherited_forwarding: bool,
+    had_uplinks: bool,
+    /// The iptables chains when they last needed no change. Unrelated changes then start no process.
+    settled: Option<(bool, [Option<Chain>; 2])>,
+}
+
+impl HostRules {
+    /// The rules of `host`; nothing is changed before [`HostRules::sync`].
+    pub fn new(host: Netns) -> Self {
+        Self { host, inherited_forwarding: false, had_uplinks: false, settled: None }
+    }
+
+    /// Installs or repairs forwarding and masquerading if the host has uplinks, and removes them if it has none.
+    pub async fn sync_forwarding(&mut self) -> Result<()> {
+        self.step(|rules, nft, tables, interfaces| {
+            forwarding::sync(&rules.host, nft, tables, interfaces, &mut rules.inherited_forwarding)
+        })
+        .await
+    }
+
+    /// The same for the exceptions in the host's firewall. This may take seconds.
+    pub async fn sync_exceptions(&mut self) -> Result<()> {
+        self.step(|rules, _, tables, interfaces| {
+            let synced = rules.exceptions(tables, interfaces);
+            synced.map_err(|source| crate::device::Error::new("update the firewall", "the host", source))
+        })
+        .await
+    }
+
+    /// Both of the above.
+    pub async fn sync(&mut self) -> Result<()> {
+        let forwarding = self.sync_forwarding().await;
+        forwarding.and(self.sync_exceptions().await)
+    }
+
+    async fn step(&mut self, step: fn(&mut Self, &Nft, &[Table], &[Interface]) -> Result<()>) -> Result<()> {
+        let interfaces = interfaces::list(&Links::open(&self.host)?).await?;
+        let mut rules = self.clone();
+        let result;
+        (*self, result) = blocking(&self.host, move |host| {
+            let nft = Nft::open(host)?;
+            let result = step(&mut rules, &nft, &nft.rules()?, &interfaces);
+            Ok((rules, result))
+        })
+        .await?;
+        result
+    }
+
+    fn exceptions(&mut self, tables: &[Table], interfaces: &[Interface]) -> io::Result<()> {
+        let find = |family: &str, name: &str| {
+            tables.iter().find(|table| table.family == family && table.name == name)
+        };
+        let wanted = interfaces.iter().any(Interface::is_uplink);
+        // One firewall's failure must not keep the others from being updated.
+        let mut result = Ok(());
+        if let Some(table) = find("ip", "filter") {
+            let state = Some((wanted, ["FORWARD", "OUTPUT"].map(|name| table.chains.get(name).cloned())));
+            if self.settled != state && table.chains.keys().any(|name| name == "FORWARD" || name == "OUTPUT")
+            {
+                let changed = exceptions::sync_iptables("iptables-nft", wanted);
+                self.settled = state.filter(|_| matches!(changed, Ok(false)));
+                result = changed.map(drop);
+            }
+        }
+        let had_uplinks = std::mem::replace(&mut self.had_uplinks, wanted);
+        if (wanted || had_uplinks) && exceptions::has_legacy_filter() {
+            result = result.and(exceptions::sync_iptables("iptables-legacy", wanted).map(drop));
+        }
+        // A binding that an administrator has made is left alone while there have been no uplinks.
+        if let Some(table) = find("inet", "firewalld").filter(|_| wanted || had_uplinks) {
+            result = result.and(exceptions::sync_firewalld(table, interfaces));
+        }
+        result
+    }
+}

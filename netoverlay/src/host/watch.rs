@@ -1,0 +1,128 @@
+//! Keeps the [`HostRules`] in place while other programs reload the firewall, and publishes what is still wrong.
+//!
+//! Forwarding and firewall exceptions have a task each, so that a slow `firewall-cmd` never delays the filter that
+//! keeps the host from routing.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+use super::{Firewall, HostRules};
+use crate::{
+    device::{chain, changes::Changes, netns::Netns},
+    supervisor::Supervised,
+};
+
+/// The least time between two reactions to notifications, which come in bursts.
+const DEBOUNCE: Duration = Duration::from_millis(200);
+/// The poll interval for changes that the kernel does not announce.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval at which everything is checked even without a notification.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The state of the host at the last sync.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct HostState {
+    /// The firewall, after the exceptions were made.
+    pub firewall: Arc<Firewall>,
+    /// Why forwarding or masquerading could not be set up.
+    pub forwarding_error: Option<String>,
+}
+
+/// A handle of the tasks that maintain the host's rules.
+#[derive(Debug)]
+pub(crate) struct HostWatch {
+    requests: [mpsc::Sender<oneshot::Sender<()>>; 2],
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Part {
+    Forwarding,
+    Exceptions,
+}
+
+impl HostWatch {
+    /// Starts the tasks, which run until `stop` and leave the rules in place.
+    pub fn start(
+        host: &Netns,
+        state: &watch::Sender<HostState>,
+        tracker: &TaskTracker,
+        stop: &CancellationToken,
+    ) -> Self {
+        let requests = [Part::Forwarding, Part::Exceptions].map(|part| {
+            let (sender, mut requests) = mpsc::channel(4);
+            let (host, state, stop) = (host.clone(), state.clone(), stop.clone());
+            tracker.spawn(stop.run_until_cancelled_owned(async move {
+                let mut supervised = Supervised::new("host rules");
+                while supervised.panics(maintain(part, &host, &state, &mut requests)).await {}
+            }));
+            sender
+        });
+        Self { requests }
+    }
+
+    /// Waits, for at most `timeout`, until the rules match the uplinks that exist now.
+    pub async fn sync(&self, timeout: Duration) {
+        let each = self.requests.iter().map(|requests| async move {
+            let (reply, done) = oneshot::channel();
+            if requests.send(reply).await.is_ok() {
+                let _ = done.await;
+            }
+        });
+        if tokio::time::timeout(timeout, futures_util::future::join_all(each)).await.is_err() {
+            tracing::warn!("the host's firewall is slow to update; egress may be delayed");
+        }
+    }
+}
+
+async fn maintain(
+    part: Part,
+    host: &Netns,
+    state: &watch::Sender<HostState>,
+    requests: &mut mpsc::Receiver<oneshot::Sender<()>>,
+) {
+    let changes = Changes::subscribe(host).inspect_err(|error| {
+        tracing::debug!(error = chain(error), "polling the host's firewall for changes");
+    });
+    let mut rules = HostRules::new(host.clone());
+    let (mut reply, mut last_error) = (None::<oneshot::Sender<()>>, None);
+    loop {
+        let result = match part {
+            Part::Forwarding => rules.sync_forwarding().await,
+            Part::Exceptions => rules.sync_exceptions().await,
+        };
+        let error = result.err().map(|error| chain(&error));
+        if let Some(error) = error.as_ref().filter(|_| error != last_error) {
+            tracing::warn!(error, "cannot set up egress for containers");
+        }
+        last_error = error;
+        let mut polls = changes.is_err();
+        match part {
+            Part::Forwarding => {
+                polls |= last_error.is_some();
+                state.send_modify(|state| state.forwarding_error.clone_from(&last_error));
+            }
+            Part::Exceptions => {
+                let firewall = Arc::new(Firewall::of(host).await.unwrap_or_default());
+                polls |= firewall.has_legacy();
+                state.send_modify(|state| state.firewall = firewall);
+            }
+        }
+        if let Some(reply) = reply.take() {
+            // The caller may have stopped waiting.
+            let _ = reply.send(());
+        }
+        let changed = async {
+            tokio::time::sleep(DEBOUNCE).await;
+            match &changes {
+                Ok(changes) => changes.next().await,
+                Err(_) => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            Some(request) = requests.recv() => reply = Some(request),
+            _ = tokio::time::timeout(if polls { POLL_INTERVAL } else { RESYNC_INTERVAL }, changed) => {}
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! The listening sockets of published ports.
+//!
+//! IPv4 and IPv6 have a socket each. An IPv4 socket that the previous daemon has handed over then keeps its waiting
+//! clients, and a host without IPv6 needs no special case.
+
+use std::{
+    io,
+    net::{IpAddr, Ipv6Addr, SocketAddr},
+};
+
+use socket2::{Domain, Socket, Type};
+
+use crate::table::Protocol;
+
+/// The kernel's default for `net.core.somaxconn`, to which it limits the backlog.
+const BACKLOG: i32 = 4096;
+
+/// The addresses to bind for `listen`: the IPv4 wildcard stands for both families.
+pub(super) fn addresses(listen: IpAddr) -> impl Iterator<Item = IpAddr> {
+    let is_wildcard = listen.is_ipv4() && listen.is_unspecified();
+    [listen].into_iter().chain(is_wildcard.then_some(Ipv6Addr::UNSPECIFIED.into()))
+}
+
+/// A nonblocking socket for `address`: `inherited`, or a new one. `None` if the kernel has no IPv6.
+pub(super) fn open(
+    address: SocketAddr,
+    protocol: Protocol,
+    inherited: Option<Socket>,
+) -> io::Result<Option<Socket>> {
+    let socket = match inherited.map_or_else(|| bind(address, protocol), Ok) {
+        Err(error) if address.is_ipv6() && error.raw_os_error() == Some(libc::EAFNOSUPPORT) => {
+            return Ok(None);
+        }
+        socket => socket?,
+    };
+    if protocol == Protocol::Tcp {
+        // Also raises the backlog of an inherited socket.
+        socket.listen(BACKLOG)?;
+    }
+    Ok(Some(socket))
+}
+
+fn bind(address: SocketAddr, protocol: Protocol) -> io::Result<Socket> {
+    let kind = if protocol == Protocol::Tcp { Type::STREAM } else { Type::DGRAM };
+    let socket = Socket::new(Domain::for_address(address), kind.nonblocking(), None)?;
+    if address.is_ipv6() {
+        socket.set_only_v6(true)?;
+    }
+    socket.set_reuse_address(protocol == Protocol::Tcp)?;
+    socket.bind(&address.into())?;
+    Ok(socket)
+}
