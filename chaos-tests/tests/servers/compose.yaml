@@ -8,7 +8,7 @@ services:
       - -c
       - >-
         test -s "$$PGDATA/PG_VERSION" ||
-        { initdb --auth=trust --locale=C && echo 'host all all all trust' >>"$$PGDATA/pg_hba.conf"; } &&
+        { initdb --no-sync --auth=trust --locale=C && echo 'host all all all trust' >>"$$PGDATA/pg_hba.conf"; } &&
         exec postgres -c listen_addresses='*' -c unix_socket_directories=/tmp 2>>"$$PGDATA/../server.log"
     environment:
       PGDATA: /var/lib/postgresql/data/db
