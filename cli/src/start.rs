@@ -77,8 +77,7 @@ pub fn ensure_daemon(socket: &Path, options: &DaemonOptions, err: &mut dyn Write
         }
         return Ok(Started::Before);
     }
-    if uses_systemd {
-        let setup = unit::Setup::run(err)?;
+    if uses_systemd && let Some(setup) = unit::Setup::run(err)? {
         let help = "read its log with `journalctl -u rswarm`";
         if let Err(error) = wait(socket, &mut None, Path::new(STATE_DIR), help, &String::new) {
             setup.undo();

@@ -1,7 +1,7 @@
 //! Installs, enables and starts the daemon's systemd unit. A unit that exists is never changed.
 
 use crate::Failure;
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use std::fs;
 use std::io::Write;
 use std::path::Path;
@@ -34,18 +34,26 @@ pub fn enable_running(err: &mut dyn Write) -> Result<()> {
 }
 
 /// What was changed to start the daemon.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Setup {
     installed: bool,
     enabled: bool,
 }
 
 impl Setup {
-    /// Installs the unit if there is none, enables it and starts it. A failure leaves nothing behind.
-    pub fn run(err: &mut dyn Write) -> Result<Self> {
-        let mut setup = Self::default();
+    /// Installs the unit if there is none, enables it and starts it. `None`, with a warning, if it cannot be
+    /// installed. A failure leaves nothing behind.
+    pub fn run(err: &mut dyn Write) -> Result<Option<Self>> {
+        let mut setup = Self { installed: property("LoadState")? == "not-found", enabled: false };
+        if setup.installed {
+            if let Err(error) = install() {
+                writeln!(err, "Warning: cannot install a systemd unit: {error:#}")?;
+                return Ok(None);
+            }
+            writeln!(err, "Installed {PATH}")?;
+        }
         match setup.start(err) {
-            Ok(()) => Ok(setup),
+            Ok(()) => Ok(Some(setup)),
             Err(error) => {
                 setup.undo();
                 Err(error)
@@ -54,17 +62,7 @@ impl Setup {
     }
 
     fn start(&mut self, err: &mut dyn Write) -> Result<()> {
-        if property("LoadState")? == "not-found" {
-            let binary = std::env::current_exe().context("cannot find the rswarm binary")?;
-            let text = render(&binary)?;
-            let mut file = fs::File::create_new(PATH).with_context(|| {
-                format!("cannot create {PATH} (--no-systemd starts the daemon without it)")
-            })?;
-            self.installed = true;
-            let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
-            written.with_context(|| format!("cannot write {PATH}"))?;
-            writeln!(err, "Installed {PATH}")?;
-            restore_selinux_label(&binary);
+        if self.installed {
             systemctl(&["daemon-reload"])?;
         }
         self.enabled = enable()?;
@@ -88,6 +86,19 @@ impl Setup {
     }
 }
 
+fn install() -> Result<()> {
+    let binary = std::env::current_exe().context("cannot find the rswarm binary")?;
+    let text = render(&binary)?;
+    let mut file = fs::File::create_new(PATH).with_context(|| format!("cannot create {PATH}"))?;
+    if let Err(error) = file.write_all(text.as_bytes()).and_then(|()| file.sync_all()) {
+        // systemd would take an empty file for a masked unit.
+        let _ = fs::remove_file(PATH);
+        return Err(error).with_context(|| format!("cannot write {PATH}"));
+    }
+    restore_selinux_label(&binary);
+    Ok(())
+}
+
 /// Enables the unit, and returns whether it was disabled.
 fn enable() -> Result<bool> {
     let is_disabled = property("UnitFileState")? == "disabled";
@@ -107,8 +118,7 @@ fn render(binary: &Path) -> Result<String> {
         (_, false) => "has special characters in its path",
         (false, true) => return Ok(TEMPLATE.replace(TEMPLATE_BINARY, &path)),
     };
-    let failure = Failure::failed(format!("cannot install a systemd unit: the binary {path} {reason}"));
-    Err(failure.help(format!("install it as {TEMPLATE_BINARY}, or pass --no-systemd")).into())
+    bail!("the binary {path} {reason}; install it as {TEMPLATE_BINARY}")
 }
 
 /// A binary that was moved from a home directory keeps its label, with which systemd may not execute it.

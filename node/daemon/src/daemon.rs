@@ -74,7 +74,7 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
         .with_context(|| format!("cannot open the image store in {}", config.state_dir.display()))?;
     let volumes = Volumes::open(config.state_dir.join("volumes"), config.run_dir.join("mounts"))
         .with_context(|| format!("cannot open the volumes in {}", config.state_dir.display()))?;
-    let executor = open_executor(&config).await?;
+    let executor = open_executor(&config, "/sys/fs/cgroup").await?;
     let (task_sockets, from_containers) = TaskSockets::new(sockets);
     let host_services = HostServices {
         config: config.clone(),
@@ -156,12 +156,12 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
 }
 
 /// Opens the executor, which adopts the containers that exist.
-pub(crate) async fn open_executor(config: &Config) -> Result<Executor> {
+pub(crate) async fn open_executor(config: &Config, cgroup_mount: &str) -> Result<Executor> {
     Executor::open(rswarm_containers::executor::Config {
         root_dir: config.state_dir.join("containers"),
         run_dir: config.run_dir.join("containers"),
         cgroup_parent: config.cgroup_parent.clone(),
-        cgroup_mount: "/sys/fs/cgroup".into(),
+        cgroup_mount: cgroup_mount.into(),
         user_ids: config.user_ids,
         runtime: config.runtime.clone(),
     })

@@ -51,9 +51,9 @@ pub async fn without_daemon(mut config: Config) -> Result<usize> {
         config.run_dir.display()
     );
     let _locks = crate::daemon::lock(&config)?;
-    // No container is started, so a broken runtime must not be in the way.
+    // No container is started, so no runtime is checked and no cgroup is created. Each container knows its own.
     config.runtime = None;
-    let executor = crate::daemon::open_executor(&config).await?;
+    let executor = crate::daemon::open_executor(&config, "/dev/null").await?;
     let tasks = running(&executor).len();
     systemd::with_extended_timeout(stop_containers(&executor, &config.run_dir)).await?;
     Ok(tasks)

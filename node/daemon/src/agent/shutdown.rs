@@ -13,13 +13,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 /// The stop plan, in the run directory.
 const PLAN_FILE: &str = "stop-plan.json";
-/// How long the node waits for the leader to accept the announcement, and later to record the exits.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the node waits for the leader to accept the announcement, and later to record the exits. That is enough
+/// for an election among slow machines.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time that a task may take to exit beyond its grace period.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -67,7 +68,7 @@ impl Agent {
             return false;
         }
         // Every session begins with an assignment.
-        let mut assignment: watch::Receiver<_> = self.assignment.clone();
+        let mut assignment = self.assignment.clone();
         assignment.mark_unchanged();
         self.elsewhere.notify_one();
         matches!(timeout(LEADER_TIMEOUT, assignment.changed()).await, Ok(Ok(())))
