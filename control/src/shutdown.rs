@@ -18,7 +18,7 @@ pub const DEFAULT_GRACE: Duration = Duration::from_secs(10);
 /// The error of a task that its node has stopped without a request from the leader.
 pub const INTERRUPTED: &str = "stopped because its node shut down";
 
-/// What a node must know to stop its tasks in order, also without a leader or a daemon.
+/// The settings with which a node stops its tasks in order, also without a leader or a daemon.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StopPlan(pub BTreeMap<TaskId, StopSettings>);
 

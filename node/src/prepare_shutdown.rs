@@ -45,7 +45,7 @@ impl PrepareShutdown {
             // With both directories given, a broken configuration file must not keep containers from stopping.
             let config = if state_dir.is_some() && run_dir.is_some() { PathBuf::new() } else { config };
             let config = Config::new(Flags { state_dir, run_dir, config, ..Flags::default() }, Some(socket))?;
-            runtime.block_on(rswarm::shutdown::without_daemon(config))?
+            runtime.block_on(rswarm::daemon::shut_down_offline(config))?
         };
         writeln!(out, "Stopped {stopped} {}.", if stopped == 1 { "task" } else { "tasks" })?;
         Ok(ExitCode::SUCCESS)

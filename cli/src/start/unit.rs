@@ -33,7 +33,7 @@ pub fn enable_running(err: &mut dyn Write) -> Result<()> {
     enable().map(drop)
 }
 
-/// What was changed to start the daemon.
+/// The changes that were made to start the daemon.
 #[derive(Debug)]
 pub struct Setup {
     installed: bool,

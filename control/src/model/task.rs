@@ -83,7 +83,7 @@ impl Task {
             && matches!(self.status.health, Health::Unchecked | Health::Healthy)
     }
 
-    /// What hampers a task that runs and serves nevertheless, such as a limit that it has hit.
+    /// The problem of a task that serves nevertheless, such as a limit that it has hit.
     pub fn warning(&self) -> Option<&str> {
         Some(self.status.message.as_str())
             .filter(|message| !message.is_empty() && self.is_wanted() && self.serves())

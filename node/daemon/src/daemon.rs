@@ -4,6 +4,7 @@
 //! Containers are the children of their shims and keep running, unless the whole machine is shutting down.
 
 use crate::address_change;
+use crate::agent::shutdown::{running, stop_containers};
 use crate::api;
 use crate::config::Config;
 use crate::handover;
@@ -155,8 +156,32 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
     Ok(())
 }
 
+/// Stops the containers of a node whose daemon is not running, and returns how many there were.
+///
+/// # Errors
+/// If a daemon uses the directories, or a container cannot be stopped.
+pub async fn shut_down_offline(mut config: Config) -> Result<usize> {
+    if !tokio::fs::try_exists(config.run_dir.join("containers")).await? {
+        return Ok(0);
+    }
+    // An empty directory would have no containers, and report success.
+    anyhow::ensure!(
+        tokio::fs::try_exists(config.state_dir.join("containers")).await?,
+        "{} is not the state directory of the daemon that used {}: pass --state-dir",
+        config.state_dir.display(),
+        config.run_dir.display()
+    );
+    let _locks = lock(&config)?;
+    // No container is started, so no runtime is checked and no cgroup is created. Each container knows its own.
+    config.runtime = None;
+    let executor = open_executor(&config, "/dev/null").await?;
+    let tasks = running(&executor).len();
+    systemd::with_extended_timeout(stop_containers(&executor, &config.run_dir)).await?;
+    Ok(tasks)
+}
+
 /// Opens the executor, which adopts the containers that exist.
-pub(crate) async fn open_executor(config: &Config, cgroup_mount: &str) -> Result<Executor> {
+async fn open_executor(config: &Config, cgroup_mount: &str) -> Result<Executor> {
     Executor::open(rswarm_containers::executor::Config {
         root_dir: config.state_dir.join("containers"),
         run_dir: config.run_dir.join("containers"),
@@ -196,7 +221,7 @@ const RUN_LOCK: &str = "run.lock";
 
 /// Locks the state directory and the run directory. The latter holds the state of containers and networks, so
 /// each belongs to one daemon.
-pub(crate) fn lock(config: &Config) -> Result<[File; 2]> {
+fn lock(config: &Config) -> Result<[File; 2]> {
     Ok([
         lock_directory(&config.state_dir, "lock", "state directory", "--state-dir")?,
         lock_directory(&config.run_dir, RUN_LOCK, "run directory", "--run-dir")?,

@@ -12,7 +12,7 @@ use std::sync::Arc;
 /// Receives a message about what a task is waiting for; an empty one when the wait is over.
 pub type Progress<'a> = &'a (dyn Fn(String) + Sync);
 
-/// Waits until the file systems of these paths respond. Whoever uses a path reports if it is missing.
+/// Waits until the file systems of these paths respond. A missing path is reported where it is used.
 pub async fn await_paths(paths: Vec<PathBuf>, progress: Progress<'_>) {
     for path in paths {
         let _ = watch(&path.to_string_lossy(), host_path::probe(&path), progress).await;
