@@ -8,7 +8,7 @@ use super::{
     interfaces::{self, Interface},
 };
 use crate::{
-    decide::packet_filter::{self, FORWARD, INPUT, Packet, Table},
+    decide::packet_filter::{self, Expression, FORWARD, INPUT, Packet, Table, Verdict},
     device::{
         Result,
         link::{Links, outward},
@@ -118,7 +118,7 @@ impl Firewall {
             self.interfaces.iter().find(|interface| interface.has(local)).map(|interface| (interface, local))
         });
         let arrivals = holder.map_or_else(|| self.external(is_ipv6), |holder| vec![holder]);
-        let blocked = arrivals.into_iter().map(|(interface, address)| {
+        let blocked = arrivals.iter().map(|&(interface, address)| {
             let (input, destination) = (identify(interface), Some(address));
             let packet = Packet {
                 is_ipv6,
@@ -135,7 +135,12 @@ impl Firewall {
         let (table, chain) = *blocked.collect::<Option<Vec<_>>>()?.first()?;
         let fix = match kind_of(table, chain) {
             FirewallKind::Firewalld => {
-                format!("firewall-cmd --permanent --add-port={port}/{protocol} && firewall-cmd --reload")
+                // Without a zone, `firewall-cmd` may suggest the uplinks' zone, which would not help.
+                let zone = firewalld_zone(table, &arrivals[0].0.link.name);
+                let zone = zone.map(|zone| format!(" --zone={zone}")).unwrap_or_default();
+                format!(
+                    "firewall-cmd --permanent --add-port={port}/{protocol}{zone} && firewall-cmd --reload"
+                )
             }
             FirewallKind::Ufw => format!("ufw allow {port}/{protocol}"),
             FirewallKind::Iptables => {
@@ -188,7 +193,9 @@ impl Firewall {
             FirewallKind::Firewalld => {
                 format!("firewall-cmd --zone=trusted --change-interface={HOST_PREFIX}+")
             }
-            FirewallKind::Ufw => format!("ufw route prepend allow in on {HOST_PREFIX}+"),
+            FirewallKind::Ufw => {
+                format!("ufw route prepend allow in on {HOST_PREFIX}+ from {POOL}/{POOL_PREFIX_LEN}")
+            }
             FirewallKind::Iptables => iptables_egress_fix("iptables"),
             _ => {
                 let insert = format!("nft insert rule {} {} {chain}", table.family, table.name);
@@ -231,6 +238,22 @@ impl Firewall {
 pub(super) fn iptables_egress_fix(program: &str) -> String {
     // Without the comment, which marks the rules that the daemon may move.
     iptables_rules().map(|rule| format!("{program} -I FORWARD {rule} -j ACCEPT")).join(" && ")
+}
+
+/// The zone of an interface: the target of the first dispatch rule that names it, or that has no condition.
+fn firewalld_zone<'a>(table: &'a Table, interface: &str) -> Option<&'a str> {
+    let dispatch =
+        ["filter_INPUT_ZONES", "filter_INPUT_POLICIES"].iter().find_map(|name| table.chains.get(*name))?;
+    dispatch.rules.iter().find_map(|rule| {
+        let (Expression::Verdict(Verdict::Goto(target) | Verdict::Jump(target)), conditions) = rule.split_last()? else {
+            return None;
+        };
+        let names_it = |condition: &Expression| {
+            matches!(condition, Expression::Compare { value, .. } if value.split(|byte| *byte == 0).next() == Some(interface.as_bytes()))
+        };
+        let zone = target.strip_prefix("filter_IN_").filter(|zone| !zone.starts_with("policy_"))?;
+        (conditions.is_empty() || conditions.iter().any(names_it)).then_some(zone)
+    })
 }
 
 fn kind_of(table: &Table, chain: &str) -> FirewallKind {

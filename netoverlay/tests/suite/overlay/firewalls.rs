@@ -37,6 +37,13 @@ const NFTABLES: &str = "nft 'table inet site {
     chain forward { type filter hook forward priority 10; ct status dnat accept; reject; }
 }'";
 
+const FIREWALLD: &str = "nft 'table inet firewalld {
+    chain filter_IN_edge { tcp dport 22 accept; reject with icmpx admin-prohibited; }
+    chain filter_IN_home { reject with icmpx admin-prohibited; }
+    chain filter_INPUT_ZONES { iifname \"public\" goto filter_IN_edge; goto filter_IN_home; }
+    chain filter_INPUT { type filter hook input priority 10; iifname lo accept; jump filter_INPUT_ZONES; }
+}'";
+
 /// The host's neighbors, each with a server on port 80 and its default route through the host.
 struct Neighbors {
     host: Netns,
@@ -144,6 +151,11 @@ fn blocked_ports_are_predicted_as_the_kernel_decides() {
     for (rules, kind, fix) in [
         (UFW, FirewallKind::Ufw, "ufw allow 443/tcp"),
         (ORACLE, FirewallKind::Iptables, "iptables -I INPUT -p tcp --dport 443 -j ACCEPT"),
+        (
+            FIREWALLD,
+            FirewallKind::Firewalld,
+            "firewall-cmd --permanent --add-port=443/tcp --zone=edge && firewall-cmd --reload",
+        ),
         (NFTABLES, FirewallKind::Nftables, "nft insert rule inet site input tcp dport 443 accept"),
     ] {
         with_firewall_tools(move |links| async move {
