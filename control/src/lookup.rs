@@ -41,7 +41,12 @@ pub fn find_content(state: &State, kind: ContentKind, text: &str) -> Result<Arc<
 
 /// The node that `text` names. Host names need not be unique, so `text` may be ambiguous.
 pub fn find_node(state: &State, text: &str) -> Result<Arc<Node>, Refused> {
-    find("node", text, state.nodes().map(|n| (n.id.to_string(), n.hostname.clone(), n)).collect())
+    let describe = |node: &Node| {
+        let status = format!("{:?}", node.status).to_lowercase();
+        format!("{} is {status} at {}", node.id, node.addr)
+    };
+    let all = state.nodes().map(|n| (n.id.to_string(), n.hostname.clone(), n));
+    find_described("node", text, all.collect(), |_, node| describe(node))
 }
 
 /// The task that `text` names. `web.1` is the youngest live task of that slot, or else the youngest task.
@@ -138,6 +143,16 @@ pub fn find_any(state: &State, text: &str, kind: &str) -> Result<About, Refused>
 
 /// A complete id wins over a name, and a name over the beginning of an id.
 fn find<T>(kind: &str, text: &str, all: Vec<(String, String, &Arc<T>)>) -> Result<Arc<T>, Refused> {
+    find_described(kind, text, all, |id, _| id.to_owned())
+}
+
+/// Like [`find`]; `describe` helps the user to choose among several matches.
+fn find_described<T>(
+    kind: &str,
+    text: &str,
+    all: Vec<(String, String, &Arc<T>)>,
+    describe: impl Fn(&str, &T) -> String,
+) -> Result<Arc<T>, Refused> {
     if text.is_empty() {
         return Err(Refused::Invalid(format!(
             "which {kind}? Give its name, its id, or the beginning of its id"
@@ -154,7 +169,8 @@ fn find<T>(kind: &str, text: &str, all: Vec<(String, String, &Arc<T>)>) -> Resul
             [] => {}
             [(_, _, object)] => return Ok(Arc::clone(object)),
             several => {
-                let ids: Vec<&str> = several.iter().take(3).map(|(id, _, _)| id.as_str()).collect();
+                let ids: Vec<String> =
+                    several.iter().take(3).map(|(id, _, object)| describe(id, object)).collect();
                 let (count, ids) = (several.len(), ids.join(", "));
                 return Err(Refused::Invalid(format!(
                     "`{text}` is ambiguous: {count} {kind}s are meant by it ({ids}{}); give more of the id",
@@ -172,6 +188,18 @@ mod tests {
     use super::*;
     use crate::model::UpdateOrder;
     use crate::testing::{Testbed, spec, testbed, with_task};
+
+    #[test]
+    fn an_ambiguous_node_name_shows_which_node_is_down() {
+        let mut testbed = Testbed::new();
+        let (old, new) = (testbed.node("n1", 64), testbed.node("n1", 64));
+        testbed.alter(old, |node| node.status = crate::model::NodeStatus::Down);
+        let error = find_node(&testbed.state, "n1").expect_err("two nodes have the name").to_string();
+        assert!(
+            error.contains(&format!("{old} is down")) && error.contains(&format!("{new} is ready")),
+            "{error}"
+        );
+    }
 
     #[test]
     fn tasks_are_listed_by_service_node_and_name() {
