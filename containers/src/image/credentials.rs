@@ -78,24 +78,33 @@ impl std::fmt::Debug for Credentials {
 ///
 /// Blocks while a helper runs.
 pub fn find(registries: &Registries, registry: &str) -> Credentials {
+    find_all(registries, registry).into_iter().next().unwrap_or_default()
+}
+
+/// All credentials for `registry`, in the order in which they are tried. Those of a request stand alone.
+///
+/// Blocks while a helper runs.
+pub fn find_all(registries: &Registries, registry: &str) -> Vec<Credentials> {
     if let Some((key, credentials)) = &registries.given
         && same(key, registry)
     {
-        return credentials.clone();
+        return vec![credentials.clone()];
     }
     let own = registries.logins.as_deref().map(Config::read).and_then(|config| config.kept(registry));
-    let docker = || {
-        let config = Config::read(registries.credentials.as_deref()?);
-        match config.helper(registry).and_then(|helper| ask(&helper, server(registry))) {
-            Some(found) => Some(found),
-            None => config.kept(registry),
+    let docker = registries.credentials.as_deref().map(Config::read).and_then(|config| {
+        config
+            .helper(registry)
+            .and_then(|helper| ask(&helper, server(registry)))
+            .or_else(|| config.kept(registry))
+    });
+    let shared = registries.shared.iter().find(|(key, _)| same(key, registry));
+    let mut all = Vec::new();
+    for credentials in own.into_iter().chain(docker).chain(shared.map(|(_, found)| found.clone())) {
+        if !all.contains(&credentials) {
+            all.push(credentials);
         }
-    };
-    let shared = || {
-        let mut shared = registries.shared.iter();
-        shared.find(|(key, _)| same(key, registry)).map(|(_, credentials)| credentials.clone())
-    };
-    own.or_else(docker).or_else(shared).unwrap_or_default()
+    }
+    all
 }
 
 /// Stores a name and a password for `registry` in `file`, which only its owner can read.

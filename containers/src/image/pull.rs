@@ -372,7 +372,7 @@ impl<'a> Source<'a> {
     ) -> Result<Self> {
         let (settings, registry) = (registries.clone(), host.to_owned());
         // A credential helper may take long.
-        let credentials = workers.run(move || Ok(credentials::find(&settings, &registry))).await?;
+        let credentials = workers.run(move || Ok(credentials::find_all(&settings, &registry))).await?;
         let remote = Remote::new(host, reference.repository(), "pull", registries, credentials)?;
         let (silent, begun, helped) = (registries.silent.clone(), Instant::now(), Mutex::default());
         let (neighbourhood, only_near) = (None, false);

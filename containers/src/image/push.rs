@@ -75,7 +75,7 @@ impl Store {
             })
             .await?;
         let (settings, host) = (registries.clone(), reference.registry().to_owned());
-        let credentials = workers.run(move || Ok(credentials::find(&settings, &host))).await?;
+        let credentials = workers.run(move || Ok(credentials::find_all(&settings, &host))).await?;
         let remote =
             Remote::new(reference.registry(), reference.repository(), "pull,push", registries, credentials)?;
         let push = Push { store: self, reference, remote, report };

@@ -97,7 +97,7 @@ impl Registries {
             return Err(failed(&host, "a user name without `:`, and a password, are needed"));
         }
         let given = Credentials::Basic { username: username.into(), password: password.into() };
-        let remote = Remote::new(&host, "", "", self, given)?;
+        let remote = Remote::new(&host, "", "", self, vec![given])?;
         remote.enter().await.map_err(|trouble| match trouble {
             Trouble::Denied { words, .. } => failed(&host, &format!("it says: {words}")),
             other => failed(&host, &other.to_string()),

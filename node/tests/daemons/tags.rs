@@ -162,3 +162,21 @@ fn a_registry_that_says_nothing_delays_a_service_only_once() {
     assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
     assert_eq!(runs(&nodes[0], "two"), loaded);
 }
+
+#[test]
+fn an_expired_login_does_not_hide_the_clusters_credentials() {
+    let Some(room) = Room::open() else { return };
+    let registry = room.netns.run(Registry::start).expect("the namespace is there");
+    let (digest, _) = registry.offer("app", "1", &layers("1"));
+    let (nodes, address) = (cluster(&room, 2, 0), registry.address.to_string());
+    registry.guard(Door::Basic("Basic dTpw".into()));
+    nodes[0].rswarm(&["login", "--cluster", "-u", "u", "-p", "p", &address]).done();
+    registry.guard(Door::Basic("Basic dTpx".into()));
+    nodes[1].rswarm(&["login", "--cluster", "-u", "u", "-p", "q", &address]).done();
+    nodes[1].rswarm(&["logout", &address]).done();
+    let here = format!("node.id=={}", nodes[0].node_id());
+    let created =
+        nodes[0].rswarm(&["service", "create", "-d", "--constraint", &here, &format!("{address}/app:1")]);
+    assert!(created.code == 0 && !created.err.contains("Warning"), "{created}");
+    nodes[0].until("it has pulled the image", |node| has(node, digest.as_str()));
+}

@@ -24,7 +24,7 @@ impl Remote {
             let token = self.token(bearer).await?;
             return Ok(secret(&format!("Bearer {token}")));
         }
-        match (offer("basic"), &self.credentials) {
+        match (offer("basic"), self.credentials()) {
             (Some(_), Credentials::Basic { username, password }) => Ok(basic(username, password)),
             _ => Err(self.words(response, false).await),
         }
@@ -44,7 +44,7 @@ impl Remote {
         }
         let mut headers = HeaderMap::new();
         headers.insert(USER_AGENT, HeaderValue::from_static(AGENT));
-        let response = match &self.credentials {
+        let response = match self.credentials() {
             Credentials::Token(token) => {
                 pairs.extend([
                     ("grant_type", "refresh_token"),

@@ -15,6 +15,7 @@ mod trouble;
 mod upload;
 
 use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -56,7 +57,10 @@ pub struct Remote {
     repository: String,
     /// The requested permissions: `pull`, or `pull,push`.
     actions: &'static str,
-    credentials: Credentials,
+    /// The credentials to try, in order.
+    credentials: Vec<Credentials>,
+    /// The position of those in use. It advances when the registry rejects them.
+    current: AtomicUsize,
     /// The authorization header that the registry has accepted.
     pass: Mutex<Option<HeaderValue>>,
 }
@@ -78,7 +82,7 @@ impl Remote {
         repository: &str,
         actions: &'static str,
         registries: &Registries,
-        credentials: Credentials,
+        credentials: Vec<Credentials>,
     ) -> Result<Self> {
         let scheme = if registries.is_insecure(host) { "http" } else { "https" };
         let at = if host == "docker.io" { "registry-1.docker.io" } else { host };
@@ -88,6 +92,7 @@ impl Remote {
             repository: repository.to_owned(),
             actions,
             credentials,
+            current: AtomicUsize::new(0),
             pass: Mutex::default(),
         })
     }
@@ -188,8 +193,35 @@ impl Remote {
         format!("{}/v2/{}/{what}/{which}", self.base, self.repository)
     }
 
-    /// Sends a request, authenticates if the registry demands it, and follows redirects.
+    /// The credentials in use.
+    fn credentials(&self) -> &Credentials {
+        self.credentials.get(self.current.load(Ordering::Relaxed)).unwrap_or(&Credentials::None)
+    }
+
+    /// Sends a request. If the registry rejects the credentials, as it does expired ones, the next ones are tried.
     async fn call(
+        &self,
+        method: &Method,
+        url: String,
+        headers: &HeaderMap,
+        body: Option<&dyn Payload>,
+    ) -> Result<Response<Incoming>, Trouble> {
+        loop {
+            let tried = self.current.load(Ordering::Relaxed);
+            match self.call_once(method, url.clone(), headers, body).await {
+                Err(Trouble::Denied { .. }) if tried + 1 < self.credentials.len() => {
+                    // Concurrent requests advance only once.
+                    if self.current.fetch_max(tried + 1, Ordering::Relaxed) == tried {
+                        *self.pass.lock().unwrap_or_else(PoisonError::into_inner) = None;
+                    }
+                }
+                result => return result,
+            }
+        }
+    }
+
+    /// Sends a request, authenticates if the registry demands it, and follows redirects.
+    async fn call_once(
         &self,
         method: &Method,
         url: String,
@@ -261,7 +293,7 @@ impl Remote {
         let said = said(&body);
         match status {
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
-                let given = self.credentials != Credentials::None;
+                let given = *self.credentials() != Credentials::None;
                 Trouble::Denied {
                     words: said.unwrap_or_else(|| format!("it answers with status {}", status.as_u16())),
                     given,
