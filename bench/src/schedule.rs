@@ -256,6 +256,7 @@ fn cluster(nodes: usize) -> Result<State> {
             message: String::new(),
             description: description.clone(),
             session: 1,
+            conditions: Vec::new(),
         }));
     }
     Ok(State::restore(snapshot))

@@ -1,5 +1,6 @@
 //! The output of a command, and the daemon that it talks to.
 
+use super::doctor::CheckMachine;
 use super::failure::{Failure, report};
 use super::output::progress::Progress;
 use anyhow::{Context as _, Result};
@@ -28,6 +29,8 @@ pub struct Context {
     pub width: usize,
     /// Describes all commands of the program, for `completion`.
     pub program: fn() -> clap::Command,
+    /// Checks this machine in this process, for `doctor` without a daemon.
+    pub check_machine: CheckMachine,
 }
 
 impl fmt::Debug for Context {
@@ -50,7 +53,12 @@ pub enum Colour {
 
 impl Context {
     /// Standard output and standard error of this process.
-    pub fn of_process(socket: PathBuf, stale: bool, program: fn() -> clap::Command) -> Self {
+    pub fn of_process(
+        socket: PathBuf,
+        stale: bool,
+        program: fn() -> clap::Command,
+        check_machine: CheckMachine,
+    ) -> Self {
         let dumb = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
         let live = io::stderr().is_terminal() && !dumb;
         let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
@@ -64,6 +72,7 @@ impl Context {
             colours: live && !no_color,
             width: if width == 0 { 80 } else { width },
             program,
+            check_machine,
         }
     }
 
@@ -75,6 +84,14 @@ impl Context {
     /// Connects to the daemon.
     pub async fn client(&self) -> Result<Client> {
         Ok(rswarm_client::connect(&self.socket, self.stale.clone()).await?)
+    }
+
+    /// The cluster's time, against which the ages of its objects are measured. It differs from this machine's clock
+    /// while either is wrong.
+    pub async fn cluster_now_ms(&self) -> u64 {
+        let status = async { self.client().await.ok()?.brief_status().await.ok() };
+        let offset = status.await.map_or(0, |status| status.clock_offset_ms);
+        crate::output::units::now_ms().saturating_add_signed(offset)
     }
 
     /// The age of the oldest answer so far, if answers may be old.

@@ -2,8 +2,11 @@
 
 use super::node::AvailabilityArg;
 use super::start::{DaemonOptions, ensure_daemon};
-use crate::{Answered, Context, pb};
+use crate::address_pools::PoolOptions;
+use crate::doctor::{self, ProbeOptions};
+use crate::{Answered, Context, Failure, pb};
 use anyhow::{Context as _, Result};
+use rswarm_control::level;
 use std::fmt::Write as _;
 
 /// Start a cluster on this machine
@@ -19,13 +22,17 @@ pub struct Init {
     #[arg(long, default_value = "default")]
     name: String,
     /// After the loss of most managers: continue with this manager alone, from its state
-    #[arg(long, conflicts_with_all = ["name", "availability", "listen_addr"])]
+    #[arg(long, conflicts_with_all = ["name", "availability", "listen_addr", "default_addr_pool", "default_addr_pool_mask_length"])]
     force_new_cluster: bool,
     /// Whether this node may be given tasks
     #[arg(long, value_enum, default_value_t)]
     availability: AvailabilityArg,
     #[command(flatten)]
     daemon: DaemonOptions,
+    #[command(flatten)]
+    pools: PoolOptions,
+    #[command(flatten)]
+    probe: ProbeOptions,
 }
 
 impl Init {
@@ -37,8 +44,15 @@ impl Init {
             name: self.name,
             availability: pb::Availability::from(self.availability).into(),
             force_new_cluster: self.force_new_cluster,
+            address_pools: self.pools.request(),
+            egress_target: self.probe.target(),
         };
         let mut client = cx.client().await?;
+        if request.address_pools.is_some() && client.brief_status().await?.level_max < level::ADDRESS_POOLS {
+            let failure =
+                Failure::failed("the running daemon is of an earlier version, which has no address pools");
+            return Err(failure.help("restart it with `systemctl restart rswarm`").into());
+        }
         let answer = client.local.init(request).await;
         if answer.is_err() {
             started.undo(&mut client).await;
@@ -48,6 +62,7 @@ impl Init {
             false => ("cannot start a cluster", render),
         };
         let answer = answer.answered().context(what)?;
+        doctor::warn(cx, &answer.warnings)?;
         cx.print(&render(&answer))
     }
 }
@@ -66,7 +81,8 @@ fn render_anew(answer: &pb::InitResponse) -> String {
     format!(
         "The cluster goes on from the state of this manager ({}), which is now its only one, as incarnation {}.\n\n\
          On each old manager that comes back, run:\n\n    rswarm rejoin\n\n\
-         Remove those that never will with `rswarm node rm --force NODE`, and add managers in their place:\n\n    {}\n",
+         Remove those that never will with `rswarm node rm --force NODE`, and add managers in their place:\n\n    {}\n\n\
+         Then take a new backup with `rswarm backup`.\n",
         answer.node_id,
         rswarm_raft::Incarnation(answer.incarnation),
         join_command(&answer.manager_token, &answer.addr)
@@ -95,6 +111,8 @@ mod tests {
             Remove those that never will with `rswarm node rm --force NODE`, and add managers in their place:
 
                 rswarm join --token RSWTKN-1-d-m 10.0.0.1:2377
+
+            Then take a new backup with `rswarm backup`.
         "]]
         .assert_eq(&render_anew(&pb::InitResponse {
             node_id: "0abc000000001".into(),

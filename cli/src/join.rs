@@ -2,6 +2,7 @@
 
 use super::node::AvailabilityArg;
 use super::start::{DaemonOptions, ensure_daemon};
+use crate::doctor::{self, ProbeOptions};
 use crate::{Answered, Context, Failure, pb};
 use anyhow::{Context as _, Result};
 
@@ -25,6 +26,8 @@ pub struct Join {
     availability: AvailabilityArg,
     #[command(flatten)]
     daemon: DaemonOptions,
+    #[command(flatten)]
+    probe: ProbeOptions,
 }
 
 impl Join {
@@ -37,6 +40,7 @@ impl Join {
             advertise_addr: self.advertise_addr.unwrap_or_default(),
             listen_addr: self.listen_addr,
             availability: pb::Availability::from(self.availability).into(),
+            egress_target: self.probe.target(),
         };
         let mut client = cx.client().await?;
         let answer = client.local.join(request).await;
@@ -44,6 +48,7 @@ impl Join {
             started.undo(&mut client).await;
         }
         let answer = answer.answered().context("cannot join the cluster")?;
+        doctor::warn(cx, &answer.warnings)?;
         let role = if answer.role() == pb::Role::Manager { "manager" } else { "worker" };
         writeln!(cx.out, "This node joined a cluster as a {role}.")?;
         Ok(())

@@ -7,6 +7,7 @@
 #[macro_use]
 mod group;
 
+mod address_pools;
 mod backup;
 mod ca;
 mod completion;
@@ -14,6 +15,7 @@ mod content;
 pub mod context;
 mod dashboard;
 mod docker_context;
+pub mod doctor;
 mod down;
 pub mod drill;
 mod events;
@@ -81,6 +83,7 @@ pub enum Command {
     Backup(backup::Backup),
     Restore(restore::Restore),
     Status(status::StatusArgs),
+    Doctor(doctor::Doctor),
     Why(why::Why),
     Inspect(inspect::Inspect),
     Events(events::Events),
@@ -172,6 +175,7 @@ impl Command {
             Self::Backup(command) => Box::pin(command.run(cx)),
             Self::Restore(command) => Box::pin(command.run(cx)),
             Self::Status(command) => Box::pin(command.run(cx)),
+            Self::Doctor(command) => Box::pin(command.run(cx)),
             Self::Why(command) => Box::pin(command.run(cx)),
             Self::Inspect(command) => Box::pin(command.run(cx)),
             Self::Events(command) => Box::pin(command.run(cx)),

@@ -59,7 +59,8 @@ impl Ps {
         let tasks: Vec<Task> = checked(tasks)?;
         let ports = host_ports(&mut client, &tasks).await?;
         self.list.age = cx.age();
-        cx.print(&self.render(tasks, &ports, units::now_ms())?)
+        let now_ms = cx.cluster_now_ms().await;
+        cx.print(&self.render(tasks, &ports, now_ms)?)
     }
 
     fn render(&self, mut tasks: Vec<Task>, ports: &HostPorts, now_ms: u64) -> Result<String> {

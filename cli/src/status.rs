@@ -5,10 +5,11 @@ mod problems;
 
 use super::output::units::{self, rough};
 use crate::output::{Struct, Value, inspect, table};
-use crate::{Context, pb};
+use crate::{Client, Context, Ended, pb};
 use anyhow::Result;
 use rswarm_client::checked;
 use rswarm_control::model::{Node, Role};
+use rswarm_control::problems::{Kind, Severity};
 use rswarm_formats::docker::node::host;
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -19,6 +20,46 @@ pub struct StatusArgs {
     /// `json`, or a template such as '{{.State}}'
     #[arg(short, long, value_name = "FORMAT")]
     format: Option<String>,
+    /// Exit with 1 if there is a problem of this severity or worse, or if the node is in no cluster
+    #[arg(long, value_name = "SEVERITY", num_args = 0..=1, require_equals = true, default_missing_value = "warning")]
+    check: Option<SeverityArg>,
+}
+
+/// The severity of a problem, as an option's value.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum SeverityArg {
+    /// Any problem
+    Warning,
+    /// Something works less well, or with less redundancy
+    Degraded,
+    /// A service or the cluster does not work
+    Outage,
+}
+
+/// Whether the status passes `--check`.
+fn is_healthy(status: &pb::StatusResponse, least: SeverityArg) -> bool {
+    let least = match least {
+        SeverityArg::Warning => Severity::Warning,
+        SeverityArg::Degraded => Severity::Degraded,
+        SeverityArg::Outage => Severity::Outage,
+    };
+    let counts =
+        |problem: &pb::Trouble| Severity::of(&problem.severity).is_none_or(|severity| severity <= least);
+    // Daemons of the first release send only sentences.
+    let has_problem =
+        status.troubles.iter().any(counts) || (status.troubles.is_empty() && !status.problems.is_empty());
+    status.state() == pb::status_response::State::Active && status.quorum && !has_problem
+}
+
+/// Warns about ports that nodes cannot open or that their firewalls block, after a service has published some.
+pub(crate) async fn warn_about_ports(cx: &mut Context, client: &mut Client) -> Result<()> {
+    // The service runs, so a failure to ask is no failure of the command.
+    let Ok(status) = client.status_without_headroom().await else { return Ok(()) };
+    let is_about_ports =
+        |problem: &&pb::Trouble| matches!(Kind::of(&problem.kind), Some(Kind::Port | Kind::Firewall));
+    let problems = status.troubles.iter().filter(is_about_ports).take(5);
+    Ok(cx
+        .warn(&Vec::from_iter(problems.map(|problem| format!("node {}: {}", problem.name, problem.words))))?)
 }
 
 impl StatusArgs {
@@ -28,7 +69,12 @@ impl StatusArgs {
             Some(format) => inspect::print(&[view(&status)?], Some(&format))?,
             None => render(&status, units::now_ms())?,
         };
-        cx.print(&text)
+        cx.print(&text)?;
+        cx.out.flush()?;
+        match self.check.is_none_or(|least| is_healthy(&status, least)) {
+            true => Ok(()),
+            false => Err(Ended(1).into()),
+        }
     }
 }
 
@@ -76,7 +122,7 @@ fn active(status: &pb::StatusResponse, now_ms: u64) -> Result<String> {
     let (wanted, running) = (status.tasks_wanted, status.tasks_running);
     let counted = |count: usize, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
     // A cluster of one node has no other node to take its tasks.
-    let others = status.spare.as_ref().filter(|_| nodes.len() > 1);
+    let others = status.spare.as_ref().filter(|_| nodes.len() > 1 && status.local_tasks.is_none());
     writeln!(text, "Cluster\t{}", status.cluster_id)?;
     if status.role() == pb::Role::Manager {
         writeln!(
@@ -85,12 +131,17 @@ fn active(status: &pb::StatusResponse, now_ms: u64) -> Result<String> {
             counted(managers.len(), "manager"),
             counted(workers.len(), "worker")
         )?;
-        writeln!(
-            text,
-            "Services\t{}, {running} of {} running",
-            status.services,
-            counted(wanted as usize, "task")
-        )?;
+        match status.local_tasks {
+            Some(_) => writeln!(
+                text,
+                "Services\t{}; without a leader, tasks on other nodes are unknown",
+                status.services
+            )?,
+            None => {
+                let wanted = counted(wanted as usize, "task");
+                writeln!(text, "Services\t{}, {running} of {wanted} running", status.services)?;
+            }
+        }
         writeln!(text, "Leader\t{}", leader(status))?;
         writeln!(text, "Quorum\t{}", quorum(status))?;
         if let Some(spare) = others.and_then(headroom::summary) {
@@ -113,7 +164,11 @@ fn active(status: &pb::StatusResponse, now_ms: u64) -> Result<String> {
     let role = if status.role() == pb::Role::Manager { "manager" } else { "worker" };
     let up = rough(Duration::from_millis(now_ms.saturating_sub(status.started_at_ms))).to_lowercase();
     writeln!(text, "This node\t{} ({}), {role}, daemon up for {up}", status.hostname, status.node_id)?;
+    if let Some(local) = &status.local_tasks {
+        writeln!(text, "Tasks here\t{} running, {} not running", local.running, local.stopped.len())?;
+    }
     text = table::align(&text);
+    let now_ms = now_ms.saturating_add_signed(status.clock_offset_ms);
     if !nodes.is_empty() {
         text.push('\n');
         text.push_str(&node_table(status, &nodes, now_ms)?);
@@ -225,6 +280,7 @@ fn view(status: &pb::StatusResponse) -> Result<Value> {
         .with("Services", status.services)
         .with("TasksRunning", status.tasks_running)
         .with("TasksWanted", status.tasks_wanted)
+        .with("LocalTasks", status.local_tasks.as_ref().map_or(Value::Nil, local_tasks))
         .with("Problems", status.problems.as_slice())
         .with("Troubles", Value::from(status.troubles.iter().map(problems::view).collect::<Vec<_>>()))
         .with("TroubleCounts", problems::counts(status))
@@ -239,6 +295,10 @@ fn view(status: &pb::StatusResponse) -> Result<Value> {
         .with("StateDir", &status.state_dir)
         .with("Swarm", in_dockers_words(status))
         .into())
+}
+
+fn local_tasks(tasks: &pb::LocalTasks) -> Value {
+    Struct::new("tasks").with("Running", tasks.running).with("Stopped", tasks.stopped.as_slice()).into()
 }
 
 /// The membership of this node under the names that `docker info` has for it.
@@ -317,6 +377,22 @@ mod tests {
               - manager n3 has not been heard from for 8 s
         "#]]
         .assert_eq(&render(&response(), samples::NOW).expect("it renders"));
+    }
+
+    #[test]
+    fn the_check_fails_for_problems_of_the_given_severity_and_outside_a_cluster() {
+        let verdicts = |status: &pb::StatusResponse| {
+            [SeverityArg::Warning, SeverityArg::Degraded, SeverityArg::Outage]
+                .map(|least| is_healthy(status, least))
+        };
+        let mut status = pb::StatusResponse { problems: Vec::new(), ..response() };
+        assert_eq!(verdicts(&status), [true; 3]);
+        status.troubles = vec![pb::Trouble { severity: "degraded".into(), ..Default::default() }];
+        assert_eq!(verdicts(&status), [false, false, true]);
+        assert_eq!(
+            verdicts(&pb::StatusResponse { state: State::Inactive.into(), ..Default::default() }),
+            [false; 3]
+        );
     }
 
     #[test]

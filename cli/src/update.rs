@@ -1,5 +1,6 @@
 //! `rswarm update --placement binpack`
 
+use crate::address_pools::PoolOptions;
 use crate::{Answered, Context, Failure, pb};
 use anyhow::{Context as _, Result};
 use clap::ValueEnum;
@@ -17,6 +18,8 @@ pub struct Update {
     /// time, as `rswarm service rebalance` does. Off by default
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     rebalance_on_return: Option<bool>,
+    #[command(flatten)]
+    pools: PoolOptions,
 }
 
 /// The choice between equally good nodes, as an option's value.
@@ -30,7 +33,11 @@ enum FillingArg {
 
 impl Update {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        if self.placement.is_none() && self.task_history_limit.is_none() && self.rebalance_on_return.is_none()
+        let address_pools = self.pools.request();
+        if address_pools.is_none()
+            && self.placement.is_none()
+            && self.task_history_limit.is_none()
+            && self.rebalance_on_return.is_none()
         {
             let failure = Failure::failed("nothing to change");
             return Err(failure.help("`rswarm update --help` shows what can be changed").into());
@@ -44,11 +51,12 @@ impl Update {
             placement,
             task_history_limit,
             rebalance_on_return,
+            address_pools,
             ..Default::default()
         };
         let mut client = cx.client().await?;
         let updated = client.control.update_cluster(request).await;
-        updated.answered().context("cannot update the cluster")?;
+        cx.warn(&updated.answered().context("cannot update the cluster")?.warnings)?;
         writeln!(cx.out, "Cluster updated.")?;
         Ok(())
     }

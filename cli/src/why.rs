@@ -1,6 +1,6 @@
 //! `rswarm why web.1`
 
-use super::output::units::{now_ms, rfc3339, rough};
+use super::output::units::{rfc3339, rough};
 use crate::output::{Struct, Value, inspect, table};
 use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
@@ -38,7 +38,7 @@ impl Why {
         let told = told.with_context(|| format!("cannot explain `{}`", self.of))?;
         let text = match self.format {
             Some(format) => inspect::print(&[view(&told)], Some(&format))?,
-            None => render(&told, now_ms(), self.no_trunc)?,
+            None => render(&told, cx.cluster_now_ms().await, self.no_trunc)?,
         };
         cx.print(&text)
     }

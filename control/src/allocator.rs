@@ -6,7 +6,7 @@
 use crate::ids::{NetworkId, ServiceId};
 use crate::model::{
     Endpoint, EndpointMode, EndpointSpec, Network, Node, NodeStatus, Observed, PortSpec, Protocol,
-    PublishedPort, ServiceSpec, Settings, Subnet, Task,
+    PublishedPort, ServiceSpec, Subnet, Task,
 };
 use crate::plan::PlanBuilder;
 use crate::state::{Change, State};
@@ -195,15 +195,6 @@ fn daemon_on(state: &State, port: u16) -> Option<&Node> {
     let mut nodes = state.nodes().filter(|node| node.status != NodeStatus::Left);
     let node = nodes.find(|node| node.addr.parse::<SocketAddr>().is_ok_and(|addr| addr.port() == port));
     node.map(|node| &**node)
-}
-
-/// The first subnet of the pools that overlaps no network and contains no node's address. Its prefix is that of the
-/// settings, unless another one is asked for.
-pub(crate) fn free_subnet(state: &State, settings: &Settings, prefix: Option<u8>) -> Option<Subnet> {
-    let prefix = prefix.unwrap_or(settings.address_pool_prefix);
-    let nodes = hosts(state).map(|(_, address)| address);
-    let taken: Vec<Subnet> = state.networks().map(|network| network.subnet).chain(nodes).collect();
-    free_block(&settings.address_pools, prefix, &taken)
 }
 
 /// The nodes with their own addresses. Containers in a subnet with such an address could not reach that node.

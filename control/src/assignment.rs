@@ -56,6 +56,11 @@ pub struct AssignedTask {
 }
 
 impl AssignedTask {
+    /// The task's name: `web.1`.
+    pub fn name(&self) -> String {
+        format!("{}.{}", self.service_name, self.slot)
+    }
+
     fn of(state: &State, task: &Task, credential: Option<PayloadId>) -> Self {
         Self {
             id: task.id,

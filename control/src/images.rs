@@ -168,6 +168,17 @@ pub fn retained(state: &State) -> Vec<RetainedImage> {
     images
 }
 
+/// The images that no node may remove to free disk space, by name and digest: those that services use, and those that
+/// a rollback of a service or a stack would use.
+pub fn needed(state: &State) -> BTreeSet<(&str, Option<&str>)> {
+    let services = state
+        .services()
+        .flat_map(|service| service.previous.iter().map(|revision| &revision.spec).chain([&service.spec]));
+    let releases = state.releases().flat_map(|release| &release.set.services).map(|service| &service.spec);
+    let containers = services.chain(releases).flat_map(|spec| &spec.task.containers);
+    containers.map(|container| (container.image.as_str(), container.image_digest.as_deref())).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -70,6 +70,10 @@ pub const CERTIFICATES: u32 = 6;
 pub const CLOCK: u32 = 6;
 /// The level from which the managers know that a node is [shutting down](crate::shutdown).
 pub const SHUTDOWN: u32 = 7;
+/// The level from which nodes report their [conditions](crate::conditions).
+pub const CONDITIONS: u32 = 7;
+/// The level from which the address pools can be changed, and the default network replaced.
+pub const ADDRESS_POOLS: u32 = 7;
 
 /// The level from which a daemon supports everything in a task's spec. An older one would silently ignore
 /// some of it.

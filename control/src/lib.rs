@@ -32,6 +32,7 @@ mod field;
 #[macro_use]
 mod words;
 
+pub mod address_pools;
 pub mod admission;
 pub mod affected_nodes;
 mod allocator;
@@ -40,9 +41,11 @@ pub mod assignment;
 pub mod authority;
 pub mod calendar;
 pub mod certificates;
+pub mod conditions;
 mod control_loop;
 pub mod convergence;
 mod diff;
+pub mod disk;
 pub mod drain;
 pub mod dry_run;
 pub mod endpoints;

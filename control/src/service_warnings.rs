@@ -2,7 +2,7 @@
 
 use crate::ids::ServiceId;
 use crate::state::State;
-use crate::{api_programs, host_network, nowhere, writers};
+use crate::{api_programs, conditions, host_network, nowhere, writers};
 
 /// All warnings about a service as it is now.
 pub fn service_warnings(state: &State, service: ServiceId) -> Vec<String> {
@@ -10,5 +10,6 @@ pub fn service_warnings(state: &State, service: ServiceId) -> Vec<String> {
     warnings.extend(nowhere::reasons(state, service));
     warnings.extend(host_network::warning(state, service));
     warnings.extend(api_programs::warning(state, service));
+    warnings.extend(conditions::warnings(state, service));
     warnings
 }

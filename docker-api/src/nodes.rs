@@ -155,6 +155,7 @@ mod tests {
             message: String::new(),
             description: Description { labels: [("disk".into(), "ssd".into())].into(), ..Default::default() },
             session: 1,
+            conditions: Vec::new(),
         }
     }
 

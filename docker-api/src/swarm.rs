@@ -63,6 +63,8 @@ pub(crate) async fn init(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
         name,
         availability: wanted_availability(&body)?.into(),
         force_new_cluster: body["ForceNewCluster"].as_bool().unwrap_or_default(),
+        address_pools: address_pools(&body)?,
+        egress_target: String::new(),
     };
     let mut client = api.client().await?;
     let made = client.local.init(request).await?.into_inner();
@@ -80,6 +82,7 @@ pub(crate) async fn join(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
         advertise_addr: text(&body, "AdvertiseAddr"),
         listen_addr: listen_addr(&body),
         availability: wanted_availability(&body)?.into(),
+        egress_target: String::new(),
     };
     api.client().await?.local.join(request).await?;
     Ok(Reply::empty(StatusCode::OK))
@@ -92,15 +95,26 @@ pub(crate) async fn leave(api: &Api, call: &Call) -> Result<Reply, Failure> {
 
 pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let version = versions::read(call)?;
-    let wanted = call.json().await?;
+    let mut wanted = call.json().await?;
     let mut client = api.client().await?;
     let cluster = client.control.get_cluster(pb::GetClusterRequest {}).await?.into_inner();
     if version != cluster.version {
         return Err(versions::out_of_sequence("the swarm"));
     }
+    // Docker cannot change the pools, so its spec has no keys for them. They are accepted under the names of `init`.
+    let address_pools = address_pools(&wanted)?;
+    if let Some(spec) = wanted.as_object_mut() {
+        spec.retain(|key, _| !["DefaultAddrPool", "SubnetSize"].contains(&key.as_str()));
+    }
     let changes = Changes::between(&spec(&cluster), &wanted)?;
     if call.flag("rotateManagerUnlockKey") {
         return Err(unsupported("the unlock key"));
+    }
+    if address_pools.is_some() {
+        client
+            .control
+            .update_cluster(pb::UpdateClusterRequest { address_pools, ..Default::default() })
+            .await?;
     }
     changes.carry_out(&mut client).await?;
     for (key, role) in [("rotateWorkerToken", pb::Role::Worker), ("rotateManagerToken", pb::Role::Manager)] {
@@ -187,8 +201,8 @@ fn differing(path: &str, now: &Json, wanted: &Json, found: &mut Vec<String>) {
 /// Refuses what a cluster cannot have, instead of making another one than was asked for.
 fn supported(body: &Json) -> Result<(), Failure> {
     // Containers' packets leave from the advertised address; the port is Docker's default.
-    let usual = json!({ "DataPathAddr": body["AdvertiseAddr"], "DataPathPort": 4789, "SubnetSize": 24 });
-    for key in ["AutoLockManagers", "DataPathAddr", "DataPathPort", "DefaultAddrPool", "SubnetSize"] {
+    let usual = json!({ "DataPathAddr": body["AdvertiseAddr"], "DataPathPort": 4789 });
+    for key in ["AutoLockManagers", "DataPathAddr", "DataPathPort"] {
         let mut found = Vec::new();
         differing(key, &usual[key], &body[key], &mut found);
         if let Some(path) = found.first() {
@@ -196,6 +210,17 @@ fn supported(body: &Json) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+/// `DefaultAddrPool` and `SubnetSize`; `None` if they are empty or Docker's default.
+fn address_pools(body: &Json) -> Result<Option<pb::AddressPools>, Failure> {
+    let invalid = |key: &str| Failure::invalid(format!("invalid {key}: {}", body[key]));
+    let pools: Option<Vec<String>> =
+        serde_json::from_value(body["DefaultAddrPool"].clone()).map_err(|_| invalid("DefaultAddrPool"))?;
+    let prefix: Option<u32> =
+        serde_json::from_value(body["SubnetSize"].clone()).map_err(|_| invalid("SubnetSize"))?;
+    let (pools, prefix) = (pools.unwrap_or_default(), prefix.unwrap_or_default());
+    Ok((!pools.is_empty() || ![0, 24].contains(&prefix)).then_some(pb::AddressPools { pools, prefix }))
 }
 
 fn unsupported(what: &str) -> Failure {
@@ -261,6 +286,9 @@ mod tests {
         assert_eq!(wanted_availability(&body).ok(), Some(pb::Availability::Active));
         body["DefaultAddrPool"] = json!(["10.1.0.0/16"]);
         body["ListenAddr"] = json!("eth1");
+        let pools = pb::AddressPools { pools: vec!["10.1.0.0/16".into()], prefix: 24 };
+        assert_eq!(address_pools(&body).ok(), Some(Some(pools)));
+        body["AutoLockManagers"] = json!(true);
         assert!(supported(&body).is_err());
         assert_eq!(listen_addr(&body), "eth1");
     }

@@ -11,18 +11,17 @@ use rswarm_proto::v1::container::State;
 use rswarm_proto::v1::status_response::State as Membership;
 use serde_json::{Value as Json, json};
 
-/// Abilities of the kernel. Clients warn of those that are not said to be there; what the machine lacks is among the
-/// warnings.
-const ABLE: [&str; 9] = [
-    "CPUSet",
-    "CPUShares",
-    "CpuCfsPeriod",
-    "CpuCfsQuota",
-    "IPv4Forwarding",
-    "MemoryLimit",
-    "OomKillDisable",
-    "PidsLimit",
-    "SwapLimit",
+/// Abilities of the kernel, with the cgroup controller that each needs. Clients warn about those that are missing.
+const ABLE: [(&str, &str); 9] = [
+    ("CPUSet", ""),
+    ("CPUShares", "cpu"),
+    ("CpuCfsPeriod", "cpu"),
+    ("CpuCfsQuota", "cpu"),
+    ("IPv4Forwarding", ""),
+    ("MemoryLimit", "memory"),
+    ("OomKillDisable", "memory"),
+    ("PidsLimit", "pids"),
+    ("SwapLimit", "memory"),
 ];
 
 pub(crate) async fn ping(api: &Api) -> Result<Reply, Failure> {
@@ -109,8 +108,8 @@ pub(crate) async fn info(api: &Api) -> Result<Reply, Failure> {
         "SecurityOptions": ["name=seccomp,profile=builtin"],
         "Warnings": described.warnings,
     });
-    for able in ABLE {
-        shown[able] = json!(true);
+    for (able, controller) in ABLE {
+        shown[able] = json!(!status.missing_controllers.iter().any(|missing| missing == controller));
     }
     shown["Swarm"] = swarm(api, &mut client, &status).await;
     Ok(Reply::json(&shown))

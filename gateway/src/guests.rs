@@ -40,6 +40,11 @@ impl Guests {
         is_trusted: bool,
         permit: OwnedSemaphorePermit,
     ) -> Option<Place> {
+        // One IPv6 client usually has a whole /64 to choose addresses from.
+        let address = match address.to_canonical() {
+            IpAddr::V6(address) => IpAddr::V6((address.to_bits() >> 64 << 64).into()),
+            address => address,
+        };
         let mut all = self.all();
         let count = all.entry(address).or_default();
         if *count >= OF_ONE_MAX && !is_trusted {

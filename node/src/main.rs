@@ -72,9 +72,10 @@ fn main() -> ExitCode {
     let parsed = rswarm_cli::parser::parse(std::env::args_os());
     let Cli { socket, stale, command } = parsed.unwrap_or_else(|error| error.exit());
     match command {
-        Command::WithDaemon(command) => {
-            run_with_daemon(command, Context::of_process(socket, stale, Cli::command))
-        }
+        Command::WithDaemon(command) => run_with_daemon(
+            command,
+            Context::of_process(socket, stale, Cli::command, rswarm::doctor::without_daemon),
+        ),
         Command::Lab(lab) => run_without_daemon(|out| lab.run(out)),
         Command::Drill(drill) => run_without_daemon(|out| drill.run(socket, out)),
         Command::Sim(sim) => run_without_daemon(|out| sim.run(out)),

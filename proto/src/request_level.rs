@@ -38,6 +38,16 @@ fn of_message(path: &str, message: &[u8]) -> Option<u32> {
             let request = pb::RemoveServiceRequest::decode(message).ok()?;
             return request.stop_grace_ns.map(|_| level::SHORTER_STOP);
         }
+        "/rswarm.v1.Control/UpdateCluster" => {
+            return pb::UpdateClusterRequest::decode(message)
+                .ok()?
+                .address_pools
+                .map(|_| level::ADDRESS_POOLS);
+        }
+        "/rswarm.v1.Control/UpdateNetwork" => {
+            let request = pb::UpdateNetworkRequest::decode(message).ok()?;
+            return (!request.subnet.is_empty()).then_some(level::ADDRESS_POOLS);
+        }
         "/rswarm.v1.Insight/Rehearse" => pb::PlannedRequest::decode(message).ok()?.what?,
         "/rswarm.v1.Insight/ApplyPlan" => {
             let request = pb::ApplyPlanRequest::decode(message).ok()?;

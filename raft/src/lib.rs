@@ -88,6 +88,17 @@ impl Incarnation {
         Self(((self.0 >> 32) + 1) << 32 | u64::from(tail))
     }
 
+    /// The incarnation of a cluster that is restored from a backup of this one, at this Unix time. The cluster may have
+    /// been forced or restored since the backup, so the counter jumps to the seconds since 2026: that is later than any
+    /// incarnation begun before.
+    pub fn restored(self, unix_seconds: u64, tail: u32) -> Self {
+        const EPOCH: u64 = 1_767_225_600;
+        /// The jump on a machine whose clock is wrong.
+        const LEAP_MIN: u64 = 1000;
+        let by_clock = Some(unix_seconds.saturating_sub(EPOCH)).filter(|seconds| *seconds < 1 << 31);
+        Self(((self.0 >> 32) + LEAP_MIN).max(by_clock.unwrap_or(0)) << 32 | u64::from(tail))
+    }
+
     /// The position in the sequence of incarnations, from 1.
     pub fn number(self) -> u64 {
         (self.0 >> 32) + 1

@@ -50,7 +50,7 @@ impl World {
         }
     }
 
-    /// Asks for a rebalance, switches automatic ones on or off, or changes taints. `false` if the user did
+    /// Asks for a rebalance, switches automatic ones on or off, or changes taints or the address pools. `false` if the user did
     /// nothing.
     pub(super) fn rearrange(&mut self) -> bool {
         let mut rng = self.aside();
@@ -78,6 +78,17 @@ impl World {
                     update.taints_rm.extend("gpu".parse::<Toleration>());
                 }
                 self.request(Request::UpdateNode(update), None);
+            }
+            13 => {
+                let Some(cluster) = self.log.truth.cluster().cloned() else { return false };
+                let mut settings = cluster.settings.clone();
+                let pool = rng.pick(&["10.64.0.0/11", "172.24.0.0/14"]).and_then(|pool| pool.parse().ok());
+                settings.address_pools = pool.into_iter().collect();
+                self.request(Request::UpdateSettings { version: None, settings }, None);
+                self.request(
+                    Request::ReplaceDefaultNetwork { network: "default".into(), subnet: None },
+                    None,
+                );
             }
             _ => return false,
         }

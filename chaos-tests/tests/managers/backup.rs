@@ -75,7 +75,7 @@ fn a_cluster_that_was_lost_as_a_whole_is_made_again_from_its_backup_on_another_m
         }
 
         let said = cluster.ok("n4", &restore)?;
-        ensure!(said.contains("incarnation 2") && said.contains("its only manager"), "{said}");
+        ensure!(said.contains("as incarnation ") && said.contains("its only manager"), "{said}");
         ensure!(cluster.services("n4")? == ["last", "web"], "it is as it was then: {said}");
         // The image has to be made again.
         eventually("the service runs again", 90, || {

@@ -1,7 +1,7 @@
 //! `rswarm secret ls`
 
 use crate::Context;
-use crate::output::units::{ago, now_ms, size};
+use crate::output::units::{ago, size};
 use crate::output::{Listing, Options, Struct, filter, natural};
 use anyhow::Result;
 use rswarm_control::model::{Content, ContentKind};
@@ -46,7 +46,8 @@ impl Ls {
         let found = super::list(&mut cx.client().await?, kind, &[], false).await?;
         let contents = found.into_iter().map(|(content, _)| content).collect();
         self.options.age = cx.age();
-        cx.print(&render(kind, contents, &self.options, now_ms())?)
+        let now_ms = cx.cluster_now_ms().await;
+        cx.print(&render(kind, contents, &self.options, now_ms)?)
     }
 }
 

@@ -3,20 +3,28 @@
 use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
 
-/// Change which containers may connect to each other on a network; tasks keep running
+/// Change the isolation of a network, or the subnet of the default network
 #[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("change").required(true))]
 pub struct Update {
     /// Id, beginning of an id, or name
     network: String,
-    /// Let containers connect only to services that allow it
-    #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true, required = true)]
+    /// Let containers connect only to services that allow it; tasks keep running
+    #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true, group = "change")]
     isolated: Option<bool>,
+    /// Replace the unused default network by one with this subnet; `auto` takes a free one from the address pools
+    #[arg(long, value_name = "CIDR|auto", group = "change", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    subnet: Option<String>,
 }
 
 impl Update {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let Self { network, isolated } = self;
-        let request = pb::UpdateNetworkRequest { network: network.clone(), isolated };
+        let Self { network, isolated, subnet } = self;
+        let request = pb::UpdateNetworkRequest {
+            network: network.clone(),
+            isolated,
+            subnet: subnet.unwrap_or_default(),
+        };
         let updated = cx.client().await?.control.update_network(request).await;
         updated.answered().with_context(|| format!("cannot update `{network}`"))?;
         writeln!(cx.out, "{network}")?;

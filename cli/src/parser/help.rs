@@ -5,7 +5,7 @@ use clap::Command;
 /// All commands in groups.
 pub const GROUPS: &[(&str, &[&str])] = &[
     ("Cluster", &["init", "join", "join-token", "leave", "rejoin", "update", "ca", "backup", "restore"]),
-    ("Insight", &["status", "why", "inspect", "events", "version", "ui", "dashboard"]),
+    ("Insight", &["status", "doctor", "why", "inspect", "events", "version", "ui", "dashboard"]),
     ("Objects", &["service", "node", "network", "image", "volume", "secret", "config", "http"]),
     (
         "Containers",
@@ -52,6 +52,7 @@ pub const EXAMPLES: &[(&str, &[&str])] = &[
     ("context docker", &["rswarm context docker"]),
     ("cp", &["rswarm cp web.1:/etc/nginx/nginx.conf .", "rswarm cp page.html web.1:/usr/share/nginx/html/"]),
     ("dashboard", &["rswarm dashboard"]),
+    ("doctor", &["rswarm doctor", "rswarm doctor --bundle support.tar.gz"]),
     ("down", &["rswarm down", "rswarm down --volumes -p shop"]),
     ("events", &["rswarm events --since 10m", "rswarm events -f --filter service=web --format json"]),
     ("exec", &["rswarm exec -it web.1 sh", "rswarm exec web.1 cat /etc/hosts"]),

@@ -96,6 +96,7 @@ impl Create {
         let mut spec = what.spec()?;
         dependencies.apply(&mut spec);
         let name = spec.name.clone();
+        let has_ports = !spec.endpoint.ports.is_empty() || !spec.endpoint.http.is_empty();
         let mut client = cx.client().await?;
         if !dry.is_asked() {
             registry.share(cx, &mut client, &spec).await?;
@@ -108,7 +109,11 @@ impl Create {
         wait.tell(cx, &created.images)?;
         writeln!(cx.out, "{}", created.id)?;
         cx.out.flush()?;
-        wait::settled(cx, &mut client, &name, created.version, &wait).await
+        wait::settled(cx, &mut client, &name, created.version, &wait).await?;
+        if has_ports {
+            crate::status::warn_about_ports(cx, &mut client).await?;
+        }
+        Ok(())
     }
 }
 

@@ -2,7 +2,8 @@
 
 use crate::context::{Colour, Context};
 use crate::output::units::{now_ms, parse_moment, rfc3339};
-use crate::{Answered, pb, refused};
+use crate::task::local;
+use crate::{pb, refused};
 use anyhow::{Context as _, Result};
 use futures_util::stream::{StreamExt as _, select_all};
 use std::collections::BTreeMap;
@@ -82,7 +83,14 @@ impl LogOptions {
         for of in of {
             let request = pb::LogsRequest { of: of.clone(), ..request.clone() };
             let what = move || format!("cannot read the logs of `{of}`");
-            let stream = client.control.logs(request).await.answered().with_context(what)?;
+            let stream = match client.control.logs(request.clone()).await {
+                Ok(stream) => stream.into_inner().boxed(),
+                Err(status) if local::is_without_leader(&status) => {
+                    let lines = local::logs(&mut client, &request).await.with_context(what)?;
+                    lines.ok_or_else(|| refused(&status)).with_context(what)?
+                }
+                Err(status) => return Err(refused(&status)).with_context(what),
+            };
             let checked = move |line: Result<pb::LogLine, tonic::Status>| {
                 line.map_err(|status| refused(&status)).with_context(what)
             };

@@ -104,7 +104,8 @@ pub async fn print(
     };
     let ports = host_ports(client, &tasks).await?;
     let places = Places { names: answer.node_names, lost: answer.lost_nodes.into_iter().collect(), ports };
-    cx.print(&render(tasks, &places, used.as_ref(), units::now_ms(), &options)?)?;
+    let now_ms = cx.cluster_now_ms().await;
+    cx.print(&render(tasks, &places, used.as_ref(), now_ms, &options)?)?;
     for held in answer.held.iter().filter(|_| !options.list.quiet) {
         writeln!(cx.err, "{held}")?;
     }

@@ -69,7 +69,8 @@ pub const LISTING: Listing = Listing {
 impl History {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let service = find(&mut cx.client().await?, &self.service).await?;
-        cx.print(&render(&service, units::now_ms(), &self.options)?)
+        let now_ms = cx.cluster_now_ms().await;
+        cx.print(&render(&service, now_ms, &self.options)?)
     }
 }
 

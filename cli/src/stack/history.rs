@@ -52,7 +52,8 @@ impl History {
     pub async fn run(mut self, cx: &mut Context) -> Result<()> {
         let set = summary(&mut cx.client().await?, &self.stack).await?;
         self.options.age = cx.age();
-        cx.print(&render(&set, units::now_ms(), &self.options)?)
+        let now_ms = cx.cluster_now_ms().await;
+        cx.print(&render(&set, now_ms, &self.options)?)
     }
 }
 

@@ -33,7 +33,8 @@ impl Ls {
         let answer = cx.client().await?.control.list_sets(pb::ListSetsRequest::default()).await;
         let sets = answer.answered()?.sets;
         self.options.age = cx.age();
-        cx.print(&render(sets, units::now_ms(), &self.options)?)
+        let now_ms = cx.cluster_now_ms().await;
+        cx.print(&render(sets, now_ms, &self.options)?)
     }
 }
 

@@ -6,6 +6,7 @@ pub mod cp;
 pub mod exec;
 mod input;
 pub mod kill;
+pub(crate) mod local;
 pub mod pause;
 pub mod port_forward;
 pub mod stats;
@@ -41,11 +42,21 @@ async fn enter(
     task: &str,
     door: Door,
 ) -> Result<(mpsc::Sender<pb::EnterInput>, Streaming<pb::EnterOutput>)> {
-    let (sender, receiver) = mpsc::channel(AHEAD);
-    let open = pb::EnterOpen { task: task.into(), door: Some(door) };
-    // The channel is empty, so it has room.
-    let _ = sender.try_send(input(Input::Open(open)));
-    let answer = client.tasks.enter(ReceiverStream::new(receiver)).await;
+    let open = |task: String| {
+        let (sender, receiver) = mpsc::channel(AHEAD);
+        // The channel is empty, so it has room.
+        let _ = sender.try_send(input(Input::Open(pb::EnterOpen { task, door: Some(door.clone()) })));
+        (sender, ReceiverStream::new(receiver))
+    };
+    let (mut sender, messages) = open(task.into());
+    let mut answer = client.tasks.enter(messages).await;
+    if answer.as_ref().is_err_and(local::is_without_leader)
+        && let Some(id) = local::running_task(client, task).await
+    {
+        let messages;
+        (sender, messages) = open(id);
+        answer = client.containers.enter(messages).await;
+    }
     Ok((sender, answer.answered().with_context(|| task.to_owned())?))
 }
 

@@ -6,6 +6,7 @@ use crate::output::{Listing, Options, Struct};
 use crate::{Client, Context, pb};
 use anyhow::Result;
 use futures_util::future::join_all;
+use rswarm_control::problems::Kind;
 use rswarm_proto::v1::task_ask::What;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -58,6 +59,12 @@ impl Stats {
         let mut client = cx.client().await?;
         let options = Options { format: self.format.clone(), ..Options::default() };
         let mut before = look(&mut client, &self.of).await?;
+        if let Ok(status) = client.status_without_headroom().await {
+            let unmeasured = status.troubles.iter().filter(|problem| problem.kind == Kind::Cgroup.word());
+            cx.warn(&Vec::from_iter(
+                unmeasured.map(|problem| format!("node {}: {}", problem.name, problem.words)),
+            ))?;
+        }
         loop {
             tokio::time::sleep(INTERVAL).await;
             let now = look(&mut client, &self.of).await?;

@@ -43,8 +43,10 @@ pub fn node(hostname: &str, id: u64) -> Node {
             level: 2,
             packet_max: 1430,
             shutting_down: false,
+            routes: Vec::new(),
         },
         session: 1,
+        conditions: Vec::new(),
     }
 }
 

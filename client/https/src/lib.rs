@@ -1,13 +1,16 @@
 //! Requests to servers outside of the cluster, over HTTP or HTTPS: authorities for certificates, providers of DNS,
 //! collectors of metrics. Each request has a connection of its own, because there are few. Redirects are not followed.
 
+pub mod tcp;
+
 use anyhow::{Context as _, Result, anyhow};
 use bytes::Bytes;
 use http::header::{HOST, HeaderValue};
 use http::uri::{PathAndQuery, Scheme};
-use http::{Request, Response};
+use http::{Request, Response, Uri};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::client::conn::http1;
+use hyper_util::client::proxy::matcher::Matcher;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
@@ -15,7 +18,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
@@ -28,6 +30,7 @@ const ANSWER_MAX: usize = 1 << 20;
 #[derive(Clone, Debug)]
 pub struct Https {
     tls: Arc<ClientConfig>,
+    proxies: Arc<Matcher>,
 }
 
 /// The answer to a request. It is boxed, so that this crate compiles the request, and not each one that awaits it.
@@ -38,7 +41,7 @@ trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 impl Https {
-    /// A client that trusts the authorities that this machine trusts now.
+    /// A client that trusts the authorities that this machine trusts now, and uses the proxy in `HTTPS_PROXY`.
     ///
     /// # Errors
     /// If TLS is not available.
@@ -48,7 +51,7 @@ impl Https {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let config = config.context("TLS is not available")?.with_root_certificates(roots);
-        Ok(Self { tls: Arc::new(config.with_no_client_auth()) })
+        Ok(Self { tls: Arc::new(config.with_no_client_auth()), proxies: Arc::new(Matcher::from_env()) })
     }
 
     /// Sends a request to the server that its URL names, and reads the whole answer, whatever its status.
@@ -72,7 +75,7 @@ impl Https {
 
         let is_tls = uri.scheme() == Some(&Scheme::HTTPS);
         let port = authority.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
-        let stream = self.connect(authority.host().trim_matches(['[', ']']), port, is_tls).await;
+        let stream = self.connect(&uri, authority.host().trim_matches(['[', ']']), port, is_tls).await;
         let stream = TokioIo::new(stream.with_context(|| format!("cannot reach {server}"))?);
         let (mut sender, connection) = http1::handshake(stream).await?;
         // It ends when the answer is read.
@@ -83,11 +86,11 @@ impl Https {
         Ok(Response::from_parts(parts, body.to_bytes()))
     }
 
-    async fn connect(&self, host: &str, port: u16, is_tls: bool) -> Result<Box<dyn Stream>> {
-        let stream = TcpStream::connect((host, port)).await?;
+    async fn connect(&self, url: &Uri, host: &str, port: u16, is_tls: bool) -> Result<Box<dyn Stream>> {
         if !is_tls {
-            return Ok(Box::new(stream));
+            return Ok(Box::new(tcp::connect(host, port).await?));
         }
+        let stream = tcp::connect_for_tls(&self.proxies, url, host, port).await?;
         let name = ServerName::try_from(host.to_owned())?;
         Ok(Box::new(TlsConnector::from(self.tls.clone()).connect(name, stream).await?))
     }
@@ -127,6 +130,27 @@ mod tests {
         assert!(request.contains("\r\nhost: 127.0.0.1:PORT\r\n") && !request.contains("secret"), "{request}");
         let answer = answer.expect("any status is an answer");
         assert_eq!((answer.status().as_u16(), &answer.body()[..]), (429, &b"later"[..]));
+    }
+
+    #[tokio::test]
+    async fn an_https_request_goes_through_the_proxy() {
+        let proxy = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let proxies =
+            Matcher::builder().https(format!("http://{}", proxy.local_addr().expect("an address"))).build();
+        let client = Https { proxies: Arc::new(proxies), ..Https::new().expect("TLS") };
+        let serve = async {
+            let (mut stream, _) = proxy.accept().await.expect("a connection");
+            let mut request = Vec::new();
+            while !request.ends_with(b"\r\n\r\n") {
+                assert!(stream.read_buf(&mut request).await.expect("a request") > 0);
+            }
+            stream.write_all(b"HTTP/1.1 407 Who Are You\r\n\r\n").await.expect("a response");
+            request
+        };
+        let request = Request::get("https://acme.test/directory").body(Bytes::new()).expect("a request");
+        let (received, result) = tokio::join!(serve, client.ask(request));
+        assert!(received.starts_with(b"CONNECT acme.test:443 "));
+        assert!(format!("{:#}", result.expect_err("the proxy rejects it")).contains("status 407"));
     }
 
     #[tokio::test]

@@ -335,6 +335,11 @@ impl Executor {
         self.inner.apparmor.problem()
     }
 
+    /// The limits whose cgroup controllers are missing. Empty also if no cgroups can be used at all.
+    pub fn missing_controllers(&self) -> &[Lack] {
+        &self.inner.lacks
+    }
+
     /// The name and version of the OCI runtime that creates the containers. None: their shims do.
     pub fn runtime(&self) -> Option<&str> {
         self.inner.runtime.as_ref().map(|runtime| runtime.name.as_str())

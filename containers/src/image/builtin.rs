@@ -127,6 +127,7 @@ impl Store {
             created: Some(EPOCH.into()),
             repo_digests: [].into(),
             condemned: false,
+            is_loaded: false,
         };
         let name = format!("{REPOSITORY}:{tag}").parse()?;
         Ok((name, manifest, record))

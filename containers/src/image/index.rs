@@ -24,6 +24,10 @@ pub(super) struct Record {
     /// The image was removed by force while in use, and is deleted with its last lease.
     #[serde(default)]
     pub condemned: bool,
+    /// The image was loaded on this machine, so this may be the only copy. In records of earlier versions, only empty
+    /// `repo_digests` show that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_loaded: bool,
 }
 
 #[derive(Serialize, Deserialize, Clone, Debug)]

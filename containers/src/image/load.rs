@@ -406,6 +406,7 @@ impl Store {
             created: details.created,
             repo_digests: [].into(),
             condemned: false,
+            is_loaded: false,
         };
         Ok((record, layers))
     }

@@ -10,6 +10,7 @@ mod config;
 mod credentials;
 mod digest;
 mod endpoint;
+mod evict;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod incoming;
@@ -35,6 +36,7 @@ pub use collect::{Pruned, Swept};
 pub use config::{Healthcheck, ImageConfig};
 pub use credentials::{Credentials, find as find_credentials};
 pub use digest::Digest;
+pub use evict::Evictable;
 pub use incoming::{IncomingBlob, SoFar};
 pub use load::Loaded;
 pub use lookup::{Found, NotFound, Silent};

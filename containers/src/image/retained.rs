@@ -65,7 +65,7 @@ pub(super) fn services(index: &Index, named: &[Named], digest: &Digest) -> Vec<S
 }
 
 /// Whether a service that names `reference` would run the image with this digest on this machine.
-fn means(index: &Index, reference: &Reference, digest: &Digest) -> bool {
+pub(super) fn means(index: &Index, reference: &Reference, digest: &Digest) -> bool {
     let Some(pinned) = reference.digest() else { return index.find(reference).as_ref() == Some(digest) };
     let record = index.images.get(digest);
     digest == pinned || record.is_some_and(|it| it.repo_digests.iter().any(|at| at.digest() == Some(pinned)))

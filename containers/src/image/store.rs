@@ -476,7 +476,9 @@ impl Store {
         repo_digest: Option<Reference>,
     ) -> Result<Image> {
         self.update(|index| {
+            let was_loaded = index.images.get(manifest).is_some_and(|known| known.repo_digests.is_empty());
             let known = index.images.entry(manifest.clone()).or_insert(record);
+            known.is_loaded |= was_loaded || repo_digest.is_none();
             known.condemned = false;
             known.repo_digests.extend(repo_digest);
             for reference in references {

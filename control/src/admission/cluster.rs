@@ -2,6 +2,7 @@
 
 use super::node::{self, Join};
 use super::{Admitted, Answer, NetworkSpec, Refused, network, no_cluster, out_of_sequence, validate};
+use crate::address_pools::{self, DEFAULT_NETWORK, Occupied};
 use crate::allocator;
 use crate::certificates;
 use crate::ids::{ClusterId, NetworkId, NodeId};
@@ -12,13 +13,8 @@ use crate::state::{Change, State};
 use crate::time::Timestamp;
 use std::time::Duration;
 
-/// The network that services join by default. It gives each service a virtual IP and a name, and lets it
-/// reach all other services that have not chosen networks of their own.
-pub const DEFAULT_NETWORK: &str = "default";
-
-/// Longest prefix of the default network, where the address pools allow: most services are in it, so it is
-/// larger than other networks.
-const DEFAULT_NETWORK_PREFIX: u8 = 16;
+/// Maximum number of address pools.
+const POOLS_MAX: usize = 64;
 
 /// The most blocks of trusted proxies. Each request is compared with all of them.
 const TRUSTED_MAX: usize = 256;
@@ -102,17 +98,32 @@ pub fn init(state: &State, init: &Init, now: Timestamp) -> Admitted {
     Ok((changes, Answer::Node(founder)))
 }
 
-/// The first and largest possible block of the pools that does not contain the founder's own address.
+/// The subnet of the default network, which avoids the founder's address and routes.
 fn first_subnet(init: &Init) -> Result<Subnet, Refused> {
-    let Settings { address_pools: pools, address_pool_prefix: smallest, .. } = &init.settings;
-    let founder = Vec::from_iter(allocator::host(&init.addr));
-    let largest = pools[0].prefix().max(DEFAULT_NETWORK_PREFIX.min(*smallest));
-    (largest..=*smallest).find_map(|prefix| allocator::free_block(pools, prefix, &founder)).ok_or_else(|| {
+    let taken = Vec::from_iter(allocator::host(&init.addr));
+    let occupied = Occupied { taken, routes: init.description.routes.clone() };
+    if init.settings.address_pools != address_pools::default_pools() {
+        check_routes(&init.settings, &occupied.routes)?;
+    }
+    occupied.for_default_network(&init.settings).ok_or_else(|| {
         let addr = &init.addr;
         Refused::Invalid(format!(
             "the address pools have no subnet without {addr}, where this node is reached"
         ))
     })
+}
+
+/// Rejects pools that a user has chosen if routes cover all of them.
+fn check_routes(settings: &Settings, routes: &[Subnet]) -> Result<(), Refused> {
+    let pools = &settings.address_pools;
+    let covering = routes.iter().find(|route| pools.iter().any(|pool| pool.overlaps(**route)));
+    match (allocator::free_block(pools, settings.address_pool_prefix, routes), covering) {
+        (None, Some(route)) => validate::invalid(format!(
+            "every subnet of the address pools overlaps a route of a node, such as the route {route}; choose another \
+             --default-addr-pool"
+        )),
+        _ => Ok(()),
+    }
 }
 
 pub(super) fn rotate_token(state: &State, role: Role, secret: &Secret) -> Admitted {
@@ -131,7 +142,12 @@ pub(super) fn rotate_token(state: &State, role: Role, secret: &Secret) -> Admitt
     Ok((vec![Change::SetTokens { version: cluster.meta.version, tokens }], Answer::Done))
 }
 
-pub(super) fn update_settings(state: &State, version: Option<u64>, settings: &Settings) -> Admitted {
+pub(super) fn update_settings(
+    state: &State,
+    version: Option<u64>,
+    settings: &Settings,
+    now: Timestamp,
+) -> Admitted {
     let cluster = state.cluster().ok_or_else(no_cluster)?;
     if version.is_some_and(|version| version != cluster.meta.version) {
         return Err(out_of_sequence("cluster", &cluster.name));
@@ -158,8 +174,12 @@ pub(super) fn update_settings(state: &State, version: Option<u64>, settings: &Se
     if *settings == cluster.settings {
         return Ok((Vec::new(), Answer::Done));
     }
-    let change = Change::SetSettings { version: cluster.meta.version, settings: settings.clone() };
-    Ok((vec![change], Answer::Done))
+    let mut changes = vec![Change::SetSettings { version: cluster.meta.version, settings: settings.clone() }];
+    if settings.address_pools != cluster.settings.address_pools {
+        check_routes(settings, &Occupied::of(state).routes)?;
+        changes.extend(network::follow_pools(state, settings, now)?);
+    }
+    Ok((changes, Answer::Done))
 }
 
 fn check_settings(settings: &Settings) -> Result<(), Refused> {
@@ -176,6 +196,14 @@ fn check_settings(settings: &Settings) -> Result<(), Refused> {
     let Some(first) = settings.address_pools.first() else {
         return validate::invalid("at least one address pool is needed, for example 10.0.0.0/8");
     };
+    if settings.address_pools.len() > POOLS_MAX {
+        return validate::invalid(format!("a cluster has at most {POOLS_MAX} address pools"));
+    }
+    if let Some(pool) = settings.address_pools.iter().find(|pool| network::is_reserved(**pool)) {
+        return validate::invalid(format!(
+            "address pool {pool} contains reserved addresses; choose a private range such as 10.64.0.0/16"
+        ));
+    }
     let small = settings.address_pools.iter().find(|pool| pool.prefix() > prefix);
     if !(8..=29).contains(&prefix) || small.is_some() {
         return validate::invalid(format!(

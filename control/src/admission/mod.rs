@@ -19,6 +19,7 @@ mod set;
 mod stop;
 mod validate;
 
+pub use crate::address_pools::DEFAULT_NETWORK;
 pub use crate::lookup::{
     AskedTasks, find_any, find_content, find_network, find_node, find_running_task, find_service, find_task,
 };
@@ -27,7 +28,7 @@ pub use crate::refused::Refused;
 pub(crate) use crate::refused::no_cluster;
 pub use crate::state::Answer;
 pub use crate::support::has_level;
-pub use cluster::{DEFAULT_NETWORK, Init, first_ids, init};
+pub use cluster::{Init, first_ids, init};
 pub use node::{Join, NodeUpdate, Session};
 pub use profile::{LOG_BYTES_MIN, LOG_FILES_MAX, log_bytes};
 pub use restore::{Founder, LEAP, Restored, restore};
@@ -37,7 +38,7 @@ pub use set::{Done, Outcome, Owned, field_names, find_release, outcomes, owners}
 use crate::authority::{self, NextRoot};
 use crate::ids::{NodeId, PayloadId, RaftId};
 use crate::level;
-use crate::model::{ContentKind, Labels, Opaque, Role, Secret, ServiceSpec, Settings};
+use crate::model::{ContentKind, Labels, Opaque, Role, Secret, ServiceSpec, Settings, Subnet};
 use crate::rebalance;
 use crate::state::{Change, RequestId, State};
 use crate::time::Timestamp;
@@ -83,6 +84,8 @@ pub enum Request {
     CreateNetwork(NetworkSpec),
     /// Change whether a network isolates its services from each other.
     UpdateNetwork { network: String, isolated: bool },
+    /// Replace the default network, which nothing may use, by one with this subnet or with a free one of the pools.
+    ReplaceDefaultNetwork { network: String, subnet: Option<Subnet> },
     /// Remove a network that nothing uses.
     RemoveNetwork { network: String },
     /// Add bytes to which a secret, config or credential can refer.
@@ -146,6 +149,9 @@ pub fn admit(state: &State, request: &Request, now: Timestamp) -> Admitted {
         Request::RemoveSet { owner } => set::remove(state, owner, now),
         Request::CreateNetwork(spec) => network::create(state, spec, now),
         Request::UpdateNetwork { network, isolated } => network::update(state, network, *isolated),
+        Request::ReplaceDefaultNetwork { network, subnet } => {
+            network::replace_default(state, network, *subnet, now)
+        }
         Request::RemoveNetwork { network } => network::remove(state, network),
         Request::AddPayload(bytes) => content::add_payload(state, bytes, now),
         Request::CreateContent(spec) => content::create(state, spec, now),
@@ -158,7 +164,9 @@ pub fn admit(state: &State, request: &Request, now: Timestamp) -> Admitted {
         Request::RotateToken { role, secret } => cluster::rotate_token(state, *role, secret),
         Request::RotateRoot(next) => authority::rotate(state, next, now),
         Request::EndRotation => authority::give_up(state),
-        Request::UpdateSettings { version, settings } => cluster::update_settings(state, *version, settings),
+        Request::UpdateSettings { version, settings } => {
+            cluster::update_settings(state, *version, settings, now)
+        }
         Request::Join(join) => node::join(state, join, now),
         Request::OpenSession(session) => node::open_session(state, session),
         Request::Reseat { node, lost } => node::reseat(state, *node, *lost),

@@ -1,12 +1,13 @@
 //! Requests about networks.
 
 use super::{Admitted, Answer, NetworkSpec, Refused, find_network, no_cluster, validate};
-use crate::allocator;
+use crate::address_pools::{self, Occupied};
 use crate::ids::NetworkId;
-use crate::model::{Description, Meta, Network, NodeStatus, Subnet};
+use crate::model::{Description, Meta, Network, NodeStatus, Settings, Subnet};
 use crate::state::{Change, State};
 use crate::support;
 use crate::time::Timestamp;
+use crate::{allocator, conditions, level};
 
 /// A network's MTU in bytes if neither the user nor any node gives one.
 const MTU: u32 = 1_400;
@@ -27,10 +28,11 @@ pub(super) fn create(state: &State, spec: &NetworkSpec, now: Timestamp) -> Admit
         return Err(Refused::AlreadyExists(format!("a network named {name} exists already ({id})")));
     }
     let subnet = match spec.subnet {
-        Some(subnet) => check_subnet(state, subnet)?,
-        None => allocator::free_subnet(state, &cluster.settings, spec.prefix).ok_or_else(|| {
+        Some(subnet) => check_subnet(state, subnet, None)?,
+        None => address_pools::free_subnet(state, &cluster.settings, spec.prefix).ok_or_else(|| {
             Refused::FailedPrecondition(
-                "all subnets of the cluster's address pools are in use; give one".into(),
+                "all subnets of the cluster's address pools are in use; give one, or add a pool with `rswarm update \
+                 --default-addr-pool`".into(),
             )
         })?,
     };
@@ -104,7 +106,8 @@ pub(super) fn remove(state: &State, text: &str) -> Admitted {
     let name = &network.name;
     if state.cluster().is_some_and(|cluster| cluster.default_network == network.id) {
         return Err(Refused::FailedPrecondition(format!(
-            "network {name} is the one that services join by default; it cannot be removed"
+            "network {name} is the one that services join by default; it cannot be removed, but `rswarm network update \
+             --subnet auto {name}` replaces it"
         )));
     }
     if let Some(user) = state.network_user(network.id) {
@@ -113,12 +116,119 @@ pub(super) fn remove(state: &State, text: &str) -> Admitted {
     Ok((vec![Change::RemoveNetwork { network: network.id }], Answer::Network(network.id)))
 }
 
-fn check_subnet(state: &State, subnet: Subnet) -> Result<Subnet, Refused> {
+/// Replaces the default network by one with this subnet, or with a free one of the pools.
+pub(super) fn replace_default(state: &State, text: &str, subnet: Option<Subnet>, now: Timestamp) -> Admitted {
+    let cluster = state.cluster().ok_or_else(no_cluster)?;
+    let network = find_network(state, text)?;
+    let name = &network.name;
+    if network.id != cluster.default_network {
+        let how = address_pools::how_to_move(&network);
+        return validate::invalid(format!(
+            "only the default network can get another subnet; for {name}, {how}"
+        ));
+    }
+    support::has_level(state, level::ADDRESS_POOLS)?;
+    let subnet = match subnet {
+        Some(subnet) => check_subnet(state, subnet, Some(network.id))?,
+        None => free_default_subnet(Occupied::of(state), &cluster.settings, &network)?,
+    };
+    if subnet == network.subnet {
+        return Ok((Vec::new(), Answer::Network(network.id)));
+    }
+    if let Some(user) = state.network_user(network.id) {
+        return Err(Refused::FailedPrecondition(format!(
+            "network {name} is in use by {user}; move its services to another network with `rswarm service update \
+             --network-add OTHER --network-rm {name}`, or remove them"
+        )));
+    }
+    let replacement = replacement(state, &network, subnet, now)?;
+    let answer = Answer::Network(replacement.id);
+    Ok((vec![Change::ReplaceDefaultNetwork(Box::new(replacement))], answer))
+}
+
+/// The change that moves the default network into new pools, if it is outside of them and unused.
+pub(super) fn follow_pools(
+    state: &State,
+    settings: &Settings,
+    now: Timestamp,
+) -> Result<Option<Change>, Refused> {
+    let cluster = state.cluster().ok_or_else(no_cluster)?;
+    let Some(network) = state.network(cluster.default_network) else { return Ok(None) };
+    if address_pools::is_in_pools(network.subnet, settings) || state.network_user(network.id).is_some() {
+        return Ok(None);
+    }
+    support::has_level(state, level::ADDRESS_POOLS)?;
+    let subnet = free_default_subnet(Occupied::of(state), settings, network)?;
+    Ok(Some(Change::ReplaceDefaultNetwork(Box::new(replacement(state, network, subnet, now)?))))
+}
+
+/// The change that moves the default network away from the address and the routes of a joining node, if it overlaps
+/// them and is still unused. The first node of a cluster cannot know the routes of the others.
+pub(super) fn avoid_node(
+    state: &State,
+    addr: &str,
+    description: &Description,
+    now: Timestamp,
+) -> Option<Change> {
+    let cluster = state.cluster().filter(|_| state.level() >= level::ADDRESS_POOLS)?;
+    let network =
+        state.network(cluster.default_network).filter(|network| state.network_user(network.id).is_none())?;
+    let mut routes = conditions::widest(description.routes.iter().copied());
+    routes.extend(allocator::host(addr));
+    if !routes.iter().any(|route| route.overlaps(network.subnet)) {
+        return None;
+    }
+    let mut occupied = Occupied::of(state);
+    occupied.routes.extend(routes);
+    let subnet = free_default_subnet(occupied, &cluster.settings, network).ok()?;
+    Some(Change::ReplaceDefaultNetwork(Box::new(replacement(state, network, subnet, now).ok()?)))
+}
+
+fn free_default_subnet(
+    mut occupied: Occupied,
+    settings: &Settings,
+    present: &Network,
+) -> Result<Subnet, Refused> {
+    occupied.taken.retain(|taken| *taken != present.subnet);
+    let is_routed = |subnet: &Subnet| occupied.routes.iter().any(|route| route.overlaps(*subnet));
+    occupied.for_default_network(settings).filter(|subnet| !is_routed(subnet)).ok_or_else(|| {
+        Refused::FailedPrecondition(
+            "the address pools have no free subnet outside the nodes' routes; choose other pools with `rswarm update \
+             --default-addr-pool`"
+                .into(),
+        )
+    })
+}
+
+/// A network like `present` with another subnet. It has a new id, so that no node confuses the two.
+fn replacement(state: &State, present: &Network, subnet: Subnet, now: Timestamp) -> Result<Network, Refused> {
+    let vni = allocator::free_vni(state)
+        .ok_or_else(|| Refused::FailedPrecondition("all network ids are in use".into()))?;
+    let number = state.next_number();
+    let spec = NetworkSpec {
+        mtu: Some(present.mtu),
+        labels: present.labels.clone(),
+        attachable: present.attachable,
+        isolated: present.isolated,
+        ..NetworkSpec::new(&present.name)
+    };
+    build(NetworkId::mint(state.id_seed(), number), number, &spec, subnet, vni, now)
+}
+
+/// Whether a block contains addresses that containers cannot have.
+pub(super) fn is_reserved(block: Subnet) -> bool {
+    let reserved = [([0, 0, 0, 0], 8), ([127, 0, 0, 0], 8), ([169, 254, 0, 0], 16), ([224, 0, 0, 0], 4)];
+    let mut reserved =
+        reserved.into_iter().filter_map(|(base, prefix)| Subnet::new(base.into(), prefix).ok());
+    reserved.any(|reserved| reserved.overlaps(block))
+}
+
+/// Checks the subnet of a new network, which may replace another.
+fn check_subnet(state: &State, subnet: Subnet, replaced: Option<NetworkId>) -> Result<Subnet, Refused> {
     if !(8..=29).contains(&subnet.prefix()) {
         return validate::invalid(format!("subnet {subnet}: give a prefix of 8 to 29 bits"));
     }
-    let base = subnet.base();
-    if base.is_loopback() || base.is_multicast() || base.is_link_local() || base.octets()[0] == 0 {
+    if is_reserved(subnet) {
         return validate::invalid(format!("subnet {subnet} is reserved and cannot be used for containers"));
     }
     if let Some((node, address)) = allocator::hosts(state).find(|(_, address)| subnet.overlaps(*address)) {
@@ -129,7 +239,7 @@ fn check_subnet(state: &State, subnet: Subnet) -> Result<Subnet, Refused> {
             node.hostname
         )));
     }
-    match state.networks().find(|other| other.subnet.overlaps(subnet)) {
+    match state.networks().find(|other| other.subnet.overlaps(subnet) && Some(other.id) != replaced) {
         Some(other) => Err(Refused::FailedPrecondition(format!(
             "subnet {subnet} overlaps that of network {} ({})",
             other.name, other.subnet

@@ -1,15 +1,15 @@
 //! Requests about nodes, and from nodes.
 
-use super::{Admitted, Answer, Refused, find_node, no_cluster, out_of_sequence, validate};
-use crate::allocator;
+use super::{Admitted, Answer, Refused, find_node, network, no_cluster, out_of_sequence, validate};
 use crate::authority;
-use crate::ids::{NodeId, RaftId};
+use crate::ids::{NetworkId, NodeId, RaftId};
 use crate::model::{
     Availability, Description, Labels, Meta, Node, NodeStatus, Role, Secret, Taint, Toleration,
 };
 use crate::state::{Change, State};
 use crate::support;
 use crate::time::Timestamp;
+use crate::{address_pools, allocator, conditions};
 use std::net::SocketAddr;
 
 /// A change of a node. Fields that are `None` stay as they are.
@@ -70,11 +70,13 @@ pub(super) fn join(state: &State, join: &Join, now: Timestamp) -> Admitted {
         support::check(state, &join.hostname, &join.description)?;
     }
     authority::check(state, &join.hostname, &join.description)?;
-    outside_networks(state, &join.addr)?;
-    let number = state.next_number();
+    let moved = network::avoid_node(state, &join.addr, &join.description, now);
+    let replaced = moved.as_ref().and(state.cluster()).map(|cluster| cluster.default_network);
+    outside_networks(state, &join.addr, replaced)?;
+    let number = state.next_number() + u64::from(moved.is_some());
     let id = NodeId::mint(state.id_seed(), number);
     let node = build(id, number, role, join, now)?;
-    Ok((vec![Change::CreateNode(Box::new(node))], Answer::Node(id)))
+    Ok((moved.into_iter().chain([Change::CreateNode(Box::new(node))]).collect(), Answer::Node(id)))
 }
 
 /// The role that a machine's join token gives.
@@ -116,8 +118,9 @@ pub(super) fn build(
         status: NodeStatus::Unknown,
         status_since: now,
         message: String::new(),
-        description: join.description.clone(),
+        description: bounded(&join.description),
         session: 0,
+        conditions: Vec::new(),
     })
 }
 
@@ -133,19 +136,24 @@ pub(super) fn open_session(state: &State, session: &Session) -> Admitted {
     check_addr(&session.addr)?;
     // A node may keep an old address that lies in a network.
     if node.addr != session.addr {
-        outside_networks(state, &session.addr)?;
+        outside_networks(state, &session.addr, None)?;
     }
     if node.role == Role::Manager {
         support::check(state, &session.hostname, &session.description)?;
     }
     let epoch = node.session + 1;
     let (hostname, addr) = (session.hostname.clone(), session.addr.clone());
-    let mut description = session.description.clone();
+    let mut description = bounded(&session.description);
     description.shutting_down &= state.level() >= crate::level::SHUTDOWN;
     Ok((
         vec![Change::OpenSession { node: id, epoch, hostname, addr, description }],
         Answer::Session { epoch },
     ))
+}
+
+/// A description with no more routes than the state keeps.
+fn bounded(description: &Description) -> Description {
+    Description { routes: conditions::widest(description.routes.iter().copied()), ..description.clone() }
 }
 
 /// The refusal for a node that was removed from the cluster.
@@ -317,13 +325,16 @@ fn check_addr(addr: &str) -> Result<(), Refused> {
 }
 
 /// Refuses a node address that lies in a container network: packets for one would reach the other.
-fn outside_networks(state: &State, addr: &str) -> Result<(), Refused> {
+fn outside_networks(state: &State, addr: &str, replaced: Option<NetworkId>) -> Result<(), Refused> {
     let Some(host) = allocator::host(addr) else { return Ok(()) };
-    let Some(network) = state.networks().find(|network| network.subnet.overlaps(host)) else { return Ok(()) };
+    let mut networks = state.networks().filter(|network| Some(network.id) != replaced);
+    let Some(network) = networks.find(|network| network.subnet.overlaps(host)) else { return Ok(()) };
     validate::invalid(format!(
         "the address {addr} lies in the network {} ({}), whose addresses are for containers: give this machine \
-         another with --advertise-addr, or make the network anew with another --subnet",
-        network.name, network.subnet
+         another with --advertise-addr, or on a manager {}",
+        network.name,
+        network.subnet,
+        address_pools::how_to_move(network)
     ))
 }
 

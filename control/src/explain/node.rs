@@ -2,8 +2,10 @@
 //! from being empty.
 
 use super::{Asked, Explanation, Past, Wait, cut, words};
+use crate::conditions;
 use crate::model::{Availability, Effect, Node, NodeStatus, Task};
 use crate::plan::HoldSubject;
+use crate::problems::{self, Subject};
 use crate::scheduler::{Bytes, Cpus};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,6 +29,10 @@ impl Asked<'_> {
         }
         let runs: Vec<String> = services.iter().map(|(name, count)| format!("{name} ×{count}")).collect();
         told.facts.push(("Tasks", if runs.is_empty() { "none".into() } else { runs.join(", ") }));
+        for condition in conditions::current(self.state, node) {
+            let problem = problems::of_condition(Some(self.state), Subject::Cluster, condition);
+            told.facts.push(("Problem", problem.words));
+        }
         for reason in closed(node) {
             told.refusals.push((reason, 1));
         }
@@ -85,6 +91,9 @@ fn how(node: &Node, live: usize) -> String {
             format!("is shutting down; {tasks} {are} still there")
         }
         (NodeStatus::Down, _) if node.description.shutting_down => "has shut down".into(),
+        (NodeStatus::Ready, Availability::Active) if node.has_disk_pressure() => {
+            format!("is under disk pressure; it keeps its {tasks} and receives no new ones")
+        }
         (NodeStatus::Ready, Availability::Active) => format!("is ready and takes work; it has {tasks}"),
         (NodeStatus::Ready, Availability::Pause) => format!("keeps its {tasks} and takes no other"),
         (NodeStatus::Ready, Availability::Drain) if live == 0 => "is drained and empty".into(),
@@ -109,6 +118,9 @@ fn closed(node: &Node) -> Vec<String> {
         Availability::Active => {}
         Availability::Pause => reasons.push("it is paused".into()),
         Availability::Drain => reasons.push("it is drained".into()),
+    }
+    if node.has_disk_pressure() {
+        reasons.push("its disk is nearly full".into());
     }
     for taint in node.taints.iter().filter(|taint| taint.effect != Effect::PreferNoSchedule) {
         reasons.push(format!("taint {taint}, unless it is tolerated"));

@@ -17,6 +17,7 @@ pub(crate) mod matching;
 mod network;
 mod node;
 mod placement;
+pub(crate) mod problem_kind;
 mod profile;
 mod service;
 mod set;
@@ -49,7 +50,7 @@ pub use generic::{Claims, Need, NotGeneric, Stock, Stocks, stock_texts, stocks};
 pub use health::{Health, HealthCheck, HealthSpec, HealthTest, HttpProbe, Probe, Readiness};
 pub use http::{HttpRoute, NotAnHttpRoute};
 pub use network::{HOST_NETWORK, Network};
-pub use node::{Availability, Description, HTTP_LABEL, Node, NodeStatus, Role};
+pub use node::{Availability, Description, HTTP_LABEL, Node, NodeCondition, NodeStatus, Role};
 pub(crate) use placement::one_arch;
 pub use placement::{Affinity, AffinityRule, Effect, Filling, NotPlacement, Placement, Platform, Preference};
 pub use placement::{Taint, Toleration, WEIGHT_MAX};
@@ -80,7 +81,7 @@ macro_rules! each_declared {
             ContentVersion Declaration DeclaredService DeclaredSet Description Desired Device DnsConfig
             Endpoint EndpointMode EndpointSpec EnvVar FailureAction Filling Health HealthCheck HealthSpec
             HealthTest HostCertificate HttpProbe HttpRoute IoBound JoinTokens Joined LogDriver Meta Mode Mount
-            Network NetworkSpec NewTask Node NodeStatus Observed OnChange OnNodeLoss OrderFailure Payload
+            Network NetworkSpec NewTask Node NodeCondition NodeStatus Observed OnChange OnNodeLoss OrderFailure Payload
             Placement Platform PortMode PortSpec Probe Profile Propagation Protocol PublishedPort Readiness
             Rebalance Release Report Resources RestartCondition RestartPolicy Revision Role Rollback Rotation
             Seccomp Service ServiceSpec Settings Slot Step Swap Task TaskResources TaskSpec TaskStatus

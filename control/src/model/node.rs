@@ -1,6 +1,6 @@
 //! The machines of a cluster.
 
-use super::{Labels, Meta, Resources, Stocks, Taint};
+use super::{Labels, Meta, Resources, Stocks, Subnet, Taint};
 use crate::ids::{NodeId, RaftId};
 use crate::time::Timestamp;
 use std::collections::BTreeSet;
@@ -38,6 +38,25 @@ declare! {
         pub description: Description,
         /// Number of the daemon's current session; reports from older sessions are ignored.
         pub session: u64,
+        /// The problems that the node has last reported about its machine.
+        pub conditions: Vec<NodeCondition> [level 7],
+    }
+}
+
+declare! {
+    /// A problem that a node has found on its own machine. See [`crate::conditions`].
+    #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+    pub struct NodeCondition [level 7] [wire NodeCondition] {
+        /// The name of a [`Kind`](crate::problems::Kind). It is text, so that later versions can add kinds.
+        pub kind: String,
+        /// The problem. Every change is written to the log, so the text has no counters or durations.
+        pub message: String,
+        /// The remedy, with the command if there is one.
+        pub fix: String,
+        /// The other node, if the problem is that this one cannot reach it.
+        pub peer: Option<NodeId>,
+        /// When the leader first recorded the condition.
+        pub since: Timestamp [wire since_ms],
     }
 }
 
@@ -140,5 +159,8 @@ declare! {
         pub packet_max: u32 [level 0],
         /// Whether the machine is shutting down, or was when its last session ended. See [`crate::shutdown`].
         pub shutting_down: bool [level 7],
+        /// The IPv4 subnets to which the machine has routes, which new networks avoid. Like `packet_max`, they need no
+        /// level: without them, networks only avoid the node's address.
+        pub routes: Vec<Subnet> [level 0],
     }
 }

@@ -4,6 +4,7 @@
 //! The list serves people, scripts, a web page and metrics alike, each of which formats it for itself.
 
 mod certificates;
+mod hosts;
 mod nodes;
 mod services;
 mod slots;
@@ -11,9 +12,11 @@ mod updates;
 
 use crate::ids::{NodeId, ServiceId};
 use crate::model::Observed;
+pub use crate::model::problem_kind::Kind;
 use crate::state::State;
 use crate::time::Timestamp;
 pub use certificates::{HostsCertificate, certificate, own_certificates};
+pub use hosts::{of_condition, subnet_overlaps};
 use std::collections::BTreeMap;
 
 /// Maximum number of listed problems; the worst come first, and the others are only counted.
@@ -45,52 +48,6 @@ words! {
         Degraded = "degraded",
         /// Nothing is affected yet, or the running tasks differ from the spec.
         Warning = "warning",
-    }
-}
-
-words! {
-    /// The kinds of problems. Their names are stable, as scripts and metrics rely on them.
-    Kind {
-        /// A problem with the managers, the log or the membership of the node that answers the request.
-        Membership = "membership",
-        /// A node is lost.
-        NodeLost = "node-lost",
-        /// Many nodes became silent at once, and replacement is held back for a moment.
-        ManySilent = "many-silent",
-        /// Tasks wait for the node that has their volume.
-        VolumeAway = "volume-away",
-        /// Tasks keep their slots on a lost node.
-        PlaceKept = "place-kept",
-        /// An image is not available, or a task could not be prepared for another reason.
-        Rejected = "rejected",
-        /// Tasks end again and again.
-        CrashLoop = "crash-loop",
-        /// Tasks have failed and are not restarted.
-        GivenUp = "given-up",
-        /// Tasks find no node, or no addresses.
-        NoPlace = "no-place",
-        /// Tasks run, but are unhealthy or not ready.
-        Unhealthy = "unhealthy",
-        /// Tasks take long to start.
-        Slow = "slow",
-        /// Running tasks have hit a limit.
-        Limit = "limit",
-        /// An update or a rollback is paused.
-        UpdatePaused = "update-paused",
-        /// An update failed, and the service is being or was rolled back.
-        RolledBack = "rolled-back",
-        /// A certificate expires soon, or has expired.
-        Certificate = "certificate",
-        /// The rotation of the root certificate waits for absent nodes.
-        Rotation = "rotation",
-        /// A node is silent, but not lost yet.
-        NodeSilent = "node-silent",
-        /// A manager has no vote.
-        NoVote = "no-vote",
-        /// A drained node still has tasks.
-        Drain = "drain",
-        /// A part of a daemon panicked and was restarted.
-        Panic = "panic",
     }
 }
 
@@ -158,6 +115,7 @@ impl Problems {
 /// The problems that the replicated state shows, unsorted; see [`Problems::of`].
 pub fn problems(state: &State, now: Timestamp) -> Vec<Problem> {
     let mut found = nodes::problems(state, now);
+    found.extend(hosts::problems(state));
     found.extend(services::problems(state, now));
     found.extend(state.services().filter_map(|service| updates::problem(service, now)));
     found.extend(certificates::ordered(state, now));

@@ -20,6 +20,7 @@ pub(crate) enum Refusal {
     Platform,
     Taint(String),
     Device(String),
+    DiskPressure,
     /// A rule about another service, worded to fit before "on 3 nodes".
     Affinity(String),
     MaxPerNode(u32),
@@ -65,7 +66,8 @@ pub(super) fn closed(capacity: &NodeCapacity, spec: &TaskSpec) -> Option<Refusal
     let devices = spec.containers.iter().flat_map(|container| &container.profile.devices);
     let mut named = devices.filter(|device| device.is_cdi());
     let missing = named.find(|device| !node.description.devices.contains(&device.source));
-    missing.map(|device| Refusal::Device(device.source.clone()))
+    let missing = missing.map(|device| Refusal::Device(device.source.clone()));
+    missing.or_else(|| node.has_disk_pressure().then_some(Refusal::DiskPressure))
 }
 
 /// Checks the node's free resources for a task of which `same` others run there.
@@ -137,6 +139,7 @@ fn miss(refusal: &Refusal, capacity: &NodeCapacity, spec: &TaskSpec) -> Option<(
             };
             (4, 0, words)
         }
+        Refusal::DiskPressure => (4, 0, format!("the disk of {host} is nearly full")),
         Refusal::Affinity(_) => (4, 0, String::new()),
         Refusal::MaxPerNode(_) => (5, 0, String::new()),
         Refusal::Cpus => {
@@ -236,6 +239,7 @@ pub(super) fn refused(refusal: &Refusal, count: u32) -> String {
         Refusal::Platform => format!("unsupported platform on {count} {nodes}"),
         Refusal::Taint(taint) => format!("taint {taint} is not tolerated on {count} {nodes}"),
         Refusal::Device(name) => format!("there is no device {name} on {count} {nodes}"),
+        Refusal::DiskPressure => format!("disk pressure on {count} {nodes}"),
         Refusal::Affinity(words) => format!("{words} on {count} {nodes}"),
         Refusal::MaxPerNode(max) => format!("max replicas per node ({max}) reached on {count} {nodes}"),
         Refusal::Cpus => format!("insufficient CPUs on {count} {nodes}"),
@@ -255,6 +259,7 @@ const LACKS: &[(&str, &str)] = &[
     ("insufficient CPUs on ", "cpus"),
     ("insufficient ", "resources"),
     ("max replicas per node ", "max-per-node"),
+    ("disk pressure on ", "disk"),
     ("there is no device ", "device"),
     (" is not tolerated on ", "taint"),
     ("unsupported platform on ", "platform"),
@@ -297,6 +302,7 @@ mod tests {
             (Refusal::Taint("gpu=yes:NoSchedule".into()), "taint"),
             (Refusal::Device("vendor.com/gpu=0".into()), "device"),
             (Refusal::Affinity("no task of db runs".into()), "other"),
+            (Refusal::DiskPressure, "disk"),
             (Refusal::MaxPerNode(2), "max-per-node"),
             (Refusal::Cpus, "cpus"),
             (Refusal::Memory, "memory"),

@@ -11,7 +11,7 @@ use crate::model::{
     Content, Network, Node, NodeStatus, Observed, Payload, Release, Role, Service, ServiceSpec, Settings,
     Slot, Task,
 };
-use crate::model::{Rebalance, UpdateState, UpdateStatus};
+use crate::model::{NodeCondition, Rebalance, Subnet, UpdateState, UpdateStatus};
 use crate::time::Timestamp;
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -57,6 +57,9 @@ declare! {
         /// Records the names of volumes that a node has created or removed. Never stale: ignored if it is already
         /// known, or the node no longer exists.
         NoteVolumes { node: NodeId, gained: Vec<String>, lost: Vec<String> } [level 6],
+        /// Replaces the routes and conditions that a node has reported. Never stale: ignored if the node no longer
+        /// exists.
+        NoteHost { node: NodeId, routes: Vec<Subnet>, conditions: Vec<NodeCondition> } [level 7],
 
         /// Raises the cluster's level to one that all managers understand. From then on no manager may report a
         /// lower one.
@@ -138,6 +141,8 @@ declare! {
         UpdateNetwork { network: NetworkId, version: u64, isolated: bool } [level 4],
         /// Removes a network that nothing uses.
         RemoveNetwork { network: NetworkId },
+        /// Removes the default network, which nothing may use, and creates this one in its place.
+        ReplaceDefaultNetwork(network: Box<Network>) [level 7],
         /// Changes the address of a node's gateway on a network, or takes it away. It must be free. A service or a
         /// task may take it later.
         SetGateway { node: NodeId, network: NetworkId, address: Option<Ipv4Addr> } [level 6],
@@ -199,6 +204,7 @@ impl Change {
             Self::CreateNode(_)
                 | Self::CreateService(_)
                 | Self::CreateNetwork(_)
+                | Self::ReplaceDefaultNetwork(_)
                 | Self::CreateTask(_)
                 | Self::AddPayload(_)
                 | Self::CreateContent(_)

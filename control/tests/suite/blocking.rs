@@ -29,6 +29,8 @@ const ALLOWED: &[(&str, &[(&str, &str)])] = &[
             ("containers/src/executor/probe.rs", "output_pipe"),
             ("docker-api/src/machine.rs", "cgroup_version"),
             ("node/daemon/src/agent/enter.rs", "pipes"),
+            ("node/daemon/src/doctor/cgroups.rs", "missing_at"),
+            ("node/daemon/src/doctor/kernel.rs", "is_initial_user_namespace"),
             ("node/daemon/src/machine/load.rs", "now memory processes"),
             ("node/daemon/src/overlay.rs", "host_servers"),
             ("node/daemon/src/systemd.rs", "own_cgroup"),

@@ -4,7 +4,7 @@ use crate::config;
 use crate::identity::Identity;
 use crate::rpc::listen;
 use anyhow::{Context, Result};
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 use tokio::net::TcpListener;
 
@@ -29,6 +29,28 @@ pub async fn bind(state_dir: &Path, identity: Identity) -> Result<(Identity, Tcp
     let listener = listen::bind(addr(&identity)?).await?;
     identity.save(state_dir)?;
     Ok((identity, listener))
+}
+
+/// The address at which a node connects to itself, if the advertised one may not lead there: behind NAT, that address
+/// belongs to a router, and the port may be another one.
+pub fn local(identity: &Identity) -> Option<SocketAddr> {
+    let listen: SocketAddr = identity.listen_addr.parse().ok()?;
+    let advertised: SocketAddr = identity.advertise_addr.parse().ok()?;
+    if !listen.ip().is_unspecified() {
+        return Some(listen);
+    }
+    let is_direct = advertised.port() == listen.port() && is_here(&identity.advertise_addr);
+    (!is_direct).then(|| SocketAddr::from((Ipv4Addr::LOCALHOST, listen.port())))
+}
+
+/// Rejects an advertised address of a family that the listener does not accept.
+pub fn check_family(listen: SocketAddr, advertise: SocketAddr) -> Result<()> {
+    anyhow::ensure!(
+        listen.ip().is_unspecified() || listen.is_ipv4() == advertise.is_ipv4(),
+        "cannot advertise {advertise} while listening on {listen}, because one is IPv4 and the other IPv6; leave out \
+         --listen-addr to listen on both"
+    );
+    Ok(())
 }
 
 fn addresses() -> Result<Vec<IpAddr>> {

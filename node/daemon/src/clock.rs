@@ -6,7 +6,7 @@ use rswarm_control::state::State;
 use rswarm_control::steady;
 use rswarm_control::time::Timestamp;
 use rustix::time::{ClockId, clock_gettime};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -40,6 +40,21 @@ pub fn follow(before: Timestamp, state: &State) {
         *CLOCK.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 }
+
+/// Takes note of the cluster's time in a heartbeat of the leader; 0 if the leader does not send it.
+pub fn note_cluster_time(now_ms: u64) {
+    let offset = now_ms.checked_signed_diff(now().0).filter(|_| now_ms != 0).unwrap_or(0);
+    OFFSET_MS.store(if offset.unsigned_abs() < OFFSET_MIN_MS { 0 } else { offset }, Ordering::Relaxed);
+}
+
+/// How far the cluster's time is ahead of the wall clock, in milliseconds.
+pub fn offset_ms() -> i64 {
+    OFFSET_MS.load(Ordering::Relaxed)
+}
+
+static OFFSET_MS: AtomicI64 = AtomicI64::new(0);
+/// A smaller offset may only be the delay of a heartbeat.
+const OFFSET_MIN_MS: u64 = 5_000;
 
 static CLOCK: Steady = Steady(Mutex::new(None));
 /// Whether all managers understand a cluster's time that goes back.

@@ -1,8 +1,13 @@
 //! The daemon's configuration: flags, and `/etc/rswarm/rswarm.toml` for settings that no flag gives.
 
+mod egress_target;
+
+pub use egress_target::EgressTarget;
+
 use anyhow::{Context, Result};
 use rswarm_containers::cdi;
 use rswarm_containers::executor::UserIds;
+use rswarm_control::disk::Thresholds;
 use rswarm_control::model::{Labels, Stocks, stocks};
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -70,6 +75,9 @@ struct File {
     registry: BTreeMap<String, Registry>,
     otlp: Option<Otlp>,
     trunk_port: Option<u16>,
+    egress_target: Option<String>,
+    image_gc_threshold: Option<u8>,
+    disk_pressure_threshold: Option<u8>,
 }
 
 /// The address that gets data for OpenTelemetry: `[otlp]`.
@@ -147,12 +155,22 @@ pub struct Config {
     pub registries: BTreeMap<String, Registry>,
     /// The address that gets data for OpenTelemetry; none: nothing is sent.
     pub otlp: Option<Otlp>,
-    /// The TCP port at which other nodes open trunks for containers that move much data; none: all their packets go
-    /// by UDP.
-    pub trunk_port: Option<u16>,
+    /// Where the egress probe sends its packet.
+    pub egress_target: EgressTarget,
+    /// The disk usage from which images are removed, and from which the node receives no new tasks.
+    pub disk_thresholds: Thresholds,
+    /// Warnings about keys in the file that have no effect any more.
+    pub obsolete: Vec<String>,
 }
 
 impl Config {
+    /// The configuration that `rswarm daemon` would have in this environment.
+    pub fn without_flags() -> Result<Self> {
+        use clap::{Args as _, FromArgMatches as _};
+        let matches = Flags::augment_args(clap::Command::new("daemon")).try_get_matches_from(["daemon"])?;
+        Self::new(Flags::from_arg_matches(&matches)?, None)
+    }
+
     /// Combines flags, file and defaults. A missing file counts as an empty one.
     pub fn new(flags: Flags, socket: Option<PathBuf>) -> Result<Self> {
         let file = read(&flags.config)?;
@@ -187,9 +205,31 @@ impl Config {
             generic: stocks(&file.generic_resources).with_context(unusable)?,
             registries: file.registry,
             otlp: file.otlp,
-            trunk_port: file.trunk_port,
+            egress_target: egress_target(file.egress_target).with_context(unusable)?,
+            disk_thresholds: Thresholds {
+                image_gc: percent("image-gc-threshold", file.image_gc_threshold).with_context(unusable)?,
+                pressure: percent("disk-pressure-threshold", file.disk_pressure_threshold)
+                    .with_context(unusable)?,
+            },
+            obsolete: Vec::from_iter(file.trunk_port.map(|_| {
+                format!("trunk-port in {path} is obsolete and has no effect: all container traffic uses UDP")
+            })),
         })
     }
+}
+
+/// The environment overrides the file.
+fn egress_target(configured: Option<String>) -> Result<EgressTarget> {
+    let text = std::env::var("RSWARM_EGRESS_TARGET").ok().or(configured).unwrap_or_default();
+    text.parse().context("egress-target")
+}
+
+fn percent(key: &str, value: Option<u8>) -> Result<Option<u8>> {
+    anyhow::ensure!(
+        value.is_none_or(|percent| (1..=100).contains(&percent)),
+        "{key} must be a percentage from 1 to 100"
+    );
+    Ok(value)
 }
 
 /// Clients of this port may do everything, so it never opens without certificates for them.
@@ -242,7 +282,7 @@ pub fn advertise_addr(given: &str, port: u16) -> Result<SocketAddr> {
     if let Ok(addr) = given.parse::<SocketAddr>() {
         return specified(addr);
     }
-    if let Ok(ip) = given.parse::<IpAddr>() {
+    if let Ok(ip) = given.trim_matches(['[', ']']).parse::<IpAddr>() {
         return specified(SocketAddr::new(ip, port));
     }
     let addresses = addresses()?;
@@ -258,10 +298,13 @@ pub fn advertise_addr(given: &str, port: u16) -> Result<SocketAddr> {
                 listing(&addresses)
             )
         })?;
-        return Ok(SocketAddr::new(IpAddr::V4(*ip), port));
+        return Ok(SocketAddr::new(*ip, port));
     }
+    // IPv6 is only chosen on a machine without IPv4.
+    let has_ipv4 = addresses.iter().any(|(_, ip)| ip.is_ipv4());
+    let addresses: Vec<_> = addresses.into_iter().filter(|(_, ip)| ip.is_ipv4() == has_ipv4).collect();
     match addresses.as_slice() {
-        [(_, ip)] => Ok(SocketAddr::new(IpAddr::V4(*ip), port)),
+        [(_, ip)] => Ok(SocketAddr::new(*ip, port)),
         [] => anyhow::bail!("this machine has no address but loopback; say one with --advertise-addr"),
         _ => anyhow::bail!(
             "could not choose an address to advertise: this machine has {}; choose one with --advertise-addr",
@@ -277,25 +320,34 @@ fn specified(addr: SocketAddr) -> Result<SocketAddr> {
         addr.ip()
     );
     anyhow::ensure!(addr.port() != 0, "cannot advertise port 0");
-    Ok(addr)
+    anyhow::ensure!(
+        !matches!(addr.ip(), IpAddr::V6(ip) if ip.is_unicast_link_local()),
+        "cannot advertise the link-local address {}: use a global or unique local (fd00::/8) one",
+        addr.ip()
+    );
+    Ok(SocketAddr::new(addr.ip().to_canonical(), addr.port()))
 }
 
-fn listing(addresses: &[(String, Ipv4Addr)]) -> String {
+fn listing(addresses: &[(String, IpAddr)]) -> String {
     let words: Vec<String> = addresses.iter().map(|(name, ip)| format!("{ip} ({name})")).collect();
     if words.is_empty() { "none but loopback".into() } else { words.join(", ") }
 }
 
-/// This machine's IPv4 addresses with their interfaces, without loopback and link-local ones, and without
+/// This machine's addresses with their interfaces, IPv4 first, without loopback and link-local ones, and without
 /// those of interfaces that rswarm itself made.
-fn addresses() -> Result<Vec<(String, Ipv4Addr)>> {
+fn addresses() -> Result<Vec<(String, IpAddr)>> {
     let all = nix::ifaddrs::getifaddrs().context("cannot list this machine's addresses")?;
-    let mut found: Vec<(String, Ipv4Addr)> = all
+    let mut found: Vec<(String, IpAddr)> = all
         .filter_map(|interface| {
-            let ip = interface.address?.as_sockaddr_in()?.ip();
+            let address = interface.address?;
+            let ipv4 = address.as_sockaddr_in().map(|at| at.ip()).filter(|ip| !ip.is_link_local());
+            let ipv6 = address.as_sockaddr_in6().map(|at| at.ip()).filter(|ip| !ip.is_unicast_link_local());
+            let ip = ipv4.map(IpAddr::V4).or(ipv6.map(IpAddr::V6))?;
             let ours = interface.interface_name.starts_with("rsw");
-            (!ip.is_loopback() && !ip.is_link_local() && !ours).then_some((interface.interface_name, ip))
+            (!ip.is_loopback() && !ours).then_some((interface.interface_name, ip))
         })
         .collect();
+    found.sort_by_key(|(_, ip)| ip.is_ipv6());
     found.dedup();
     Ok(found)
 }
@@ -360,8 +412,11 @@ mod tests {
         let otlp = config("[otlp]\nendpoint = \"http://collector:4318\"").unwrap().otlp;
         assert_eq!(otlp.map(|otlp| otlp.endpoint), Some("http://collector:4318".into()));
         assert_eq!(config("").unwrap().otlp, None, "nothing is sent by default");
-        assert_eq!(config("").unwrap().trunk_port, None, "nor is this port open");
-        assert_eq!(config("trunk-port = 2378").unwrap().trunk_port, Some(2378));
+        assert!(config("trunk-port = 2378").unwrap().obsolete[0].contains("obsolete"));
+        assert_eq!(config("image-gc-threshold = 70").unwrap().disk_thresholds.image_gc, Some(70));
+        assert!(
+            config("disk-pressure-threshold = 0").is_err() && config("image-gc-threshold = 101").is_err()
+        );
         let good = config("labels = [\"rack=r1\", \"fast\"]\ngeneric-resources = [\"gpu=2\", \"nic=eth1\"]")
             .unwrap();
         assert_eq!(good.labels["rack"], "r1");

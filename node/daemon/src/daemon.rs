@@ -66,6 +66,7 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
         let (error, parent) = (format!("{error:#}"), &config.cgroup_parent);
         tracing::warn!(error, "systemd delegates no cgroup: new containers run in /{parent}");
     }
+    config.obsolete.iter().for_each(|warning| tracing::warn!("{warning}"));
     let config = Arc::new(config);
     // Before the socket is there: a program that sees the daemon answer may stop it in an orderly way.
     let told_to_stop = told_to_stop()?;

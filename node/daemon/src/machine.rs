@@ -28,11 +28,10 @@ pub async fn describe(host_services: &HostServices, underlay: Underlay) -> Descr
         arch: std::env::consts::ARCH.into(),
         kernel: kernel.map(|names| names.release().to_string_lossy().into_owned()).unwrap_or_default(),
         engine_version: env!("CARGO_PKG_VERSION").into(),
-        warnings: host_services
-            .executor
-            .limits_unenforced()
-            .map(str::to_owned)
+        warnings: crate::doctor::cgroups::condition(&host_services.executor)
+            .map(|condition| condition.to_string())
             .into_iter()
+            .chain(host_services.config.obsolete.iter().cloned())
             .chain(devices.complaints.iter().cloned())
             .chain(crate::supervisor::warning())
             .collect(),
@@ -48,6 +47,7 @@ pub async fn describe(host_services: &HostServices, underlay: Underlay) -> Descr
         level: level(),
         packet_max: underlay.packet().into(),
         shutting_down: false,
+        routes: crate::doctor::routes::read().await.unwrap_or_default(),
     }
 }
 

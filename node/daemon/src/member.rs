@@ -1,6 +1,8 @@
 //! This machine as a member of a cluster: its listener, its agent, its overlay, and its manager while it is
 //! one.
 
+mod conditions;
+mod image_gc;
 mod manager_role;
 mod renewal;
 mod roots;
@@ -18,6 +20,7 @@ use crate::rpc::forward::{FindLeader, Leader};
 use crate::supervisor;
 use anyhow::{Context, Result};
 use arc_swap::ArcSwapOption;
+use conditions::Conditions;
 use futures_util::future::BoxFuture;
 use rswarm_control::admission;
 use rswarm_control::ids::{ClusterId, NodeId, TaskId};
@@ -55,6 +58,7 @@ pub struct Member {
     dialer: Arc<Dialer>,
     manager: ArcSwapOption<Manager>,
     agent: Agent,
+    conditions: Conditions,
     stop: CancellationToken,
     tracker: TaskTracker,
     /// Held while a certificate is requested.
@@ -160,6 +164,7 @@ impl Member {
             dialer,
             manager: ArcSwapOption::new(manager),
             agent,
+            conditions: Conditions::default(),
             stop,
             tracker,
             renewing: tokio::sync::Mutex::new(()),
@@ -177,6 +182,8 @@ impl Member {
         let this = Arc::downgrade(&member);
         let keeper = Keeper::new(images, registries, Arc::new(move || this.upgrade()?.manager()));
         member.tracker.spawn(keeper.run(member.stop.clone()));
+        member.keep("conditions", conditions::monitor);
+        member.keep("image garbage collector", image_gc::run);
         member.keep("role", Self::follow_role);
         member.keep("manager's log", Self::watch_over);
         member.keep("certificate", Self::renew);
@@ -275,7 +282,7 @@ pub struct Founded {
 pub fn connections(identity: &Identity) -> Result<Connections> {
     let credentials = Credentials::of(identity)?;
     let dialer = Dialer::new(credentials.clone(), identity.cluster.clone())?;
-    let dialer = dialer.at(&identity.node, &identity.advertise_addr);
+    let dialer = dialer.at(&identity.node, &identity.advertise_addr).via(crate::address::local(identity));
     Ok((credentials, Arc::new(dialer)))
 }
 

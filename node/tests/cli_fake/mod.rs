@@ -232,7 +232,7 @@ impl Control for Answers {
         request: Request<pb::UpdateClusterRequest>,
     ) -> Answer<pb::UpdateClusterResponse> {
         *self.0.settings.lock().expect("nobody panics") = Some(request.into_inner());
-        ok(pb::UpdateClusterResponse {})
+        ok(pb::UpdateClusterResponse::default())
     }
 
     async fn get_join_tokens(
@@ -587,6 +587,7 @@ impl Local for Answers {
     }
 
     unknown! {
+        doctor(pb::MachineChecksRequest) -> pb::MachineChecks;
         backup(pb::BackupRequest) -> Self::BackupStream;
         restore(Streaming<pb::RestoreChunk>) -> pb::RestoreResponse;
         join(pb::JoinRequest) -> pb::JoinResponse;

@@ -193,16 +193,21 @@ impl Node<'_> {
             .arg(self.config())
             .arg("--cgroup-parent")
             .arg(format!("{}/{}", self.room.cgroup, self.name));
-        command.stdin(Stdio::null()).env_remove("RUST_LOG");
+        command.stdin(Stdio::null()).env_remove("RUST_LOG").env("RSWARM_EGRESS_TARGET", "none");
         command
     }
 
     pub fn start(&mut self) {
+        self.start_with(|command| command);
+    }
+
+    /// Starts the daemon with further arguments or variables.
+    pub fn start_with(&mut self, adjust: impl FnOnce(&mut Command) -> &mut Command) {
         let directory = self.room.path(&self.name);
         fs::create_dir_all(&directory).expect("a directory");
         let log = File::options().create(true).append(true).open(directory.join("log")).expect("a log");
         let mut command = self.daemon_command();
-        command.stdout(log.try_clone().expect("a file")).stderr(log);
+        adjust(&mut command).stdout(log.try_clone().expect("a file")).stderr(log);
         let child = self.room.netns.run(|| command.spawn()).expect("the namespace").expect("the binary runs");
         self.child = Some(child);
         self.until("its daemon answers", |node| {

@@ -194,6 +194,10 @@ fn from_node() -> BTreeMap<String, Vec<u8>> {
         What::Taken(9),
         What::Missed(8),
         What::Papers(pb::Papers { trusted: vec!["d1".into(), "d2".into()], issuer: "d2".into() }),
+        What::Host(pb::HostReport {
+            routes: vec![pb::Subnet { base: 10 << 24, prefix: 16 }],
+            conditions: node.conditions,
+        }),
         What::Volumes(pb::VolumeNames { names: vec!["data".into(), "shard-1".into()] }),
     ];
     let encoded = all.map(|what| pb::FromNode { what: Some(what) }.encode_to_vec());
@@ -216,7 +220,7 @@ fn to_node() -> BTreeMap<String, Vec<u8>> {
     };
     let all = [
         What::Assignment((&assignment).into()),
-        What::Heartbeat(pb::HeartbeatReply { sequence: 12, confirmed: 11, pause_ms: 500 }),
+        What::Heartbeat(pb::HeartbeatReply { sequence: 12, confirmed: 11, pause_ms: 500, now_ms: 0 }),
         What::Managers(pb::ManagerList {
             managers: vec![manager],
             role: pb::Role::Manager.into(),

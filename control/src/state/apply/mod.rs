@@ -77,6 +77,10 @@ impl Turn {
                 self.note_volumes(*node, gained, lost);
                 Ok(())
             }
+            Change::NoteHost { node, routes, conditions } => {
+                self.note_host(*node, routes, conditions);
+                Ok(())
+            }
             Change::SetLevel { version, level } => self.set_level(*version, *level),
             Change::SetClockBack => {
                 self.set_clock_back();
@@ -126,6 +130,7 @@ impl Turn {
                 self.update_network(*network, *version, *isolated)
             }
             Change::RemoveNetwork { network } => self.remove_network(*network),
+            Change::ReplaceDefaultNetwork(network) => self.replace_default_network(network),
             Change::SetGateway { node, network, address } => self.set_gateway(*node, *network, *address),
             Change::AddPayload(payload) => self.add_payload(payload),
             Change::CreateContent(content) => self.create_content(content),

@@ -3,7 +3,7 @@
 use super::Turn;
 use crate::ids::{NodeId, RaftId};
 use crate::model::VOLUMES_MAX;
-use crate::model::{Description, Node, NodeStatus, Observed, Role};
+use crate::model::{Description, Node, NodeCondition, NodeStatus, Observed, Role, Subnet};
 use crate::state::{EventKind, Object, Stale, stale};
 use std::sync::Arc;
 
@@ -124,6 +124,15 @@ impl Turn {
         if names.is_empty() {
             self.state.volumes.remove(&id);
         }
+    }
+
+    /// Does not raise the node's version either.
+    pub(super) fn note_host(&mut self, id: NodeId, routes: &[Subnet], conditions: &[NodeCondition]) {
+        let Some(node) = self.state.nodes.get_mut(&id) else { return };
+        let node = Arc::make_mut(node);
+        node.description.routes = routes.to_vec();
+        node.conditions = conditions.to_vec();
+        self.event(Object::Node(id), EventKind::Updated);
     }
 
     pub(super) fn start_anew(&mut self, incarnation: u64, id: NodeId, addr: &str) -> Result<(), Stale> {

@@ -237,6 +237,13 @@ impl Turn {
         Ok(())
     }
 
+    pub(super) fn replace_default_network(&mut self, network: &Network) -> Result<(), Stale> {
+        let Some(cluster) = self.state.cluster().cloned() else { return stale("there is no cluster") };
+        self.update_cluster(cluster.meta.version, |cluster| cluster.default_network = network.id)?;
+        self.remove_network(cluster.default_network)?;
+        self.create_network(network)
+    }
+
     /// Checks that the name, networks, addresses and ports of a service are available.
     fn check_service(&self, id: ServiceId, spec: &ServiceSpec, endpoint: &Endpoint) -> Result<(), Stale> {
         if self.state.service_named(&spec.name).is_some_and(|other| other.id != id) {

@@ -37,6 +37,7 @@ fn node() -> Node {
             ..Description::default()
         },
         session: 1,
+        conditions: Vec::new(),
     }
 }
 

@@ -150,6 +150,7 @@ pub struct Agent {
     session: CancellationToken,
     assignment: watch::Receiver<Arc<Assignment>>,
     ports: watch::Receiver<Ports>,
+    gateway_ports: watch::Receiver<gateway::PortStatus>,
     run_dir: PathBuf,
 }
 
@@ -268,6 +269,7 @@ impl Agent {
         });
         let ports = agent.tables.ports();
         let keeper = Keeper::new(&host_services.config.run_dir, &host_services.config.cgroup_parent);
+        let gateway_ports = keeper.port_status();
         let payloads = agent.runner.payloads.clone();
         let news = gateway::News {
             table: listener,
@@ -302,6 +304,7 @@ impl Agent {
             session: session_stop,
             assignment,
             ports,
+            gateway_ports,
             run_dir: host_services.config.run_dir.clone(),
         })
     }
@@ -356,7 +359,7 @@ impl Agent {
         });
         let known = known.collect::<Result<Vec<_>>>()?;
         let mut managers = self.managers.lock().unwrap_or_else(PoisonError::into_inner);
-        (managers.known, managers.leader) = (known, None);
+        (managers.known, managers.leader, managers.rejection) = (known, None, None);
         drop(managers);
         self.elsewhere.notify_one();
         Ok(())
@@ -396,6 +399,31 @@ impl Agent {
         self.outbox.latest(task)
     }
 
+    /// The last report about each task on this node, whether or not a leader has received it.
+    pub fn reports(&self) -> Vec<pb::TaskReport> {
+        self.outbox.all()
+    }
+
+    /// Sends the leader the routes and conditions of this machine.
+    pub fn report_host(&self, report: pb::HostReport) {
+        self.outbox.host(report);
+    }
+
+    /// Why a manager has rejected this node, until one accepts it.
+    pub fn rejection(&self) -> Option<String> {
+        self.managers.lock().unwrap_or_else(PoisonError::into_inner).rejection.clone()
+    }
+
+    /// The node's overlay.
+    pub fn overlay(&self) -> &Overlay {
+        &self.overlay
+    }
+
+    /// The ports of the node's gateway.
+    pub fn gateway_ports(&self) -> gateway::PortStatus {
+        self.gateway_ports.borrow().clone()
+    }
+
     /// The gRPC service `Agent`.
     pub fn node_api(&self) -> NodeApi {
         let (executor, history) = (self.executor.clone(), self.history.clone());
@@ -432,7 +460,9 @@ pub fn forget_payloads(run_dir: &Path) {
 /// Parses a manager's address as users write it, with or without its port.
 pub fn manager_addr(text: &str) -> Result<SocketAddr> {
     let with_port = format!("{text}:{}", crate::config::PORT);
-    let parsed: std::result::Result<SocketAddr, _> = text.parse().or_else(|_| with_port.parse());
+    let bare = |_| text.parse().map(|ip| SocketAddr::new(ip, crate::config::PORT));
+    let parsed: std::result::Result<SocketAddr, _> =
+        text.parse().or_else(|_| with_port.parse()).or_else(bare);
     parsed.with_context(|| format!("`{text}` is not the address of a manager, for example 192.0.2.1:2377"))
 }
 

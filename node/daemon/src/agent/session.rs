@@ -44,6 +44,9 @@ const OVERTAKEN: (usize, Duration) = (5, Duration::from_secs(60));
 /// The pause between two attempts, which doubles.
 const BACKOFF: std::ops::Range<Duration> = Duration::from_millis(50)..Duration::from_millis(500);
 
+/// The errors with which a manager that was reached rejects a session.
+const REJECTIONS: [tonic::Code; 2] = [tonic::Code::FailedPrecondition, tonic::Code::InvalidArgument];
+
 /// Messages for the leader: the latest report of each task, until the managers have forgotten the task.
 #[derive(Clone, Default)]
 pub struct Outbox {
@@ -63,6 +66,8 @@ struct Reports {
     papers: Option<pb::Papers>,
     /// The node's volumes, once they are known, and whether they have been sent.
     volumes: Option<(pb::VolumeNames, bool)>,
+    /// The routes and conditions of the machine, once they are known, and whether they have been sent.
+    host: Option<(pb::HostReport, bool)>,
 }
 
 impl Outbox {
@@ -114,9 +119,21 @@ impl Outbox {
         self.news.notify_one();
     }
 
+    /// Queues the routes and conditions of the machine.
+    pub fn host(&self, report: pb::HostReport) {
+        self.reports.lock().unwrap_or_else(PoisonError::into_inner).host = Some((report, false));
+        self.news.notify_one();
+    }
+
+    /// The last report about each task.
+    pub fn all(&self) -> Vec<pb::TaskReport> {
+        self.reports.lock().unwrap_or_else(PoisonError::into_inner).latest.values().cloned().collect()
+    }
+
     fn everything_is_news(&self) {
         let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
         reports.volumes.iter_mut().for_each(|(_, is_said)| *is_said = false);
+        reports.host.iter_mut().for_each(|(_, is_sent)| *is_sent = false);
         reports.unsent = reports.latest.keys().copied().collect();
         drop(reports);
         self.news.notify_one();
@@ -135,7 +152,10 @@ impl Outbox {
             let unsaid = !std::mem::replace(is_said, true);
             unsaid.then(|| Up::Volumes(names.clone()))
         });
-        volumes.into_iter().chain(said).chain(taken).chain(missed).chain(papers).collect()
+        let host = reports.host.as_mut().and_then(|(report, is_sent)| {
+            (!std::mem::replace(is_sent, true)).then(|| Up::Host(report.clone()))
+        });
+        volumes.into_iter().chain(host).chain(said).chain(taken).chain(missed).chain(papers).collect()
     }
 }
 
@@ -153,6 +173,8 @@ pub struct Managers {
     pub missing: BTreeMap<String, Option<Instant>>,
     /// Managers whose certificate was of no trusted root when this node last connected to them.
     pub strange: BTreeSet<String>,
+    /// Why a manager has rejected this node's last session, until one accepts it.
+    pub rejection: Option<String>,
 }
 
 impl Managers {
@@ -302,6 +324,10 @@ impl Session {
             true => managers.strange.insert(node.to_owned()),
             false => managers.strange.remove(node),
         };
+        let status = ended.as_ref().err().and_then(|error| error.downcast_ref::<tonic::Status>());
+        if let Some(status) = status.filter(|status| REJECTIONS.contains(&status.code())) {
+            managers.rejection = Some(status.message().to_owned());
+        }
         let missing = managers.missing.entry(node.to_owned()).or_default();
         *missing = if answered { None } else { missing.or_else(|| Some(Instant::now())) };
     }
@@ -327,64 +353,65 @@ impl Session {
         loop {
             // Incoming messages first, so that the replies to several of them are sent together.
             tokio::select! {
-                    biased;
-                    _ = beat.tick() => {
-                        if last.elapsed() > SILENCE.max(pause * 4) {
-                            bail!("the leader has not answered for {} ms", last.elapsed().as_millis());
-                        }
-                        sequence += 1;
-                        unconfirmed.push_back((sequence, Timestamp(boot_ms())));
-                        if unconfirmed.len() > UNCONFIRMED_MAX {
-                            unconfirmed.pop_front();
-                        }
-                        beaten = Instant::now();
-                        let heartbeat = Up::Heartbeat(pb::Heartbeat { sequence });
-                        up.try_send(pb::FromNode { what: Some(heartbeat) }).context("the connection is stuck")?;
+                biased;
+                _ = beat.tick() => {
+                    if last.elapsed() > SILENCE.max(pause * 4) {
+                        bail!("the leader has not answered for {} ms", last.elapsed().as_millis());
                     }
-                    Ok(()) = seat_status.changed() => {
-                        let seat = *seat_status.borrow_and_update();
-            let hello = self.introduction(seat).await;
-                        up.send(pb::FromNode { what: Some(hello) }).await.context("the leader hung up")?;
+                    sequence += 1;
+                    unconfirmed.push_back((sequence, Timestamp(boot_ms())));
+                    if unconfirmed.len() > UNCONFIRMED_MAX {
+                        unconfirmed.pop_front();
                     }
-                    message = down.message() => {
-                        last = Instant::now();
-                        let Some(message) = message.context("the connection broke")? else {
-                            bail!("the leader hung up");
-                        };
-                        match message.what {
-                            Some(Down::Refusal(refusal)) => return self.refused(refusal).await,
-                            Some(Down::Heartbeat(reply)) => {
+                    beaten = Instant::now();
+                    let heartbeat = Up::Heartbeat(pb::Heartbeat { sequence });
+                    up.try_send(pb::FromNode { what: Some(heartbeat) }).context("the connection is stuck")?;
+                }
+                Ok(()) = seat_status.changed() => {
+                    let seat = *seat_status.borrow_and_update();
+                    let hello = self.introduction(seat).await;
+                    up.send(pb::FromNode { what: Some(hello) }).await.context("the leader hung up")?;
+                }
+                message = down.message() => {
+                    last = Instant::now();
+                    let Some(message) = message.context("the connection broke")? else {
+                        bail!("the leader hung up");
+                    };
+                    match message.what {
+                        Some(Down::Refusal(refusal)) => return self.refused(refusal).await,
+                        Some(Down::Heartbeat(reply)) => {
+                            self.contact.send_replace(Some(last));
+                            crate::clock::note_cluster_time(reply.now_ms);
+                            let asked = Duration::from_millis(reply.pause_ms.into()).clamp(HEARTBEAT, HEARTBEAT_MAX);
+                            if asked != pause {
+                                pause = asked;
+                                beat = beats(pause, last + pause);
+                            }
+                            let sent = unconfirmed.iter().take_while(|(number, _)| *number <= reply.confirmed);
+                            if let Some((_, said)) = sent.last().copied() {
+                                unconfirmed.retain(|(number, _)| *number > reply.confirmed);
+                                self.heard.send(SessionMessage::Confirmed(said)).await.context("the agent has stopped")?;
+                            }
+                        }
+                        Some(what) => {
+                            // Managers that do not lead also send the list of managers, and nothing else.
+                            if !matches!(what, Down::Managers(_)) {
                                 self.contact.send_replace(Some(last));
-                                let asked = Duration::from_millis(reply.pause_ms.into()).clamp(HEARTBEAT, HEARTBEAT_MAX);
-                                if asked != pause {
-                                    pause = asked;
-                                    beat = beats(pause, last + pause);
-                                }
-                                let sent = unconfirmed.iter().take_while(|(number, _)| *number <= reply.confirmed);
-                                if let Some((_, said)) = sent.last().copied() {
-                                    unconfirmed.retain(|(number, _)| *number > reply.confirmed);
-                                    self.heard.send(SessionMessage::Confirmed(said)).await.context("the agent has stopped")?;
-                                }
                             }
-                            Some(what) => {
-                                // Managers that do not lead also send the list of managers, and nothing else.
-                                if !matches!(what, Down::Managers(_)) {
-                                    self.contact.send_replace(Some(last));
-                                }
-                                self.take(what).await?;
-                            }
-                            None => {}
+                            self.take(what).await?;
                         }
+                        None => {}
                     }
-                    () = self.outbox.news.notified() => {
-                        for what in self.outbox.take() {
-                            up.send(pb::FromNode { what: Some(what) }).await.context("the leader hung up")?;
-                            if beaten.elapsed() < UNANSWERED {
-                                beat.reset();
-                            }
+                }
+                () = self.outbox.news.notified() => {
+                    for what in self.outbox.take() {
+                        up.send(pb::FromNode { what: Some(what) }).await.context("the leader hung up")?;
+                        if beaten.elapsed() < UNANSWERED {
+                            beat.reset();
                         }
                     }
                 }
+            }
         }
     }
 
@@ -422,6 +449,7 @@ impl Session {
                 if list.role() != pb::Role::Unspecified {
                     let addresses = self.dialer.addresses();
                     known.iter().for_each(|manager| addresses.written(&manager.node, &manager.addr));
+                    self.managers().rejection = None;
                 }
                 let mut managers = self.managers();
                 managers.leader = Some(list.leader_id.clone()).filter(|leader| !leader.is_empty());

@@ -155,7 +155,8 @@ impl Local {
             description: crate::machine::describe(&host_services, Underlay::of(advertise.ip()).await).await,
         };
         let tail = u32::from_le_bytes(random());
-        let incarnation = Incarnation(backup.cluster().map_or(1, |cluster| cluster.incarnation)).next(tail);
+        let of_backup = Incarnation(backup.cluster().map_or(1, |cluster| cluster.incarnation));
+        let incarnation = of_backup.restored(clock::now().0 / 1000, tail);
         let Restored { state, node, seat } = restore(&backup, &founder, incarnation.0, clock::now())?;
         let nodes = backup.nodes().map(|node| node.hostname.clone()).collect();
         let services = u32::try_from(state.services().count()).unwrap_or(u32::MAX);

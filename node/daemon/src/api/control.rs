@@ -6,9 +6,9 @@ use super::hidden;
 use super::image_digests::Meaning;
 use super::local::root_tokens;
 use super::logs::{self, Wanted, Whose};
-use super::rotation;
 use super::set;
 use super::watch;
+use super::{local_tasks, pools, rotation};
 use crate::clock;
 use crate::host::HostServices;
 use crate::identity::token;
@@ -25,7 +25,7 @@ use rswarm_control::admission::{
 };
 use rswarm_control::model::{Availability, Filling, NodeStatus, Role, Secret, Service, ServiceSpec, Task};
 use rswarm_control::state::{NotARequestId, RequestId, State};
-use rswarm_control::{NodeId, ServiceId, convergence, drain, service_warnings, volumes};
+use rswarm_control::{NodeId, ServiceId, address_pools, convergence, drain, service_warnings, volumes};
 use rswarm_proto::convert::{brief_service, brief_tasks};
 use rswarm_proto::headers::{REQUEST_ID, STALE};
 use rswarm_proto::secret::random;
@@ -40,6 +40,7 @@ use tonic::{Request, Response, Status};
 /// The gRPC services `Control` and `Tasks`.
 #[derive(Clone)]
 pub struct Control {
+    member: Arc<dyn Fn() -> Option<Arc<Member>> + Send + Sync>,
     manager: Arc<dyn Fn() -> Option<Arc<Manager>> + Send + Sync>,
     dialer: Arc<dyn Fn() -> Option<Arc<Dialer>> + Send + Sync>,
     pub(super) me: Arc<dyn Fn() -> String + Send + Sync>,
@@ -63,6 +64,7 @@ impl Control {
         let (of_manager, of_dialer, of_ground) = (member.clone(), member.clone(), member.clone());
         let of_agent = member.clone();
         Self {
+            member: member.clone(),
             manager: Arc::new(move || of_manager()?.manager()),
             dialer: Arc::new(move || Some(of_dialer()?.dialer().clone())),
             host_services: Arc::new(move || Some(of_ground()?.host_services().clone())),
@@ -104,7 +106,10 @@ impl Control {
         if request.metadata().get(STALE).is_none() {
             return Ok(Seen { state: cluster.fresh().await?, age: None });
         }
-        let state = cluster.state();
+        let state = match (self.member)() {
+            Some(member) => local_tasks::with_local_reports(cluster.state(), &member),
+            None => cluster.state(),
+        };
         let age = Some(stale::age(&state, &cluster.log().status()));
         Ok(Seen { state, age })
     }
@@ -296,8 +301,11 @@ impl pb::control_server::Control for Control {
                 .try_into()
                 .map_err(|error: Invalid| Status::invalid_argument(format!("gateways: {error}")))?;
         }
-        self.admit(once, Ask::UpdateSettings { version: Some(cluster.meta.version), settings }).await?;
-        Ok(Response::new(pb::UpdateClusterResponse {}))
+        let settings = pools::apply(settings, request.address_pools.as_ref())?;
+        let (_, state) =
+            self.admit(once, Ask::UpdateSettings { version: Some(cluster.meta.version), settings }).await?;
+        let warning = request.address_pools.and_then(|_| address_pools::default_network_warning(&state));
+        Ok(Response::new(pb::UpdateClusterResponse { warnings: warning.into_iter().collect() }))
     }
 
     async fn get_join_tokens(
@@ -568,7 +576,19 @@ impl pb::control_server::Control for Control {
         request: Request<pb::UpdateNetworkRequest>,
     ) -> Reply<pb::UpdateNetworkResponse> {
         let once = once(&request)?;
-        let pb::UpdateNetworkRequest { network, isolated } = request.into_inner();
+        let pb::UpdateNetworkRequest { network, isolated, subnet } = request.into_inner();
+        if !subnet.is_empty() {
+            if isolated.is_some() {
+                return Err(Status::invalid_argument(
+                    "change the subnet and the isolation in separate requests",
+                ));
+            }
+            let subnet = (subnet != "auto").then(|| pools::subnet("subnet", &subnet)).transpose()?;
+            let (answer, state) = self.admit(once, Ask::ReplaceDefaultNetwork { network, subnet }).await?;
+            let Answer::Network(id) = answer else { return Err(Status::internal("no network was replaced")) };
+            let name = state.network(id).map(|network| network.name.clone()).unwrap_or_default();
+            return Ok(Response::new(pb::UpdateNetworkResponse { id: id.to_string(), name }));
+        }
         let network = find_network(&*self.fresh().await?, &network).map_err(refused)?;
         let (id, name) = (network.id.to_string(), network.name.clone());
         let isolated = isolated.unwrap_or(network.isolated);

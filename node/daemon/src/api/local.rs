@@ -6,7 +6,6 @@ use super::{backup, images, logins, volumes};
 use crate::address;
 use crate::agent;
 use crate::clock;
-use crate::config;
 use crate::failpoint;
 use crate::gateway;
 use crate::host::HostServices;
@@ -18,12 +17,13 @@ use crate::membership::{Daemon, Membership};
 use crate::rpc::Reply;
 use crate::rpc::dial::{self, Purpose};
 use crate::rpc::listen;
+use crate::{config, doctor};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use rswarm_containers::wall_clock;
-use rswarm_control::admission;
 use rswarm_control::ids::RaftId;
 use rswarm_control::model::{Availability, JoinTokens, Role, Secret, Settings};
 use rswarm_control::state::{Change, State};
+use rswarm_control::{address_pools, admission};
 use rswarm_netoverlay::peer::Underlay;
 use rswarm_proto::errors;
 use rswarm_proto::headers::{REQUEST_ID, request_id};
@@ -78,7 +78,14 @@ impl Local {
         let (listen_addr, advertise) =
             addresses(&host_services, &request.listen_addr, &request.advertise_addr)?;
         let availability = availability(request.availability())?;
+        let defaults = Settings { address_pools: address_pools::default_pools(), ..Settings::default() };
+        let settings = super::pools::apply(defaults, request.address_pools.as_ref())?;
         let listener = listen::bind(listen_addr).await?;
+        let mut warnings =
+            doctor::preflight(&host_services, listen_addr, &request.egress_target, &[]).await?;
+        if request.address_pools.as_ref().is_some_and(|chosen| !chosen.pools.is_empty()) {
+            warnings.retain(|check| check.name != doctor::routes::NAME);
+        }
 
         let now = wall_clock::now();
         let seed = u64::from_le_bytes(random());
@@ -93,7 +100,7 @@ impl Local {
             ca_cert_pem: root.cert_pem.clone(),
             ca_key_pem: Secret(root.key_pem.clone()),
             tokens: tokens.clone(),
-            settings: Settings::default(),
+            settings,
             hostname: crate::machine::hostname(),
             addr: advertise.to_string(),
             availability,
@@ -162,6 +169,7 @@ impl Local {
             manager_token,
             addr: advertise.to_string(),
             incarnation: Incarnation::FIRST.0,
+            warnings,
         };
         self.daemon.set_membership(Membership::Active(member.clone()));
         session(&member).await.context("the cluster is made, but this node does not answer itself yet")?;
@@ -184,7 +192,14 @@ impl Local {
         };
         let availability = availability(request.availability())?;
         ensure!(!request.addrs.is_empty(), "say the address of a manager, for example 192.0.2.1:2377");
+        address::check_family(listen_addr, advertise)?;
         let listener = listen::bind(listen_addr).await?;
+        let managers: Vec<_> =
+            request.addrs.iter().filter_map(|addr| agent::manager_addr(addr).ok()).collect();
+        let mut warnings =
+            doctor::preflight(&host_services, listen_addr, &request.egress_target, &managers).await?;
+        // The cluster has chosen its address pools already.
+        warnings.retain(|check| check.name != doctor::routes::NAME);
         let (key_pem, csr_pem) = ca::request()?;
         let ask = pb::IssueCertificateRequest {
             csr_pem,
@@ -243,14 +258,19 @@ impl Local {
             )
         })?;
         self.daemon.set_membership(Membership::Active(member.clone()));
+        let hints: String =
+            warnings.iter().map(|check| format!("\nhelp: {}: {}", check.message, check.fix)).collect();
         session(&member).await.context(
             "joined, but the cluster's leader does not answer this node yet; it goes on trying in the background",
         )?;
         if raft_id.is_some() {
-            voting(&member).await?;
+            voting(&member).await.map_err(|error| anyhow!("{error:#}{hints}"))?;
         }
         let (node_id, cluster_id) = (issued.node_id, issued.cluster_id);
-        Ok(pb::JoinResponse { node_id, cluster_id, role: role.into() })
+        warnings.extend(
+            member.subnet_overlaps().into_iter().map(|found| doctor::failed(doctor::routes::NAME, found)),
+        );
+        Ok(pb::JoinResponse { node_id, cluster_id, role: role.into(), warnings })
     }
 
     async fn leave_cluster(&self, force: bool) -> Result<()> {
@@ -335,7 +355,9 @@ pub(super) fn addresses(
     if advertise.is_empty() && !listen.ip().is_unspecified() {
         return Ok((listen, listen));
     }
-    Ok((listen, config::advertise_addr(advertise, listen.port())?))
+    let advertise = config::advertise_addr(advertise, listen.port())?;
+    address::check_family(listen, advertise)?;
+    Ok((listen, advertise))
 }
 
 fn listen_addr(said: &str, default: SocketAddr) -> Result<SocketAddr> {
@@ -388,7 +410,11 @@ pub async fn ask_to_join(
     // The same id for all managers: one that did not answer may still have admitted this machine.
     let id = request_id(random());
     for addr in addrs {
-        let addr = if addr.contains(':') { addr.clone() } else { format!("{addr}:{}", config::PORT) };
+        let addr = match agent::manager_addr(addr) {
+            Ok(addr) => addr.to_string(),
+            Err(_) if addr.contains(':') => addr.clone(),
+            Err(_) => format!("{addr}:{}", config::PORT),
+        };
         let channel = match dial::joining(&addr, &token.digest).await {
             Ok(channel) => channel,
             Err(error) => {
@@ -407,7 +433,11 @@ pub async fn ask_to_join(
             Err(status) => bail!("{addr} refused: {}", status.message()),
         }
     }
-    bail!("{}", unreachable.join("; "))
+    bail!(
+        "{}\nhelp: check the address, and that firewalls allow TCP and UDP on its port; `rswarm doctor` on the manager \
+         checks that machine's own",
+        unreachable.join("; ")
+    )
 }
 
 /// Waits until this node has a session with the leader.
@@ -417,7 +447,10 @@ pub(super) async fn session(member: &Member) -> Result<()> {
     match seen {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(_)) => bail!("the agent has stopped"),
-        Err(_) => bail!("no answer within {} s", READY.as_secs()),
+        Err(_) => match member.agent().rejection() {
+            Some(reason) => bail!("{reason}"),
+            None => bail!("no answer within {} s", READY.as_secs()),
+        },
     }
 }
 
@@ -541,10 +574,24 @@ impl pb::local_server::Local for Local {
 
     async fn status(&self, request: Request<pb::StatusRequest>) -> Reply<pb::StatusResponse> {
         let request = request.into_inner();
+        if let Some(member) = self.daemon.member().ok().filter(|_| !request.brief) {
+            // A port may have failed to open a moment ago. A busy overlay must not hold up the status.
+            let _ = tokio::time::timeout(Duration::from_millis(200), member.check_networking()).await;
+        }
         // In a large cluster it takes a while to find out what the loss of each node would cause.
         let daemon = self.daemon.clone();
         let told = crate::background::spawn_blocking(move || status(&daemon, request)).await;
         told.map(Response::new).map_err(|error| Status::internal(format!("cannot tell the status: {error}")))
+    }
+
+    async fn doctor(&self, request: Request<pb::MachineChecksRequest>) -> Reply<pb::MachineChecks> {
+        let member = self.daemon.member().ok();
+        if let Some(member) = &member {
+            member.check_networking().await;
+        }
+        let facts = member.map(|member| member.facts());
+        let checks = doctor::with_daemon(self.host(), facts.as_ref(), &request.get_ref().egress_target).await;
+        checks.map(Response::new).map_err(failed)
     }
 
     async fn list_images(&self, _: Request<pb::ListImagesRequest>) -> Reply<pb::ListImagesResponse> {

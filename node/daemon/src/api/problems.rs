@@ -5,6 +5,7 @@ use crate::clock;
 use crate::identity::ca;
 use crate::member::Member;
 use crate::supervisor;
+use rswarm_control::conditions;
 use rswarm_control::model::{Content, Node, ORDERED_LABEL};
 use rswarm_control::problems::{self, HostsCertificate, Kind, Problem, Problems, Severity, Subject};
 use rswarm_control::state::State;
@@ -22,11 +23,34 @@ pub(super) fn found(member: &Member, said: &[String], leaderless: Option<Timesta
         let state = manager.cluster().state();
         all.extend(state.cluster().and_then(|cluster| expiring(Subject::Cluster, &cluster.ca_cert_pem)));
         all.extend(problems::own_certificates(&certificates(&state), clock::now()));
-        all.extend(problems::problems(&state, clock::after(state.clock())));
+        // This node's own conditions are added below, as they are now.
+        let is_own_condition =
+            |problem: &Problem| problem.kind >= Kind::Disk && problem.subject.id() == me().id();
+        let recorded = problems::problems(&state, clock::after(state.clock()));
+        all.extend(recorded.into_iter().filter(|problem| !is_own_condition(problem)));
         all.extend(state.nodes().filter(|node| node.id != member.node).filter_map(|node| broken_there(node)));
     }
+    all.extend(own_conditions(member, me(), leaderless.is_none()));
     let said = said.iter().map(|words| sentence(me(), words, leaderless)).collect();
     with_sentences(said, Problems::of(all))
+}
+
+/// The problems of this node's machine. They are known without a leader, and on workers.
+fn own_conditions(member: &Member, subject: Subject, has_leader: bool) -> Vec<Problem> {
+    let state = member.manager().map(|manager| manager.cluster().state());
+    let mut conditions = member.conditions();
+    match &state {
+        Some(state) => {
+            let now = clock::after(state.clock());
+            let is_reportable = |peer| has_leader && conditions::is_settled(state, peer, now);
+            conditions.retain(|condition| condition.peer.is_none_or(is_reportable));
+        }
+        None => conditions.extend(member.subnet_overlaps()),
+    }
+    conditions
+        .iter()
+        .map(|condition| problems::of_condition(state.as_deref(), subject.clone(), condition))
+        .collect()
 }
 
 /// Adds the sentences and sorts all problems, while the sentences keep their order.

@@ -23,8 +23,8 @@ pub struct Advice {
     pub cures: Vec<String>,
 }
 
-const GOES_ON: &str = "containers, their networks and published ports go on; nothing is changed, moved or replaced \
-                       meanwhile, and no node can join";
+const GOES_ON: &str = "running containers keep their networks and published ports; without a leader nothing is \
+                       restarted, moved or changed, and no node can join";
 
 const MOVED: &str =
     "if managers have other addresses now: `rswarm rejoin ADDRESS` here, with the present address of one";
@@ -75,8 +75,9 @@ pub fn without_leader(voters: &[Voter], leaderless: Duration) -> Advice {
 /// has.
 pub fn without_contact(managers: &[Voter], silent: Option<Duration>) -> Advice {
     let since = silent.map_or("since its daemon started".into(), |silent| format!("for {}", seconds(silent)));
-    let mut problems =
-        vec![format!("this node has not heard from a leader {since}; its containers go on running")];
+    let mut problems = vec![format!(
+        "this node has not heard from a leader {since}; containers that exit are not restarted"
+    )];
     problems.extend(managers.iter().map(|manager| match manager.missing {
         Some(missing) => format!("manager {} has not answered for {}", manager.name, seconds(missing)),
         None => format!("manager {} answers, and has no leader either", manager.name),
@@ -133,7 +134,7 @@ mod tests {
             - no leader for 11 s: 1 of 3 managers can be reached from here, and more than half, 2, must be online and reach each other
             - manager n2 (10.0.0.2:2377) has not been heard from for 12 s
             - manager n3 (10.0.0.3:2377) has not been heard from for 5 min
-            - containers, their networks and published ports go on; nothing is changed, moved or replaced meanwhile, and no node can join
+            - running containers keep their networks and published ports; without a leader nothing is restarted, moved or changed, and no node can join
             =- bring back 1 of n2, n3: start the machine, or its daemon (`systemctl start rswarm`), or mend the network between; the cluster then goes on by itself
             - if managers have other addresses now: `rswarm rejoin ADDRESS` here, with the present address of one
             - only if they are lost for good: `rswarm init --force-new-cluster` here lets this manager go on alone, with the state it has; whichever comes back after all then types `rswarm rejoin`
@@ -164,7 +165,7 @@ mod tests {
         check(
             &words,
             &expect![[r"
-            - this node has not heard from a leader for 8 s; its containers go on running
+            - this node has not heard from a leader for 8 s; containers that exit are not restarted
             - manager n1 answers, and has no leader either
             - manager n2 has not answered for 7 s
             =- bring managers back until more than half of the 2 are online and reach each other; this node then finds the leader by itself, and `rswarm status` on a manager tells more

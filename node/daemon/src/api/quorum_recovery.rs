@@ -36,6 +36,7 @@ impl Local {
             manager_token,
             addr,
             incarnation: incarnation.0,
+            warnings: Vec::new(),
         })
     }
 
@@ -74,7 +75,7 @@ async fn look_there(member: &Member, addrs: &[String]) -> Result<()> {
     member.agent().look_at(addrs)?;
     let answered = tokio::time::timeout(READY, orders.changed());
     tokio::select! {
-        answered = answered => answered.map_err(|_| unanswered(addrs))?.context("the agent has stopped")?,
+        answered = answered => answered.map_err(|_| unanswered(member, addrs))?.context("the agent has stopped")?,
         met = meet(member, addrs) => match met? {},
     }
     let outdated = matches!(&*orders.borrow(), AssignedRole::Outdated(_));
@@ -108,7 +109,10 @@ async fn meet(member: &Member, addrs: &[String]) -> Result<Infallible> {
     }
 }
 
-fn unanswered(addrs: &[String]) -> anyhow::Error {
+fn unanswered(member: &Member, addrs: &[String]) -> anyhow::Error {
+    if let Some(reason) = member.agent().rejection() {
+        return anyhow::anyhow!("the manager rejects this node: {reason}");
+    }
     anyhow::anyhow!(
         "no manager of this cluster's present incarnation has answered at {} within {} s; this node goes on looking \
          there (see `rswarm status`)",
@@ -138,6 +142,9 @@ async fn welcomed(member: &Member) -> Result<pb::Role> {
         }
     };
     tokio::time::timeout(READY, welcome).await.with_context(|| {
+        if let Some(reason) = member.agent().rejection() {
+            return format!("the manager rejects this node: {reason}");
+        }
         format!(
             "the cluster's leader has not taken this node in within {} s; it goes on trying in the background \
              (see `rswarm status`)",

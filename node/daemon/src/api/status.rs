@@ -1,8 +1,9 @@
 //! The state of this node and its cluster, as far as the node knows it without asking others.
 
 use super::quorum::{self, Voter};
-use super::{problems, rotation};
+use super::{local_tasks, problems, rotation};
 use crate::clock;
+use crate::doctor::cgroups;
 use crate::manager::Manager;
 use crate::manager::believed;
 use crate::manager::cluster::FREE;
@@ -10,6 +11,7 @@ use crate::member::{GIVE_UP, Member};
 use crate::membership::{Daemon, Membership};
 use rswarm_containers::wall_clock;
 use rswarm_control::model::{Availability, NodeStatus, Role};
+use rswarm_control::problems::Kind;
 use rswarm_control::state::State;
 use rswarm_control::time::Timestamp;
 use rswarm_control::{convergence, drain, headroom, liveness};
@@ -37,6 +39,10 @@ pub(super) fn status(daemon: &Daemon, request: pb::StatusRequest) -> pb::StatusR
         started_at_ms: millis(daemon.started_at),
         state_dir: daemon.host_services.config.state_dir.display().to_string(),
         level_max: crate::machine::level(),
+        missing_controllers: cgroups::missing(&daemon.host_services.executor)
+            .into_iter()
+            .map(Into::into)
+            .collect(),
         ..Default::default()
     };
     let member = match daemon.membership() {
@@ -59,6 +65,7 @@ pub(super) fn status(daemon: &Daemon, request: pb::StatusRequest) -> pb::StatusR
     answer.addr = identity.advertise_addr;
     answer.incarnation = rswarm_raft::Incarnation(identity.incarnation).number();
     answer.role = pb::Role::Worker.into();
+    answer.clock_offset_ms = clock::offset_ms();
     if let Some(denial) = member.refused() {
         answer.state = pb::status_response::State::Error.into();
         answer.problems.push(denial.words.clone());
@@ -80,7 +87,7 @@ pub(super) fn status(daemon: &Daemon, request: pb::StatusRequest) -> pb::StatusR
         Some(manager) => {
             let state = manager.cluster().state();
             answer.level = state.level();
-            manager_status(manager, &mut answer, daemon.started_at);
+            manager_status(&member, manager, &mut answer, daemon.started_at);
             if !brief && !without_headroom {
                 answer.spare = Some((&headroom::headroom(&state, clock::after(state.clock()))).into());
             }
@@ -93,9 +100,20 @@ pub(super) fn status(daemon: &Daemon, request: pb::StatusRequest) -> pb::StatusR
     if brief {
         return answer;
     }
+    if !answer.quorum {
+        let tasks = local_tasks::summary(&member);
+        answer.problems.extend(local_tasks::problem(&tasks));
+        answer.local_tasks = Some(tasks);
+    }
     let leaderless = Some(Timestamp(answer.leaderless_since_ms)).filter(|since| since.0 != 0);
     problems::tell(&problems::found(&member, &answer.problems, leaderless), &mut answer);
     // Sentences for clients of the first release, which show nothing else.
+    let of_hosts = answer.troubles.iter().filter(|problem| Kind::of(&problem.kind) >= Some(Kind::Disk));
+    let of_hosts = of_hosts.map(|problem| match problem.name.as_str() {
+        "" => problem.words.clone(),
+        name => format!("node {name}: {}", problem.words),
+    });
+    answer.problems.extend(of_hosts.collect::<Vec<_>>());
     if let Some(state) = manager.map(|manager| manager.cluster().state()) {
         node_problems(&state, &mut answer);
         task_problems(&state, &mut answer);
@@ -136,6 +154,10 @@ fn node_status(member: &Member, answer: &mut pb::StatusResponse) {
             addr: manager.addr,
         })
         .collect();
+    if let Some(reason) = member.agent().rejection() {
+        answer.problems.push(format!("a manager rejects this node: {reason}"));
+        return;
+    }
     let words = quorum::without_contact(&voters, silent);
     answer.problems.extend(words.problems);
     answer.cures.extend(words.cures);
@@ -162,9 +184,19 @@ fn mark_behind(member: &Member, answer: &mut pb::StatusResponse) {
     }
 }
 
-fn manager_status(manager: &Manager, answer: &mut pb::StatusResponse, started_at: SystemTime) {
-    let state = manager.cluster().state();
+fn manager_status(
+    member: &Member,
+    manager: &Manager,
+    answer: &mut pb::StatusResponse,
+    started_at: SystemTime,
+) {
     let raft = manager.cluster().log().status();
+    let state = match believed(&raft) {
+        Some(_) => manager.cluster().state(),
+        None => local_tasks::with_local_reports(manager.cluster().state(), member),
+    };
+    // Full disks come first: if they have cost the quorum, freeing space is the fix.
+    disk_problems(manager, &state, answer);
     answer.role = pb::Role::Manager.into();
     answer.leader_id = believed(&raft).map(|leader| leader.node).unwrap_or_default();
     answer.term = raft.term;
@@ -217,11 +249,13 @@ fn manager_status(manager: &Manager, answer: &mut pb::StatusResponse, started_at
                 missing: missing(voter.id),
             })
             .collect();
+        answer.problems.extend(
+            member.agent().rejection().map(|reason| format!("a manager rejects this node: {reason}")),
+        );
         let words = quorum::without_leader(&voters, leaderless);
         answer.problems.extend(words.problems);
         answer.cures.extend(words.cures);
     }
-    disk_problems(manager, &state, answer);
 }
 
 fn hostname(state: &State, node: &str) -> Option<String> {

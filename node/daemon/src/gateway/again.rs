@@ -1,8 +1,9 @@
 //! Events outside of the cluster after which the keeper looks at its gateway again.
 
+use crate::sockets;
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::net::UnixStream;
 use tokio::time::sleep;
@@ -21,19 +22,14 @@ pub(super) async fn ended(gateway: Option<&UnixStream>) {
     }
 }
 
-/// Returns when one of these ports is free. Without any, it never does.
-pub(super) async fn freed(ports: &BTreeSet<u16>) {
+/// Returns when one of these addresses is free. Without any, it never does.
+pub(super) async fn freed(addrs: &BTreeSet<SocketAddr>) {
     loop {
         sleep(LOOK).await;
-        if ports.iter().any(|port| open(*port).is_ok()) {
+        if addrs.iter().any(|addr| sockets::listen(*addr).is_ok()) {
             return;
         }
     }
-}
-
-/// Opens a port on all addresses.
-pub(super) fn open(port: u16) -> io::Result<TcpListener> {
-    TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))
 }
 
 #[cfg(test)]
@@ -55,8 +51,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_port_is_worth_another_attempt_once_it_is_free() {
-        let other = open(0).expect("a free port");
-        let ports = [other.local_addr().expect("it has an address").port()].into();
+        let other = sockets::listen(SocketAddr::from(([127, 0, 0, 1], 0))).expect("a free port");
+        let ports = [other.local_addr().expect("it has an address")].into();
         assert!(timeout(10 * LOOK, freed(&ports)).await.is_err());
         drop(other);
         timeout(10 * LOOK, freed(&ports)).await.expect("it is free");

@@ -10,16 +10,19 @@ mod confine;
 mod counts;
 mod frames;
 mod news;
+mod ports;
 pub mod process;
 mod routes;
 mod tasks;
 
 pub use counts::counts;
 pub use news::{Listener, Teller, channel};
+pub use ports::PortStatus;
 pub use routes::Routes;
 
 use crate::handover;
 use anyhow::{Context as _, Result, ensure};
+use ports::Listeners;
 use process::{CONTROL, Hello};
 use rswarm_control::assignment::Assignment;
 use rswarm_control::ids::PayloadId;
@@ -27,9 +30,9 @@ use rswarm_control::model::GatewaySettings;
 use rswarm_gateway::table::{Certificate, Table};
 use rswarm_netoverlay::Overlay;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io::Write as _;
-use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd as _, BorrowedFd};
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixListener;
 use std::os::unix::process::CommandExt as _;
@@ -47,9 +50,6 @@ use tokio_util::sync::CancellationToken;
 const ANSWER: Duration = Duration::from_secs(10);
 /// The pause after a failure, and after a gateway that ended at once.
 const AGAIN: Duration = Duration::from_secs(2);
-
-/// Open ports, by their numbers.
-type Ports = BTreeMap<u16, OwnedFd>;
 
 /// The knowledge of this node that its gateway needs.
 pub struct News {
@@ -78,8 +78,7 @@ pub struct Keeper {
     /// The path of the gateways' control group.
     group: String,
     running: Option<Running>,
-    /// Ports that another program holds.
-    taken: BTreeSet<u16>,
+    port_status: watch::Sender<PortStatus>,
 }
 
 /// The gateway that runs.
@@ -110,7 +109,12 @@ impl Keeper {
     /// A keeper with its sockets in the run directory, and its gateways' control group below `cgroup_parent`.
     pub fn new(run_dir: &Path, cgroup_parent: &str) -> Self {
         let group = format!("{cgroup_parent}/gateway");
-        Self { directory: directory(run_dir), group, running: None, taken: BTreeSet::new() }
+        Self { directory: directory(run_dir), group, running: None, port_status: watch::Sender::default() }
+    }
+
+    /// The ports that the gateway needs, and those that another program holds.
+    pub fn port_status(&self) -> watch::Receiver<PortStatus> {
+        self.port_status.subscribe()
     }
 
     /// Tells the gateway each change, and serves its connections to tasks, until `stop`. The gateway goes on.
@@ -148,6 +152,7 @@ impl Keeper {
                 }
             }
             let told_at = Instant::now();
+            let taken: BTreeSet<_> = self.port_status.borrow().unavailable.keys().copied().collect();
             tokio::select! {
                 changed = news.table.routes.changed() => if changed.is_err() { return },
                 goes_on = others(&mut news.assignment, &ids, &settings) => if !goes_on { return },
@@ -158,7 +163,7 @@ impl Keeper {
                         sleep(AGAIN).await;
                     }
                 }
-                () = again::freed(&self.taken), if !self.taken.is_empty() => {}
+                () = again::freed(&taken), if !taken.is_empty() => {}
                 () = sleep(AGAIN), if followed.is_err() => {}
             }
         }
@@ -176,10 +181,11 @@ impl Keeper {
         if self.running.is_none() {
             self.running = self.find().await;
         }
-        let open = self.running.as_ref().map(|running| running.hello.ports.clone()).unwrap_or_default();
-        let new = self.bind(wanted.ports.difference(&open).copied());
+        let open = self.running.as_ref().map(|running| running.hello.addresses()).unwrap_or_default();
+        let new = self.bind(&wanted.ports, &open);
         let is_current = |running: &Running| {
-            running.hello == Hello::new(open.clone()) && open.is_subset(&wanted.ports) && new.is_empty()
+            let is_wanted = open.iter().all(|addr| wanted.ports.contains(&addr.port()));
+            running.hello == Hello::new(&open) && is_wanted && new.is_empty()
         };
         if !self.running.as_ref().is_some_and(is_current) || wanted.ports.is_empty() {
             // Requests that wait in the former gateway need today's tasks. One of another version may not understand.
@@ -191,9 +197,9 @@ impl Keeper {
             }
             let mut ports = match self.running.take() {
                 Some(former) => former.end().await.context("the former gateway keeps its ports")?,
-                None => Ports::new(),
+                None => Listeners::new(),
             };
-            ports.retain(|port, _| wanted.ports.contains(port));
+            ports.retain(|addr, _| wanted.ports.contains(&addr.port()));
             ports.extend(new);
             if ports.is_empty() {
                 return Ok(());
@@ -205,29 +211,10 @@ impl Keeper {
     }
 
     /// Opens ports. Those that another program holds are left out, and tried again later.
-    fn bind(&mut self, ports: impl Iterator<Item = u16>) -> Ports {
-        let mut open = Ports::new();
-        let mut taken = BTreeSet::new();
-        for port in ports {
-            match again::open(port) {
-                Ok(listener) => {
-                    open.insert(port, listener.into());
-                }
-                Err(error) => {
-                    if !self.taken.contains(&port) {
-                        tracing::warn!(
-                            port,
-                            %error,
-                            "HTTP is not answered at this port; free it, or leave this node out by \
-                             `rswarm node update --http=false self`"
-                        );
-                    }
-                    taken.insert(port);
-                }
-            }
-        }
-        self.taken = taken;
-        open
+    fn bind(&mut self, wanted: &BTreeSet<u16>, open: &BTreeSet<std::net::SocketAddr>) -> Listeners {
+        let (listeners, status) = ports::open_missing(wanted, open);
+        self.port_status.send_replace(status);
+        listeners
     }
 
     /// The gateway that runs already, if there is one.
@@ -238,17 +225,18 @@ impl Keeper {
     }
 
     /// Starts a gateway that answers at these ports.
-    async fn start(&self, ports: &Ports) -> Result<Running> {
+    async fn start(&self, ports: &Listeners) -> Result<Running> {
         let path = self.directory.join(CONTROL);
         let _ = std::fs::remove_file(&path);
         let control =
             UnixListener::bind(&path).with_context(|| format!("cannot listen on {}", path.display()))?;
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600))?;
         ports.values().for_each(|port| confine::never_dial(port.as_fd()));
-        let names = ports.keys().map(ToString::to_string).chain([CONTROL.to_owned()]);
+        // IPv4 comes last: a daemon of an earlier version keeps the last socket of each port.
+        let names = ports.keys().rev().map(|addr| addr.port().to_string()).chain([CONTROL.to_owned()]);
         let names = names.collect::<Vec<_>>().join("\n");
         let sockets: Vec<BorrowedFd<'_>> =
-            ports.values().map(|port| port.as_fd()).chain([control.as_fd()]).collect();
+            ports.values().rev().map(|port| port.as_fd()).chain([control.as_fd()]).collect();
         // The message stays in the receiving end, which becomes the process's standard input.
         let (sender, input) =
             socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
@@ -286,7 +274,7 @@ impl Running {
     }
 
     /// Takes the ports back. The gateway ends when its connections do.
-    async fn end(self) -> Result<Ports> {
+    async fn end(self) -> Result<Listeners> {
         Ok(self.hand_over().await?.0)
     }
 
@@ -297,15 +285,13 @@ impl Running {
     }
 
     /// Takes the ports back, and leaves the stream open.
-    async fn hand_over(mut self) -> Result<(Ports, std::os::unix::net::UnixStream)> {
+    async fn hand_over(mut self) -> Result<(Listeners, std::os::unix::net::UnixStream)> {
         self.stream.write_u32(0).await?;
         let stream = self.stream.into_std()?;
         stream.set_nonblocking(false)?;
         stream.set_read_timeout(Some(ANSWER))?;
         let take = move || (handover::take(stream.as_fd()), stream);
         let (received, stream) = tokio::task::spawn_blocking(take).await?;
-        let (names, sockets) = received?;
-        let ports = names.split('\n').zip(sockets).map(|(name, socket)| Ok((name.parse()?, socket)));
-        Ok((ports.collect::<Result<Ports>>()?, stream))
+        Ok((ports::inherit(received?.1)?, stream))
     }
 }

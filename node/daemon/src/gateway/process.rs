@@ -1,6 +1,6 @@
 //! The process of a gateway, from its start by the daemon to its end.
 
-use super::{confine, counts, frames};
+use super::{confine, counts, frames, ports};
 use crate::handover;
 use anyhow::{Context as _, Result};
 use nix::sys::resource::{Resource, setrlimit};
@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::io;
+use std::net::SocketAddr;
 use std::num::NonZero;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::fs::MetadataExt as _;
@@ -42,14 +43,25 @@ const FINISH: Duration = Duration::from_secs(3600);
 pub struct Hello {
     /// The program: its version, and the file that it was started from, since builds may share a version.
     pub program: String,
-    /// The ports at which it answers.
+    /// The ports on which it listens for IPv4.
     pub ports: BTreeSet<u16>,
+    /// The ports on which it listens for IPv6.
+    #[serde(default)]
+    pub ipv6_ports: BTreeSet<u16>,
 }
 
 impl Hello {
-    /// That of a gateway of this program with these ports.
-    pub fn new(ports: BTreeSet<u16>) -> Self {
-        Self { program: PROGRAM.clone(), ports }
+    /// That of a gateway of this program that listens on these addresses.
+    pub fn new(addrs: &BTreeSet<SocketAddr>) -> Self {
+        let ports =
+            |is_ipv4| addrs.iter().filter(|at| at.is_ipv4() == is_ipv4).map(SocketAddr::port).collect();
+        Self { program: PROGRAM.clone(), ports: ports(true), ipv6_ports: ports(false) }
+    }
+
+    /// The addresses on which the gateway listens.
+    pub fn addresses(&self) -> BTreeSet<SocketAddr> {
+        let ipv4 = self.ports.iter().map(|port| ports::addresses(*port)[0]);
+        ipv4.chain(self.ipv6_ports.iter().map(|port| ports::addresses(*port)[1])).collect()
     }
 }
 
@@ -155,8 +167,8 @@ async fn serve(sockets: Vec<(String, OwnedFd)>, counts: std::os::unix::net::Unix
             continue;
         }
         let port: u16 = name.parse().context("a socket has no port")?;
-        held.push((port, socket.try_clone()?));
         let listener = std::net::TcpListener::from(socket);
+        held.push((listener.local_addr()?, OwnedFd::from(listener.try_clone()?)));
         listener.set_nonblocking(true)?;
         let served =
             gateway.clone().serve(TcpListener::from_std(listener)?, port == TLS_PORT, closing.clone());
@@ -205,16 +217,16 @@ async fn serve(sockets: Vec<(String, OwnedFd)>, counts: std::os::unix::net::Unix
 async fn follow(
     gateway: &Arc<Gateway>,
     stream: &mut UnixStream,
-    held: &[(u16, OwnedFd)],
+    held: &[(SocketAddr, OwnedFd)],
     told: &CancellationToken,
 ) -> Result<()> {
-    frames::send(stream, &Hello::new(held.iter().map(|(port, _)| *port).collect())).await?;
+    frames::send(stream, &Hello::new(&held.iter().map(|(addr, _)| *addr).collect())).await?;
     while let Some(table) = frames::receive::<Table>(stream).await? {
         gateway.apply(&table);
         told.cancel();
         stream.write_u8(1).await?;
     }
-    let names: Vec<String> = held.iter().map(|(port, _)| port.to_string()).collect();
+    let names: Vec<String> = held.iter().map(|(addr, _)| addr.port().to_string()).collect();
     let sockets: Vec<_> = held.iter().map(|(_, socket)| socket.as_fd()).collect();
     handover::send(stream.as_fd(), names.join("\n").as_bytes(), &sockets)?;
     Ok(())
@@ -246,7 +258,7 @@ mod tests {
 
         let mut daemon = UnixStream::connect(&control).await.expect("it listens");
         let hello = frames::receive::<Hello>(&mut daemon).await.expect("a message");
-        assert_eq!(hello, Some(Hello::new([80].into())));
+        assert_eq!(hello, Some(Hello::new(&[address].into())));
         let answer = Answer { host: "a.test".into(), token: "t".into(), text: "t.thumb".into() };
         let table = Table { answers: vec![answer], ..Table::default() };
         frames::send(&mut daemon, &table).await.expect("it listens");

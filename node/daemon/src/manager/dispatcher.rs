@@ -8,7 +8,7 @@ use super::editions::{Edition, Latest};
 use super::manager_list::ManagerList;
 use super::session_progress::Wake;
 use super::session_state::SessionState;
-use super::{Leadership, Manager, payloads, volumes};
+use super::{Leadership, Manager, host_reports, payloads, volumes};
 use crate::clock;
 use crate::rpc::{self, Reply, access, streamed};
 use bytes::Bytes;
@@ -202,9 +202,25 @@ impl pb::dispatcher_server::Dispatcher for Dispatcher {
             sender,
             papers: watch::channel(pb::Papers::default()).0,
             volumes: watch::channel(pb::VolumeNames::default()).0,
+            host: watch::channel(pb::HostReport::default()).0,
         };
         crate::background::spawn(session.run(incoming));
         Ok(Response::new(streamed(receiver)))
+    }
+
+    async fn list_needed_images(
+        &self,
+        _: Request<pb::ListNeededImagesRequest>,
+    ) -> Reply<pb::ListNeededImagesResponse> {
+        let manager = (self.manager)().ok_or_else(|| Status::unavailable("this node is not a manager"))?;
+        let state = manager.cluster().fresh().await?;
+        let images = rswarm_control::images::needed(&state).into_iter().map(|(name, digest)| {
+            pb::list_needed_images_response::Image {
+                name: name.into(),
+                digest: digest.unwrap_or_default().into(),
+            }
+        });
+        Ok(Response::new(pb::ListNeededImagesResponse { images: images.collect() }))
     }
 
     async fn goodbye(&self, request: Request<pb::GoodbyeRequest>) -> Reply<pb::GoodbyeResponse> {
@@ -267,7 +283,8 @@ fn outdated(now: Incarnation, hello: &pb::Hello) -> Result<Option<Down>, Status>
     if rival {
         return Err(Status::failed_precondition(format!(
             "two clusters were forced from the same one, both as incarnation {now}, and the node is of the other: \
-             give one of them up, and let its nodes leave and join this one"
+             give one of them up; on each of its nodes run `rswarm leave --force` and `rswarm join`, set the node's labels \
+             again, and only then remove its old id with `rswarm node rm --force`"
         )));
     }
     let outdated = its.precedes(now) && hello.seat != 0;
@@ -381,6 +398,8 @@ struct Session {
     papers: watch::Sender<pb::Papers>,
     /// The node's volumes, as it last reported them.
     volumes: watch::Sender<pb::VolumeNames>,
+    /// The routes and conditions of the node's machine, as it last reported them.
+    host: watch::Sender<pb::HostReport>,
 }
 
 impl Session {
@@ -395,6 +414,7 @@ impl Session {
             () = self.push(&wake) => "the node does not take its messages",
             () = self.note_certificates() => "this manager has stopped",
             () = volumes::note(self.manager.cluster(), self.node, self.volumes.subscribe()) => "this manager has stopped",
+            () = host_reports::record(self.manager.cluster(), self.node, self.host.subscribe()) => "this manager has stopped",
             why = self.hear(&mut incoming, &wake) => why,
         };
         self.leadership.session_progress.close(self.node, self.epoch);
@@ -686,6 +706,7 @@ impl Session {
                         sequence: heartbeat.sequence,
                         confirmed,
                         pause_ms: pause.as_millis() as u32,
+                        now_ms: clock::after(state.clock()).0,
                     };
                     // A node that does not read its replies will notice by itself that the session is too
                     // slow.
@@ -722,6 +743,9 @@ impl Session {
                 }
                 Some(Up::Volumes(names)) => {
                     self.volumes.send_replace(names);
+                }
+                Some(Up::Host(report)) => {
+                    self.host.send_replace(report);
                 }
                 // The node repeats this message when its seat has changed.
                 Some(Up::Hello(hello)) => {

@@ -7,6 +7,7 @@ pub mod cluster;
 pub mod dispatcher;
 mod edition_rate;
 pub mod editions;
+mod host_reports;
 mod keep_alive;
 pub mod leader;
 pub mod leader_lease;

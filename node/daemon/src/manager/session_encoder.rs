@@ -190,7 +190,7 @@ mod tests {
     fn every_message_can_be_decoded_and_large_parts_are_not_copied() {
         for message in [
             pb::ToNode::default(),
-            told(What::Heartbeat(pb::HeartbeatReply { sequence: 3, confirmed: 2, pause_ms: 0 })),
+            told(What::Heartbeat(pb::HeartbeatReply { sequence: 3, confirmed: 2, pause_ms: 0, now_ms: 0 })),
             told(What::Managers(pb::ManagerList::default())),
             news(&[], vec![]),
             news(&[0, 1, SMALL - 1], vec![1, u64::MAX]),

@@ -56,6 +56,11 @@ impl Addresses {
         self.own.as_ref().map(|(_, addr)| addr.as_str())
     }
 
+    /// Whether `node` is this node.
+    pub fn is_own(&self, node: &str) -> bool {
+        self.own.as_ref().is_some_and(|(own, _)| own == node)
+    }
+
     /// Notes that the cluster has written down where a node is.
     pub fn written(&self, node: &str, addr: &str) {
         let mut nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);

@@ -56,6 +56,8 @@ pub struct Dialer {
     cluster: String,
     channels: Mutex<BTreeMap<(String, String, Purpose), Channel>>,
     addresses: Addresses,
+    /// Where this node reaches itself, if not at its advertised address.
+    local: Option<SocketAddr>,
 }
 
 impl Dialer {
@@ -73,6 +75,7 @@ impl Dialer {
             cluster,
             channels: Mutex::default(),
             addresses: Addresses::default(),
+            local: None,
         })
     }
 
@@ -82,6 +85,12 @@ impl Dialer {
         Self { addresses: Addresses::of(node, addr), ..self }
     }
 
+    /// For a node that reaches itself at `local`, and not at its advertised address.
+    #[must_use]
+    pub fn via(self, local: Option<SocketAddr>) -> Self {
+        Self { local, ..self }
+    }
+
     /// Where nodes are that have moved.
     pub fn addresses(&self) -> &Addresses {
         &self.addresses
@@ -89,7 +98,8 @@ impl Dialer {
 
     /// A connection to `node` at `addr`; it is only made when something is sent.
     pub fn channel(&self, node: &str, addr: &str, line: Purpose) -> Result<Channel> {
-        let addr = &self.addresses.present(node, addr);
+        let local = self.local.filter(|_| self.addresses.is_own(node));
+        let addr = &local.map_or_else(|| self.addresses.present(node, addr), |local| local.to_string());
         let key = (node.to_owned(), addr.to_owned(), line);
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(channel) = channels.get(&key) {

@@ -2,6 +2,7 @@
 
 use super::access::{IdentifiedConnection, Peer};
 use crate::identity::ca;
+use crate::sockets;
 use anyhow::{Context, Result};
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
@@ -28,7 +29,8 @@ pub type Arrivals<IO> = ReceiverStream<std::io::Result<IdentifiedConnection<IO>>
 /// Binds the control port. The overlay's UDP port of the same number is tried as well, so that a conflict is
 /// noticed before anything else is done.
 pub async fn bind(addr: SocketAddr) -> Result<TcpListener> {
-    let listener = TcpListener::bind(addr).await.with_context(|| in_the_way(addr, "TCP"))?;
+    let listener = sockets::listen_dual_stack(addr).and_then(TcpListener::from_std);
+    let listener = listener.with_context(|| in_the_way(addr, "TCP"))?;
     UdpSocket::bind(addr).await.with_context(|| in_the_way(addr, "UDP"))?;
     Ok(listener)
 }
@@ -57,7 +59,8 @@ pub fn tls(
                 accepted = listener.accept() => accepted,
             };
             let (stream, addr) = match accepted {
-                Ok(accepted) => accepted,
+                // A dual-stack socket shows IPv4 clients as ::ffff:A.B.C.D.
+                Ok((stream, addr)) => (stream, SocketAddr::new(addr.ip().to_canonical(), addr.port())),
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a connection");
                     tokio::time::sleep(Duration::from_millis(50)).await;

@@ -1,0 +1,132 @@
+//! `rswarm doctor`
+
+mod bundle;
+
+use crate::context::Colour;
+use crate::output::{Struct, Value, inspect};
+use crate::{Context, Ended, pb, refused};
+use anyhow::{Context as _, Result};
+use futures_util::future::LocalBoxFuture;
+use pb::machine_check::Outcome;
+use std::fmt::Write as _;
+use std::path::PathBuf;
+
+/// Runs the checks in this process, with this egress target.
+pub type CheckMachine = fn(String) -> LocalBoxFuture<'static, Result<pb::MachineChecks>>;
+
+/// Check whether this machine can work as a node, before or after it joins
+#[derive(Debug, clap::Args)]
+pub struct Doctor {
+    #[command(flatten)]
+    probe: ProbeOptions,
+    /// Also write a support archive (.tar.gz) with the results, the status and the daemon's log, without secrets
+    #[arg(long, value_name = "FILE")]
+    bundle: Option<PathBuf>,
+    /// `json`, or a template such as '{{.Name}} {{.Result}}'
+    #[arg(short, long, value_name = "FORMAT")]
+    format: Option<String>,
+}
+
+/// The options of the egress probe.
+#[derive(Debug, clap::Args)]
+pub struct ProbeOptions {
+    /// Where the egress check sends its packet, or `none`; by default the host's DNS server, or another node
+    #[arg(long, env = "RSWARM_EGRESS_TARGET", value_name = "HOST:PORT")]
+    egress_target: Option<String>,
+}
+
+impl ProbeOptions {
+    /// The target for a request; empty for the daemon's setting.
+    pub fn target(&self) -> String {
+        self.egress_target.clone().unwrap_or_default()
+    }
+}
+
+impl Doctor {
+    /// Exits with 1 if a check has failed. Warnings do not change the exit code.
+    pub async fn run(self, cx: &mut Context) -> Result<()> {
+        let report = self.check(cx).await.context("cannot check this machine")?;
+        let text = render(&report.checks);
+        match &self.format {
+            Some(format) => {
+                cx.print(&inspect::print(&Vec::from_iter(report.checks.iter().map(view)), Some(format))?)?
+            }
+            None => cx.print(&text)?,
+        }
+        cx.out.flush()?;
+        if let Some(path) = &self.bundle {
+            writeln!(cx.err, "Collecting the support archive")?;
+            bundle::write(path, &cx.socket, &report, &text)
+                .await
+                .with_context(|| format!("cannot write {}", path.display()))?;
+            writeln!(
+                cx.err,
+                "Wrote {}. It contains addresses and the names of nodes and services.",
+                path.display()
+            )?;
+        }
+        match report.checks.iter().any(|check| check.outcome() == Outcome::Failed) {
+            true => Err(Ended(1).into()),
+            false => Ok(()),
+        }
+    }
+
+    /// The daemon has the settings and the privileges, so it is asked if there is one.
+    async fn check(&self, cx: &mut Context) -> Result<pb::MachineChecks> {
+        let mut client = match rswarm_client::connect(&cx.socket, None).await {
+            Ok(client) => client,
+            Err(error) if error.code == tonic::Code::Unavailable => {
+                return (cx.check_machine)(self.probe.target()).await;
+            }
+            Err(error) => return Err(error.into()),
+        };
+        match client.local.doctor(pb::MachineChecksRequest { egress_target: self.probe.target() }).await {
+            Ok(report) => Ok(report.into_inner()),
+            Err(status) if status.code() == tonic::Code::Unimplemented => {
+                let failure = crate::Failure::failed("the running daemon is of an earlier version");
+                Err(failure
+                    .help("restart it with `systemctl restart rswarm`; containers keep running")
+                    .into())
+            }
+            Err(status) => Err(refused(&status).into()),
+        }
+    }
+}
+
+/// Prints the checks that did not pass during `init` or `join`.
+pub(crate) fn warn(cx: &mut Context, checks: &[pb::MachineCheck]) -> Result<()> {
+    for check in checks {
+        let line = cx.paint(Colour::Yellow, "Warning:", &format!("Warning: {}", check.message));
+        writeln!(cx.err, "{line}\n  fix: {}", check.fix)?;
+    }
+    Ok(())
+}
+
+fn result(check: &pb::MachineCheck) -> &'static str {
+    match check.outcome() {
+        Outcome::Ok => "ok",
+        Outcome::Skipped | Outcome::Unspecified => "skipped",
+        Outcome::Warning => "warning",
+        Outcome::Failed => "failed",
+    }
+}
+
+fn render(checks: &[pb::MachineCheck]) -> String {
+    let mut text = String::new();
+    for check in checks {
+        let _ = writeln!(text, "{:<8} {:<9} {}", result(check), check.name, check.message);
+        if !check.fix.is_empty() {
+            let _ = writeln!(text, "{:19}fix: {}", "", check.fix);
+        }
+    }
+    text
+}
+
+fn view(check: &pb::MachineCheck) -> Value {
+    Struct::new("check")
+        .with("Name", &check.name)
+        .with("Result", result(check))
+        .with("Message", &check.message)
+        .with("Fix", &check.fix)
+        .into()
+}

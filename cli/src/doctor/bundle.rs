@@ -1,0 +1,152 @@
+//! The support archive of `rswarm doctor --bundle`. It holds only what is listed here: no specs, environment variables,
+//! container logs, keys or credentials. Secrets that may still appear in messages are masked.
+
+use crate::pb;
+use anyhow::Result;
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use regex::Regex;
+use std::fs::File;
+use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::process::Command;
+
+/// Each entry keeps its last so many bytes.
+const ENTRY_BYTES_MAX: usize = 4 << 20;
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Commands of rswarm, by the name of their entry. Stale reads work without a leader.
+const RSWARM: [(&str, &[&str]); 8] = [
+    ("version.txt", &["version"]),
+    ("status.txt", &["status"]),
+    ("status.json", &["status", "--format", "json"]),
+    ("nodes.txt", &["--stale", "node", "ls"]),
+    ("services.txt", &["--stale", "service", "ls"]),
+    ("tasks.txt", &["--stale", "node", "ps"]),
+    ("networks.txt", &["--stale", "network", "ls"]),
+    ("network-doctor.txt", &["network", "doctor"]),
+];
+/// Other programs. The entry of one that is not installed says so.
+const PROGRAMS: [(&str, &str, &[&str]); 5] = [
+    ("journal.txt", "journalctl", &["--unit", "rswarm*", "--lines", "5000", "--no-pager"]),
+    ("addresses.txt", "ip", &["address"]),
+    ("routes.txt", "ip", &["route", "show", "table", "all"]),
+    ("nftables.txt", "nft", &["list", "ruleset"]),
+    ("iptables.txt", "iptables-save", &[]),
+];
+const FILES: [&str; 6] = [
+    "/etc/os-release",
+    "/etc/resolv.conf",
+    "/proc/version",
+    "/proc/meminfo",
+    "/proc/loadavg",
+    "/proc/cgroups",
+];
+
+/// Writes the archive, which only its owner can read.
+pub(super) async fn write(
+    path: &Path,
+    socket: &Path,
+    report: &pb::MachineChecks,
+    checks: &str,
+) -> Result<()> {
+    let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+    let mut entries =
+        vec![("doctor.txt", checks.to_owned()), ("configuration.txt", report.configuration.clone())];
+    for (name, arguments) in RSWARM {
+        entries.push((
+            name,
+            output(Command::new("/proc/self/exe").arg("--socket").arg(socket).args(arguments)).await,
+        ));
+    }
+    for (name, program, arguments) in PROGRAMS {
+        entries.push((name, output(Command::new(program).args(arguments)).await));
+    }
+    entries.extend(FILES.map(|path| (path.trim_start_matches('/'), tail(Path::new(path)))));
+    entries.push(("daemon.log", tail(&Path::new(&report.state_dir).join("daemon.log"))));
+
+    let (mut archive, masks) =
+        (tar::Builder::new(GzEncoder::new(file, Compression::default())), Masks::new()?);
+    for (name, text) in entries {
+        let text = masks.apply(text);
+        let mut header = tar::Header::new_gnu();
+        header.set_size(text.len() as u64);
+        header.set_mode(0o600);
+        header.set_mtime(crate::output::units::now_ms() / 1000);
+        archive.append_data(&mut header, format!("rswarm-support/{name}"), text.as_bytes())?;
+    }
+    Ok(archive.into_inner()?.finish()?.flush()?)
+}
+
+async fn output(command: &mut Command) -> String {
+    let output = command.stdin(Stdio::null()).kill_on_drop(true).output();
+    match tokio::time::timeout(COMMAND_TIMEOUT, output).await {
+        Ok(Ok(output)) => {
+            let bytes = [output.stdout, output.stderr].concat();
+            String::from_utf8_lossy(&bytes[bytes.len().saturating_sub(ENTRY_BYTES_MAX)..]).into_owned()
+        }
+        Ok(Err(error)) => format!("cannot run the command: {error}\n"),
+        Err(_) => format!("the command did not finish within {} s\n", COMMAND_TIMEOUT.as_secs()),
+    }
+}
+
+fn tail(path: &Path) -> String {
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|mut file| {
+        file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(ENTRY_BYTES_MAX as u64)))?;
+        file.take(ENTRY_BYTES_MAX as u64).read_to_end(&mut bytes)
+    });
+    match read {
+        Ok(_) => String::from_utf8_lossy(&bytes).into_owned(),
+        Err(error) => format!("cannot read {}: {error}\n", path.display()),
+    }
+}
+
+/// Patterns of secrets, with their replacements.
+struct Masks(Vec<(Regex, &'static str)>);
+
+impl Masks {
+    fn new() -> Result<Self> {
+        let patterns = [
+            (r"RSWTKN-1-[0-9A-Za-z]+-[0-9A-Za-z]+", "RSWTKN-***"),
+            (r"(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?-----END [A-Z ]*PRIVATE KEY-----", "***"),
+            (r"://[^/@\s]+@", "://***@"),
+            (r"\b(Bearer|Basic) [0-9A-Za-z._~+/=-]{8,}", "$1 ***"),
+            (r#"(?i)((?:passw(?:or)?d|secret|token|api[_-]?key)[\w.-]*(?:=|": ?"))[^\s",]+"#, "$1***"),
+        ];
+        let compile = |(pattern, replacement)| Ok((Regex::new(pattern)?, replacement));
+        patterns.into_iter().map(compile).collect::<Result<_>>().map(Self)
+    }
+
+    fn apply(&self, text: String) -> String {
+        self.0
+            .iter()
+            .fold(text, |text, (pattern, replacement)| pattern.replace_all(&text, *replacement).into_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secrets_in_messages_are_masked() {
+        let masks = Masks::new().expect("the patterns are valid");
+        for text in [
+            "join --token RSWTKN-1-abc-hunter2 192.0.2.1",
+            "cannot reach https://ann:hunter2@proxy.test:3128",
+            "Authorization: Bearer hunter2hunter2",
+            "exec failed: DB_PASSWORD=hunter2",
+            r#"{"api-token": "hunter2"}"#,
+            "-----BEGIN EC PRIVATE KEY-----\nhunter2\n-----END EC PRIVATE KEY-----",
+        ] {
+            let masked = masks.apply(text.into());
+            assert!(!masked.contains("hunter2") && masked.contains("***"), "{masked}");
+        }
+        let harmless = "secret db_password is used by service web at https://example.test/a";
+        assert_eq!(masks.apply(harmless.into()), harmless);
+    }
+}

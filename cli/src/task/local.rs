@@ -1,0 +1,75 @@
+//! Reaches the tasks of this node through its daemon alone, when the managers cannot be asked: without a quorum, and on
+//! workers.
+
+use crate::{Answered, Client, pb};
+use anyhow::Result;
+use futures_util::stream::{self, BoxStream, StreamExt as _};
+use pb::container::State;
+use rswarm_proto::errors::IS_WORKER;
+use tonic::{Code, Status};
+
+/// Whether the error only says that no leader could be asked.
+pub(crate) fn is_without_leader(status: &Status) -> bool {
+    // Daemons of earlier versions mark the error on a worker only by its text.
+    status.code() == Code::Unavailable || status.message().starts_with(IS_WORKER)
+}
+
+/// The id of the running task of this node that `text` names.
+pub(crate) async fn running_task(client: &mut Client, text: &str) -> Option<String> {
+    let listed = client.containers.list_containers(pb::ListContainersRequest::default()).await.ok()?;
+    let running = listed.into_inner().containers.into_iter();
+    let running: Vec<_> =
+        running.filter(|one| matches!(one.state(), State::Running | State::Paused)).collect();
+    named(&running, text).into_iter().max_by_key(|one| one.created_at_ms).map(|one| one.task.clone())
+}
+
+/// The log lines of this node's tasks of the service or task in the request; `None` if it has none.
+pub(crate) async fn logs(
+    client: &mut Client,
+    request: &pb::LogsRequest,
+) -> Result<Option<BoxStream<'static, Result<pb::LogLine, Status>>>> {
+    let Ok(listed) = client.containers.list_containers(pb::ListContainersRequest::default()).await else {
+        return Ok(None);
+    };
+    let pb::ListContainersResponse { containers, hostname, .. } = listed.into_inner();
+    let is_of_service =
+        |one: &&pb::Container| one.name.rsplit_once('.').is_some_and(|(name, _)| name == request.of);
+    let mut chosen: Vec<_> = containers.iter().filter(is_of_service).collect();
+    let mut note = None;
+    if chosen.is_empty() {
+        chosen.extend(named(&containers, &request.of).into_iter().max_by_key(|one| one.created_at_ms));
+    } else {
+        let text = format!("no leader can be asked from here, so these are only the tasks on {hostname}");
+        note = Some(Ok(pb::LogLine { note: text, ..Default::default() }));
+    }
+    if chosen.is_empty() {
+        return Ok(None);
+    }
+    chosen.sort_by_key(|one| one.created_at_ms);
+    let mut streams = Vec::new();
+    for container in chosen {
+        let &pb::LogsRequest { follow, tail, since_ms, until_ms, .. } = request;
+        let of_task =
+            pb::TaskLogsRequest { task_id: container.task.clone(), follow, tail, since_ms, until_ms };
+        let lines = client.containers.task_logs(of_task).await.answered()?;
+        let (task_id, task_name) = (container.task.clone(), container.name.clone());
+        let origin = pb::LogLine { task_id, task_name, node_name: hostname.clone(), ..Default::default() };
+        streams.push(lines.map(move |line| {
+            let pb::TaskLogLine { at_ns, stderr, line, partial } = line?;
+            Ok(pb::LogLine { at_ns, stderr, line, partial, ..origin.clone() })
+        }));
+    }
+    let lines = match request.follow {
+        true => stream::select_all(streams).boxed(),
+        false => stream::iter(streams).flatten().boxed(),
+    };
+    Ok(Some(stream::iter(note).chain(lines).boxed()))
+}
+
+/// The containers with this task name, or else the only one whose id begins with `text`.
+fn named<'a>(containers: &'a [pb::Container], text: &str) -> Vec<&'a pb::Container> {
+    let by_name: Vec<_> = containers.iter().filter(|one| one.name == text).collect();
+    let by_id: Vec<_> =
+        containers.iter().filter(|one| !text.is_empty() && one.task.starts_with(text)).collect();
+    if by_name.is_empty() && by_id.len() == 1 { by_id } else { by_name }
+}

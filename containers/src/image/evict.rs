@@ -1,0 +1,62 @@
+//! Finds the images that may be removed to free disk space, because they can be fetched again.
+
+use std::collections::BTreeSet;
+use std::time::SystemTime;
+
+use super::retained::means;
+use super::{Digest, Image, Reference, Result, Store, Swept, is_builtin};
+
+/// An image that nothing uses, and that came from a registry or another node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Evictable {
+    /// The image.
+    pub image: Image,
+    /// The names that a user of this machine has given it, by `pull`, `tag` or `load`. It can only be fetched again if
+    /// a registry knows it by each of them.
+    pub user_names: Vec<Reference>,
+    /// When the image arrived.
+    pub added: SystemTime,
+}
+
+impl Store {
+    /// The images that no container uses and that are not `needed`, oldest first. Images that were only ever loaded are
+    /// never among them.
+    pub fn evictable(&self, needed: &[Reference]) -> Result<Vec<Evictable>> {
+        let index = self.index()?;
+        let leased: BTreeSet<Digest> = self.leases()?.into_values().collect();
+        let mut found = Vec::new();
+        for (digest, record) in &index.images {
+            let is_needed = leased.contains(digest) || needed.iter().any(|name| means(&index, name, digest));
+            let names = index.references.iter().filter(|(_, image)| *image == digest).map(|(name, _)| name);
+            let user_names: Vec<Reference> = names.filter(|name| name.digest().is_none()).cloned().collect();
+            if is_needed
+                || record.is_loaded
+                || record.repo_digests.is_empty()
+                || user_names.iter().any(is_builtin)
+            {
+                continue;
+            }
+            let added = self.blob_path(digest).metadata().and_then(|manifest| manifest.modified());
+            let added = added.unwrap_or(SystemTime::UNIX_EPOCH);
+            found.push(Evictable { image: index.image(digest), user_names, added });
+        }
+        found.sort_by_key(|evictable| evictable.added);
+        Ok(found)
+    }
+
+    /// Removes an image, unless it has been used, named or loaded since it was found. Returns whether it was removed,
+    /// and the space that was freed.
+    pub fn evict(&self, image: &Image) -> Result<(bool, Swept)> {
+        let is_removed = self.update(|index| {
+            let is_unchanged = index.images.get(&image.digest).is_some_and(|record| !record.is_loaded)
+                && index.image(&image.digest) == *image;
+            if !is_unchanged || self.leases()?.values().any(|leased| *leased == image.digest) {
+                return Ok(false);
+            }
+            index.references.retain(|_, digest| *digest != image.digest);
+            index.images.remove(&image.digest);
+            Ok(true)
+        })?;
+        Ok((is_removed, self.sweep()?))
+    }
+}

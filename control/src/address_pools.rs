@@ -1,0 +1,116 @@
+//! The pools from which networks get their subnets. A container cannot reach a machine whose address lies in one of
+//! its own networks, so subnets avoid the routes of all nodes.
+
+use crate::allocator;
+use crate::model::problem_kind::Kind;
+use crate::model::{Network, NodeCondition, NodeStatus, Settings, Subnet};
+use crate::state::State;
+use std::net::Ipv4Addr;
+
+/// The network that services join by default. It gives each service a virtual IP and a name, and lets it
+/// reach all other services that have not chosen networks of their own.
+pub const DEFAULT_NETWORK: &str = "default";
+
+/// Longest prefix of the default network, where the pools allow: most services are in it, so it is larger than other
+/// networks.
+const DEFAULT_NETWORK_PREFIX: u8 = 16;
+
+/// The pools of a new cluster. Hosting providers begin their private networks at 10.0.0.0 or 10.128.0.0, and Docker
+/// at 172.17.0.0. The later pools are for machines that route all of 10.0.0.0/8.
+pub fn default_pools() -> Vec<Subnet> {
+    let pools = [([10, 64, 0, 0], 11), ([172, 24, 0, 0], 14), ([192, 168, 128, 0], 17)];
+    pools.into_iter().filter_map(|(base, prefix)| Subnet::new(Ipv4Addr::from(base), prefix).ok()).collect()
+}
+
+/// The blocks that a new subnet must not overlap, and those that it should not.
+#[derive(Debug, Default)]
+pub(crate) struct Occupied {
+    /// The subnets of networks, and the addresses of nodes.
+    pub(crate) taken: Vec<Subnet>,
+    /// The routes of nodes.
+    pub(crate) routes: Vec<Subnet>,
+}
+
+impl Occupied {
+    pub(crate) fn of(state: &State) -> Self {
+        let addresses = allocator::hosts(state).map(|(_, address)| address);
+        let nodes = state.nodes().filter(|node| node.status != NodeStatus::Left);
+        let mut routes: Vec<Subnet> = nodes.flat_map(|node| &node.description.routes).copied().collect();
+        routes.sort();
+        routes.dedup();
+        Self { taken: state.networks().map(|network| network.subnet).chain(addresses).collect(), routes }
+    }
+
+    /// The first free block of the pools with the first possible of these prefixes. If routes cover all free blocks,
+    /// as those of a corporate VPN may, it is one that overlaps a route, and `status` reports that.
+    pub(crate) fn free(
+        &self,
+        pools: &[Subnet],
+        prefixes: impl Iterator<Item = u8> + Clone,
+    ) -> Option<Subnet> {
+        let find = |avoided: &[Subnet]| {
+            prefixes.clone().find_map(|prefix| allocator::free_block(pools, prefix, avoided))
+        };
+        find(&[self.taken.as_slice(), &self.routes].concat()).or_else(|| find(&self.taken))
+    }
+
+    /// The subnet for a default network: the largest possible block.
+    pub(crate) fn for_default_network(&self, settings: &Settings) -> Option<Subnet> {
+        let smallest = settings.address_pool_prefix;
+        // It leaves at least half of the pools to other networks, if they have more than one subnet.
+        let widest = settings.address_pools.iter().map(|pool| pool.prefix()).min()?;
+        let largest = (widest + 1).max(DEFAULT_NETWORK_PREFIX).min(smallest);
+        self.free(&settings.address_pools, largest..=smallest)
+    }
+}
+
+/// The first free subnet of the pools. Its prefix is that of the settings, unless another one is asked for.
+pub(crate) fn free_subnet(state: &State, settings: &Settings, prefix: Option<u8>) -> Option<Subnet> {
+    let prefix = prefix.unwrap_or(settings.address_pool_prefix);
+    Occupied::of(state).free(&settings.address_pools, prefix..=prefix)
+}
+
+/// Whether the pools have a subnet with this prefix that overlaps none of the routes.
+pub fn has_free_subnet(pools: &[Subnet], prefix: u8, routes: &[Subnet]) -> bool {
+    allocator::free_block(pools, prefix, routes).is_some()
+}
+
+/// Whether a subnet lies inside one of the pools.
+pub(crate) fn is_in_pools(subnet: Subnet, settings: &Settings) -> bool {
+    settings.address_pools.iter().any(|pool| pool.prefix() <= subnet.prefix() && pool.overlaps(subnet))
+}
+
+/// A warning if the default network lies outside the pools, as it does if they were changed while it was in use.
+pub fn default_network_warning(state: &State) -> Option<String> {
+    let cluster = state.cluster()?;
+    let Network { name, subnet, .. } = &**state.network(cluster.default_network)?;
+    (!is_in_pools(*subnet, &cluster.settings)).then(|| {
+        format!(
+            "network {name} keeps its subnet {subnet}, because it is in use. To move it, {REPLACE_DEFAULT}"
+        )
+    })
+}
+
+/// How to give the default network another subnet.
+pub(crate) const REPLACE_DEFAULT: &str = "move its services to another network or remove them, then run `rswarm network update --subnet auto default`";
+
+/// How to give a network another subnet.
+pub(crate) fn how_to_move(network: &Network) -> String {
+    match network.name == DEFAULT_NETWORK {
+        true => REPLACE_DEFAULT.into(),
+        false => "remove the network and create it again, with --subnet or after `rswarm update --default-addr-pool CIDR`".into(),
+    }
+}
+
+/// The condition for a network that overlaps a route of these nodes.
+pub fn overlap_condition(network: &Network, route: Subnet, nodes: &str) -> NodeCondition {
+    let Network { name, subnet, .. } = network;
+    let message = format!(
+        "network {name} ({subnet}) overlaps the route {route} of {nodes}, so its containers cannot reach machines \
+         with such addresses"
+    );
+    NodeCondition::new(Kind::SubnetOverlap, message, how_to_move(network))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,69 @@
+//! The kinds of problems that `status` lists and that nodes report.
+
+words! {
+    /// The kinds of problems. Their names are stable, as scripts and metrics rely on them.
+    Kind {
+        /// A problem with the managers, the log or the membership of the node that answers the request.
+        Membership = "membership",
+        /// A node is lost.
+        NodeLost = "node-lost",
+        /// Many nodes became silent at once, and replacement is held back for a moment.
+        ManySilent = "many-silent",
+        /// Tasks wait for the node that has their volume.
+        VolumeAway = "volume-away",
+        /// Tasks keep their slots on a lost node.
+        PlaceKept = "place-kept",
+        /// An image is not available, or a task could not be prepared for another reason.
+        Rejected = "rejected",
+        /// Tasks end again and again.
+        CrashLoop = "crash-loop",
+        /// Tasks have failed and are not restarted.
+        GivenUp = "given-up",
+        /// Tasks find no node, or no addresses.
+        NoPlace = "no-place",
+        /// Tasks run, but are unhealthy or not ready.
+        Unhealthy = "unhealthy",
+        /// Tasks take long to start.
+        Slow = "slow",
+        /// Running tasks have hit a limit.
+        Limit = "limit",
+        /// An update or a rollback is paused.
+        UpdatePaused = "update-paused",
+        /// An update failed, and the service is being or was rolled back.
+        RolledBack = "rolled-back",
+        /// A certificate expires soon, or has expired.
+        Certificate = "certificate",
+        /// The rotation of the root certificate waits for absent nodes.
+        Rotation = "rotation",
+        /// A node is silent, but not lost yet.
+        NodeSilent = "node-silent",
+        /// A manager has no vote.
+        NoVote = "no-vote",
+        /// A drained node still has tasks.
+        Drain = "drain",
+        /// A part of a daemon panicked and was restarted.
+        Panic = "panic",
+        /// A node's disk is nearly full. This kind and all that follow are problems of a machine.
+        Disk = "disk",
+        /// A node cannot exchange container traffic with another node.
+        Overlay = "overlay",
+        /// A node cannot open a port.
+        Port = "port",
+        /// A node cannot set up a network.
+        Network = "network",
+        /// A node's containers cannot reach other machines.
+        Egress = "egress",
+        /// A node's firewall blocks a port that the cluster needs.
+        Firewall = "firewall",
+        /// A network's subnet overlaps a route of a node.
+        SubnetOverlap = "subnet-overlap",
+        /// A node's kernel lacks a feature.
+        Kernel = "kernel",
+        /// A node cannot enforce some resource limits.
+        Cgroup = "cgroup",
+        /// A node's clock differs from the cluster's time.
+        Clock = "clock",
+        /// Another problem of a node's machine.
+        Host = "host",
+    }
+}

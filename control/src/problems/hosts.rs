@@ -1,0 +1,66 @@
+//! Problems of the nodes' machines: the conditions that they report, and routes that overlap a network.
+
+use super::{Kind, Problem, Severity, Subject};
+use crate::model::{Network, Node, NodeCondition, NodeStatus, Subnet};
+use crate::state::State;
+use crate::{address_pools, conditions};
+use std::collections::BTreeMap;
+
+/// Maximum number of node names in a message.
+const NAMES_MAX: usize = 3;
+
+pub(super) fn problems(state: &State) -> Vec<Problem> {
+    let mut found = Vec::new();
+    for node in state.nodes() {
+        let subject = || Subject::Node(node.hostname.clone(), node.id);
+        found.extend(
+            conditions::current(state, node).map(|condition| of_condition(Some(state), subject(), condition)),
+        );
+    }
+    let overlaps = subnet_overlaps(state, state.nodes().map(AsRef::as_ref));
+    found.extend(overlaps.iter().map(|condition| of_condition(None, Subject::Cluster, condition)));
+    found
+}
+
+/// The problem that `status` lists for a condition. With the state, a peer is called by its hostname.
+pub fn of_condition(state: Option<&State>, subject: Subject, condition: &NodeCondition) -> Problem {
+    let kind = condition.kind();
+    let severity = match kind {
+        Kind::Disk | Kind::Overlay | Kind::Port | Kind::Network | Kind::Egress | Kind::Kernel => {
+            Severity::Degraded
+        }
+        _ => Severity::Warning,
+    };
+    let command = match kind {
+        Kind::Overlay | Kind::Port | Kind::Network => "rswarm network doctor",
+        _ => "rswarm doctor",
+    };
+    let since = Some(condition.since).filter(|since| since.0 != 0);
+    let message = match condition.peer {
+        Some(peer) => {
+            let name = state.and_then(|state| state.node(peer)).map(|node| node.hostname.clone());
+            format!("container traffic to node {}: {condition}", name.unwrap_or_else(|| peer.to_string()))
+        }
+        None => condition.to_string(),
+    };
+    Problem { severity, kind, subject, since, words: message, command: command.into() }
+}
+
+/// One condition for each network whose subnet overlaps a route of one of these nodes.
+pub fn subnet_overlaps<'a>(state: &State, nodes: impl Iterator<Item = &'a Node>) -> Vec<NodeCondition> {
+    let mut routes: BTreeMap<Subnet, Vec<&str>> = BTreeMap::new();
+    for node in nodes.filter(|node| node.status != NodeStatus::Left) {
+        for route in &node.description.routes {
+            routes.entry(*route).or_default().push(&node.hostname);
+        }
+    }
+    let overlap = |network: &Network| {
+        let (route, names) = routes.iter().find(|(route, _)| network.subnet.overlaps(**route))?;
+        let mut nodes = names[..names.len().min(NAMES_MAX)].join(", ");
+        if names.len() > NAMES_MAX {
+            nodes += &format!(" and {} more", names.len() - NAMES_MAX);
+        }
+        Some(address_pools::overlap_condition(network, *route, &nodes))
+    };
+    state.networks().filter_map(|network| overlap(network.as_ref())).collect()
+}

@@ -1,0 +1,82 @@
+//! The tasks that really run on this node. Without a leader, the replicated state does not learn of containers that exit.
+
+use crate::member::Member;
+use rswarm_containers::executor::State as ContainerState;
+use rswarm_control::model::Desired;
+use rswarm_control::model::Observed;
+use rswarm_control::state::{Change, Proposal, Report, State};
+use rswarm_proto::convert;
+use rswarm_proto::v1 as pb;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// A copy of the state with the reports of this node that no leader has recorded yet.
+pub(super) fn with_local_reports(state: Arc<State>, member: &Member) -> Arc<State> {
+    let is_news = |report: &Report| state.task(report.task).is_some_and(|task| report.is_news(task));
+    let changes: Vec<Change> = reports(member).filter(is_news).map(Change::Report).collect();
+    if changes.is_empty() {
+        return state;
+    }
+    let mut updated = State::clone(&state);
+    match updated.apply(state.index(), &Proposal { changes, at: state.clock() }) {
+        Ok(_) => Arc::new(updated),
+        Err(_) => state,
+    }
+}
+
+/// The running containers of this node, and the tasks that should run here and do not. The latter are unknown on a
+/// worker that has not heard from a leader since its daemon started.
+pub(super) fn summary(member: &Member) -> pb::LocalTasks {
+    let containers = member.host_services().executor.list().into_iter();
+    let running: BTreeSet<String> =
+        containers.filter(|one| matches!(one.state, ContainerState::Running(_))).map(|one| one.id).collect();
+    let wanted: Vec<_> = match member.manager() {
+        Some(manager) => {
+            let state = manager.cluster().state();
+            let tasks =
+                state.tasks_on(member.node).filter(|task| task.is_live() && task.desired == Desired::Running);
+            tasks.map(|task| (task.id, task.name())).collect()
+        }
+        None => {
+            let assignment = member.agent().assignment();
+            let tasks =
+                assignment.tasks.values().filter(|task| !task.ended && task.desired == Desired::Running);
+            tasks.map(|task| (task.id, task.name())).collect()
+        }
+    };
+    let is_complete = |report: &Report| report.observed == Observed::Completed;
+    let completed: BTreeSet<_> = reports(member).filter(is_complete).map(|report| report.task).collect();
+    let is_job_done = |id| completed.contains(id) && is_job(member, *id);
+    let stopped = wanted.iter().filter(|(id, _)| !running.contains(&id.to_string()) && !is_job_done(id));
+    let mut stopped: Vec<String> = stopped.map(|(_, name)| name.clone()).collect();
+    stopped.sort();
+    pb::LocalTasks { running: u32::try_from(running.len()).unwrap_or(u32::MAX), stopped }
+}
+
+/// The sentence for `status` about tasks that cannot be restarted; `None` if all run.
+pub(super) fn problem(tasks: &pb::LocalTasks) -> Option<String> {
+    const NAMES_MAX: usize = 5;
+    let mut names = tasks.stopped.iter().take(NAMES_MAX).cloned().collect::<Vec<_>>().join(", ");
+    if tasks.stopped.len() > NAMES_MAX {
+        names += ", …";
+    }
+    match tasks.stopped.len() {
+        0 => None,
+        1 => Some(format!("1 task of this node is not running and cannot restart without a leader: {names}")),
+        count => Some(format!(
+            "{count} tasks of this node are not running and cannot restart without a leader: {names}"
+        )),
+    }
+}
+
+fn reports(member: &Member) -> impl Iterator<Item = Report> {
+    member.agent().reports().into_iter().filter_map(|report| convert::report(member.node, report).ok())
+}
+
+/// Whether the task is meant to exit: its restart policy does not restart it after a success.
+fn is_job(member: &Member, task: rswarm_control::TaskId) -> bool {
+    let of_manager =
+        member.manager().and_then(|manager| Some(manager.cluster().state().task(task)?.spec.clone()));
+    let spec = of_manager.or_else(|| Some(member.agent().assignment().tasks.get(&task)?.spec.clone()));
+    spec.is_some_and(|spec| spec.restart.condition != rswarm_control::model::RestartCondition::Any)
+}

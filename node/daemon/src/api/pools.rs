@@ -1,0 +1,27 @@
+//! Parses the address pools in a request.
+
+use rswarm_control::model::{Settings, Subnet};
+use rswarm_proto::v1 as pb;
+use tonic::Status;
+
+/// The settings with the pools and the prefix length that the request names.
+pub(super) fn apply(
+    mut settings: Settings,
+    requested: Option<&pb::AddressPools>,
+) -> Result<Settings, Status> {
+    let Some(pb::AddressPools { pools, prefix }) = requested else { return Ok(settings) };
+    if !pools.is_empty() {
+        settings.address_pools =
+            pools.iter().map(|pool| subnet("address pool", pool)).collect::<Result<_, _>>()?;
+    }
+    if *prefix != 0 {
+        // Admission rejects every length above 29.
+        settings.address_pool_prefix = u8::try_from(*prefix).unwrap_or(u8::MAX);
+    }
+    Ok(settings)
+}
+
+pub(super) fn subnet(what: &str, text: &str) -> Result<Subnet, Status> {
+    text.parse()
+        .map_err(|error| Status::invalid_argument(format!("{what} `{}`: {error}", text.escape_debug())))
+}

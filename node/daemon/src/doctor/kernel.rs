@@ -1,0 +1,51 @@
+//! Checks that the kernel has the features that containers and their networks need.
+
+use super::{Check, failed, passed, skipped, unprivileged, warning};
+use rswarm_control::model::NodeCondition;
+use rswarm_control::problems::Kind;
+use rswarm_netoverlay::host;
+
+pub(super) const NAME: &str = "kernel";
+
+pub(super) async fn checks() -> Vec<Check> {
+    if let Some(reason) = unprivileged() {
+        return vec![skipped(NAME, reason)];
+    }
+    let missing = missing().await;
+    if missing.is_empty() {
+        let release = rustix::system::uname().release().to_string_lossy().into_owned();
+        return vec![passed(NAME, format!("Linux {release} has all required features"))];
+    }
+    // In a user namespace, as in a lab without root, a node is useful with some features missing.
+    let is_strict = is_initial_user_namespace();
+    let check = |(condition, is_required)| match is_required && is_strict {
+        true => failed(NAME, condition),
+        false => warning(NAME, condition),
+    };
+    missing.into_iter().map(check).collect()
+}
+
+/// The missing features, and for each whether a node cannot work without it.
+pub(crate) async fn missing() -> Vec<(NodeCondition, bool)> {
+    let condition = |message, fix| NodeCondition::new(Kind::Kernel, message, fix);
+    match host::missing_features().await {
+        Ok(features) => {
+            let describe = |feature: host::MissingFeature| {
+                let message =
+                    format!("the kernel lacks {}, which is needed for {}", feature.module, feature.purpose);
+                (condition(message, feature.fix()), feature.required)
+            };
+            features.into_iter().map(describe).collect()
+        }
+        Err(error) => {
+            let fix =
+                "run rswarm as root on a machine or VM; in a container it needs full privileges".to_owned();
+            vec![(condition(format!("cannot create a network namespace: {error}"), fix), true)]
+        }
+    }
+}
+
+fn is_initial_user_namespace() -> bool {
+    let map = std::fs::read_to_string("/proc/self/uid_map");
+    map.is_ok_and(|map| map.split_whitespace().eq(["0", "0", "4294967295"]))
+}

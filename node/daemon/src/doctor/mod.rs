@@ -1,0 +1,184 @@
+//! Checks whether a machine can work as a node: for `rswarm doctor`, and before `init` and `join`. On a node,
+//! `member/conditions.rs` repeats the same checks for `rswarm status`.
+
+pub(crate) mod cgroups;
+mod clock;
+pub(crate) mod disk;
+pub(crate) mod egress;
+pub(crate) mod kernel;
+pub(crate) mod ports;
+pub(crate) mod routes;
+
+use crate::config::{Config, EgressTarget};
+use crate::gateway::PortStatus;
+use crate::host::HostServices;
+use anyhow::{Result, bail};
+use futures_util::future::LocalBoxFuture;
+use pb::machine_check::Outcome;
+use rswarm_containers::executor::Executor;
+use rswarm_control::model::{Network, NodeCondition};
+use rswarm_control::problems::Kind;
+use rswarm_proto::v1 as pb;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+/// The result of one check.
+pub(crate) type Check = pb::MachineCheck;
+
+/// The facts about a member of a cluster that the checks need.
+pub(crate) struct NodeFacts {
+    pub hostname: String,
+    /// The port on which the daemon listens.
+    pub port: u16,
+    /// The local address that other nodes use, if it is known.
+    pub local_ip: Option<IpAddr>,
+    /// Whether the cluster has other nodes.
+    pub has_peers: bool,
+    /// The addresses of the other managers.
+    pub managers: Vec<SocketAddr>,
+    pub gateway: PortStatus,
+    /// The networks that the node knows: on a worker, those of its tasks.
+    pub networks: Vec<Arc<Network>>,
+    /// The problems that the node has found by itself.
+    pub conditions: Vec<NodeCondition>,
+}
+
+/// Checks a machine on which no daemon runs.
+pub fn without_daemon(egress_target: String) -> LocalBoxFuture<'static, Result<pb::MachineChecks>> {
+    let config = Config::without_flags();
+    Box::pin(async move {
+        let config = config?;
+        let target = config.egress_target.or_requested(&egress_target)?;
+        let mut checks = machine(&config, None).await;
+        checks.push(ports::free(config.listen_addr));
+        checks.extend(before_joining(config.listen_addr, &target, &[]).await);
+        Ok(report(&config, checks))
+    })
+}
+
+/// Checks the machine of a running daemon, which may be a `member` of a cluster.
+pub(crate) async fn with_daemon(
+    host: &HostServices,
+    member: Option<&NodeFacts>,
+    egress_target: &str,
+) -> Result<pb::MachineChecks> {
+    let (config, target) = (&host.config, host.config.egress_target.or_requested(egress_target)?);
+    let mut checks = machine(config, Some(&host.executor)).await;
+    match member {
+        Some(member) => {
+            checks.extend(ports::of_member(member).await);
+            checks.extend(routes::of_member(member).await);
+            checks.push(egress::check(&target, &member.managers).await);
+            checks.extend(reported(member, &checks));
+        }
+        None => {
+            checks.push(ports::free(config.listen_addr));
+            checks.extend(before_joining(config.listen_addr, &target, &[]).await);
+        }
+    }
+    Ok(report(config, checks))
+}
+
+/// Checks a machine that is about to become a node, and returns the checks that did not pass. `peers` are the managers
+/// that it joins.
+///
+/// # Errors
+/// If the machine cannot work as a node at all.
+pub(crate) async fn preflight(
+    host: &HostServices,
+    listen: SocketAddr,
+    egress_target: &str,
+    peers: &[SocketAddr],
+) -> Result<Vec<Check>> {
+    let target = host.config.egress_target.or_requested(egress_target)?;
+    let mut checks = machine(&host.config, Some(&host.executor)).await;
+    let is_fatal = |check: &&Check| check.name == kernel::NAME && check.outcome() == Outcome::Failed;
+    if let Some(Check { message, fix, .. }) = checks.iter().find(is_fatal) {
+        bail!("{message}\nhelp: {fix}");
+    }
+    checks.extend(before_joining(listen, &target, peers).await);
+    checks.retain(|check| matches!(check.outcome(), Outcome::Warning | Outcome::Failed));
+    Ok(checks)
+}
+
+/// The condition of a node on which containers lack their AppArmor profile.
+pub(crate) fn apparmor(executor: &Executor) -> Option<NodeCondition> {
+    let message = format!("containers run without an AppArmor profile: {}", executor.apparmor_problem()?);
+    Some(NodeCondition::new(
+        Kind::Host,
+        message,
+        "install the package apparmor; new tasks then get the profile",
+    ))
+}
+
+/// The checks that are the same inside and outside of a cluster.
+async fn machine(config: &Config, executor: Option<&Executor>) -> Vec<Check> {
+    let mut checks = kernel::checks().await;
+    checks.extend([cgroups::check(executor), clock::check()]);
+    checks.extend(disk::checks(config).await);
+    let obsolete =
+        config.obsolete.iter().map(|message| NodeCondition::new(Kind::Host, message, "remove the key"));
+    checks.extend(obsolete.map(|condition| warning("config", condition)));
+    checks
+}
+
+async fn before_joining(listen: SocketAddr, target: &EgressTarget, peers: &[SocketAddr]) -> Vec<Check> {
+    let mut checks = ports::firewall_before_joining(listen).await;
+    checks.push(routes::before_joining().await);
+    checks.push(egress::check(target, peers).await);
+    checks
+}
+
+/// The node's conditions that no check has found itself, such as those of the overlay.
+fn reported(member: &NodeFacts, found: &[Check]) -> Vec<Check> {
+    let is_new = |condition: &&NodeCondition| {
+        // Those of these kinds may be some seconds old, and have just been checked again.
+        let is_checked = matches!(condition.kind(), Kind::Disk | Kind::Cgroup | Kind::Kernel | Kind::Clock);
+        !is_checked && found.iter().all(|check| check.message != condition.message)
+    };
+    member
+        .conditions
+        .iter()
+        .filter(is_new)
+        .map(|condition| failed(&condition.kind, condition.clone()))
+        .collect()
+}
+
+fn report(config: &Config, checks: Vec<Check>) -> pb::MachineChecks {
+    // An allow list: registry mirrors and the OTLP settings may contain passwords.
+    let Config {
+        state_dir, run_dir, socket, cgroup_parent, listen_addr, metrics_addr, patient, runtime, ..
+    } = config;
+    let configuration = format!(
+        "state-dir: {state_dir:?}\nrun-dir: {run_dir:?}\nsocket: {socket:?}\ncgroup-parent: {cgroup_parent}\n\
+         listen-addr: {listen_addr}\nmetrics-addr: {metrics_addr:?}\npatient: {patient}\nruntime: {runtime:?}\n\
+         egress-target: {:?}\ndisk thresholds: {:?}\n",
+        config.egress_target, config.disk_thresholds
+    );
+    pb::MachineChecks { checks, configuration, state_dir: state_dir.display().to_string() }
+}
+
+fn check(name: &str, outcome: Outcome, message: String, fix: String) -> Check {
+    Check { name: name.into(), outcome: outcome.into(), message, fix }
+}
+
+fn passed(name: &str, message: impl Into<String>) -> Check {
+    check(name, Outcome::Ok, message.into(), String::new())
+}
+
+fn skipped(name: &str, reason: impl Into<String>) -> Check {
+    check(name, Outcome::Skipped, reason.into(), String::new())
+}
+
+fn warning(name: &str, condition: NodeCondition) -> Check {
+    check(name, Outcome::Warning, condition.message, condition.fix)
+}
+
+pub(crate) fn failed(name: &str, condition: NodeCondition) -> Check {
+    check(name, Outcome::Failed, condition.message, condition.fix)
+}
+
+/// Why checks that create namespaces or read the firewall cannot run; `None` if they can.
+fn unprivileged() -> Option<&'static str> {
+    (!rustix::process::geteuid().is_root()).then_some("this check needs root")
+}

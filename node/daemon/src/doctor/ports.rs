@@ -1,0 +1,117 @@
+//! Checks that the node's ports are free, and that the host's firewall lets clients reach them.
+
+use super::{Check, NodeFacts, failed, passed, skipped, unprivileged, warning};
+use crate::gateway::PortStatus;
+use crate::sockets;
+use rswarm_control::model::NodeCondition;
+use rswarm_control::problems::Kind;
+use rswarm_netoverlay::host::Firewall;
+use rswarm_netoverlay::table::Protocol;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+
+const PORTS: &str = "ports";
+const FIREWALL: &str = "firewall";
+
+/// Checks that a daemon could listen on this address.
+pub(super) fn free(addr: SocketAddr) -> Check {
+    let port = addr.port();
+    match sockets::listen_dual_stack(addr).and_then(|_| UdpSocket::bind(addr)) {
+        Ok(_) => passed(PORTS, format!("TCP and UDP port {port} are free")),
+        Err(error) => {
+            let fix =
+                format!("stop the program that `ss -tulpn sport = :{port}` shows, or choose --listen-addr");
+            failed(PORTS, NodeCondition::new(Kind::Port, format!("cannot listen on {addr}: {error}"), fix))
+        }
+    }
+}
+
+pub(super) async fn firewall_before_joining(listen: SocketAddr) -> Vec<Check> {
+    let firewall = match inspect().await {
+        Ok(firewall) => firewall,
+        Err(reason) => return vec![skipped(FIREWALL, reason)],
+    };
+    let local = Some(listen.ip()).filter(|ip| !ip.is_unspecified());
+    match blocked_cluster_port(&firewall, listen.port(), local) {
+        // A cluster of one node works without the port.
+        Some(condition) => vec![warning(FIREWALL, condition)],
+        None => vec![open(&firewall, listen.port())],
+    }
+}
+
+pub(super) async fn of_member(member: &NodeFacts) -> Vec<Check> {
+    let (port, local) = (member.port, member.local_ip);
+    let mut checks: Vec<Check> =
+        unavailable(&member.gateway).into_iter().map(|found| failed(PORTS, found)).collect();
+    checks.push(passed(PORTS, format!("the daemon listens on TCP and UDP port {port}")));
+    match inspect().await {
+        Err(reason) => checks.push(skipped(FIREWALL, reason)),
+        Ok(firewall) => {
+            checks.extend(blocked_gateway_ports(&firewall, member).map(|found| failed(FIREWALL, found)));
+            checks.push(match blocked_cluster_port(&firewall, port, local) {
+                Some(condition) if member.has_peers => failed(FIREWALL, condition),
+                Some(condition) => warning(FIREWALL, condition),
+                None => open(&firewall, port),
+            });
+        }
+    }
+    checks
+}
+
+/// The conditions for ports of the daemon and the gateway that the firewall blocks. The overlay checks published ports.
+pub(crate) async fn blocked(member: &NodeFacts) -> Vec<NodeCondition> {
+    let Ok(firewall) = inspect().await else { return Vec::new() };
+    let (port, local) = (member.port, member.local_ip);
+    let cluster = blocked_cluster_port(&firewall, port, local).filter(|_| member.has_peers);
+    cluster.into_iter().chain(blocked_gateway_ports(&firewall, member)).collect()
+}
+
+/// The conditions for ports of the gateway that another program holds.
+pub(crate) fn unavailable(gateway: &PortStatus) -> Vec<NodeCondition> {
+    let mut unavailable: Vec<_> = gateway.unavailable.clone().into_iter().collect();
+    unavailable.sort_by_key(|(addr, _)| addr.port());
+    unavailable.dedup_by_key(|(addr, _)| addr.port());
+    let condition = |(addr, error): (SocketAddr, String)| {
+        let fix = format!(
+            "stop the program that `ss -tlpn sport = :{}` shows, or exclude the node with `rswarm node update \
+             --http=false NODE`",
+            addr.port()
+        );
+        NodeCondition::new(Kind::Port, format!("the HTTP gateway cannot listen on {addr}: {error}"), fix)
+    };
+    unavailable.into_iter().map(condition).collect()
+}
+
+async fn inspect() -> Result<Firewall, String> {
+    if let Some(reason) = unprivileged() {
+        return Err(reason.into());
+    }
+    Firewall::inspect().await.map_err(|error| format!("cannot read the firewall's rules: {error}"))
+}
+
+fn blocked_cluster_port(firewall: &Firewall, port: u16, local: Option<IpAddr>) -> Option<NodeCondition> {
+    let blocked = [Protocol::Tcp, Protocol::Udp].into_iter().filter_map(|protocol| {
+        firewall
+            .blocks_port(protocol, port, local, None)
+            .map(|blocked| (format!("{port}/{protocol}"), blocked))
+    });
+    let (ports, blocked): (Vec<_>, Vec<_>) = blocked.unzip();
+    let message = format!("{} blocks {}, which other nodes need", blocked.first()?.by, ports.join(" and "));
+    let fixes: Vec<&str> = blocked.iter().map(|blocked| blocked.fix.as_str()).collect();
+    Some(NodeCondition::new(Kind::Firewall, message, fixes.join("; ")))
+}
+
+fn blocked_gateway_ports(firewall: &Firewall, member: &NodeFacts) -> impl Iterator<Item = NodeCondition> {
+    member.gateway.wanted.iter().copied().filter_map(|port| {
+        let blocked = firewall.blocks_port(Protocol::Tcp, port, None, None)?;
+        let message = format!("{} blocks {port}/tcp, on which the HTTP gateway listens", blocked.by);
+        Some(NodeCondition::new(Kind::Firewall, message, blocked.fix))
+    })
+}
+
+fn open(firewall: &Firewall, port: u16) -> Check {
+    let kinds: Vec<String> = firewall.kinds().iter().map(ToString::to_string).collect();
+    match kinds.as_slice() {
+        [] => passed(FIREWALL, "no firewall is active on this machine"),
+        _ => passed(FIREWALL, format!("found {}; no rule is known to block port {port}", kinds.join(", "))),
+    }
+}

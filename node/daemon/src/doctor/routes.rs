@@ -1,0 +1,56 @@
+//! The host's routes, and the check that container subnets do not overlap them.
+
+use super::{Check, NodeFacts, failed, passed, skipped, warning};
+use rswarm_control::model::{NodeCondition, Subnet};
+use rswarm_control::problems::Kind;
+use rswarm_control::{address_pools, conditions};
+use rswarm_netoverlay::host;
+
+pub(crate) const NAME: &str = "subnets";
+
+/// Reads the host's routes; `None` if the kernel cannot be asked.
+pub(crate) async fn read() -> Option<Vec<Subnet>> {
+    let found =
+        host::subnets().await.inspect_err(|error| tracing::warn!(%error, "cannot read the host's routes"));
+    let found = found.ok()?.into_iter().filter_map(|route| Subnet::new(route.address, route.prefix_len).ok());
+    Some(conditions::widest(found))
+}
+
+/// Checks that the default address pools have a subnet outside the routes.
+pub(super) async fn before_joining() -> Check {
+    let Some(routes) = read().await else { return skipped(NAME, "cannot read the routes") };
+    if address_pools::has_free_subnet(&address_pools::default_pools(), 24, &routes) {
+        return passed(NAME, format!("container networks will avoid the routes {}", listed(&routes)));
+    }
+    let message = format!("the routes {} cover all default address pools", listed(&routes));
+    let fix = "give `rswarm init` an unused range with --default-addr-pool, for example 100.80.0.0/12";
+    warning(NAME, NodeCondition::new(Kind::SubnetOverlap, message, fix))
+}
+
+pub(super) async fn of_member(member: &NodeFacts) -> Vec<Check> {
+    let Some(routes) = read().await else { return vec![skipped(NAME, "cannot read the routes")] };
+    let overlaps = overlaps(member, &routes);
+    if overlaps.is_empty() {
+        return vec![passed(NAME, format!("no network overlaps the routes {}", listed(&routes)))];
+    }
+    overlaps.into_iter().map(|condition| failed(NAME, condition)).collect()
+}
+
+/// The networks that overlap these routes.
+pub(crate) fn overlaps(member: &NodeFacts, routes: &[Subnet]) -> Vec<NodeCondition> {
+    let overlaps = member.networks.iter().filter_map(|network| {
+        let route = routes.iter().find(|route| route.overlaps(network.subnet))?;
+        Some(address_pools::overlap_condition(network, *route, &member.hostname))
+    });
+    overlaps.collect()
+}
+
+fn listed(routes: &[Subnet]) -> String {
+    const LISTED_MAX: usize = 6;
+    let names: Vec<String> = routes.iter().take(LISTED_MAX).map(ToString::to_string).collect();
+    match routes.len() {
+        0 => "(none)".into(),
+        1..=LISTED_MAX => names.join(", "),
+        count => format!("{} and {} more", names.join(", "), count - LISTED_MAX),
+    }
+}

@@ -1,0 +1,44 @@
+//! Records the routes and conditions that a node reports about its machine.
+
+use super::cluster::Cluster;
+use crate::clock;
+use rswarm_control::ids::NodeId;
+use rswarm_control::model::{NodeCondition, Subnet};
+use rswarm_control::{conditions, level};
+use rswarm_proto::v1 as pb;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// The shortest time between two writes for one node, so that a flapping condition cannot flood the log.
+const WRITE_INTERVAL: Duration = Duration::from_secs(1);
+/// Conditions beyond this number in one report are not looked at.
+const REPORTED_MAX: usize = 2000;
+
+/// Records a node's report whenever it changes. Ends with the session.
+pub async fn record(cluster: &Cluster, node: NodeId, mut reports: watch::Receiver<pb::HostReport>) {
+    while reports.changed().await.is_ok() {
+        loop {
+            let pb::HostReport { routes, conditions } = reports.borrow_and_update().clone();
+            let routes: Vec<Subnet> = routes.into_iter().filter_map(|route| route.try_into().ok()).collect();
+            let reported = conditions.into_iter().take(REPORTED_MAX);
+            let reported: Vec<NodeCondition> = reported.filter_map(|wire| wire.try_into().ok()).collect();
+            let state = cluster.state();
+            let now = clock::after(state.clock());
+            // The result also depends on the level and on the status of peers, which change without a new report.
+            let may_change = state.level() < level::CONDITIONS
+                || reported.iter().any(|condition| condition.peer.is_some());
+            let change = conditions::note(&state, node, &routes, &reported, now);
+            drop(state);
+            match change {
+                Some(change) => {
+                    if let Err(error) = cluster.commit(vec![change], now).await {
+                        tracing::warn!(%node, %error, "cannot record the node's conditions, trying again");
+                    }
+                }
+                None if may_change => {}
+                None => break,
+            }
+            tokio::time::sleep(WRITE_INTERVAL).await;
+        }
+    }
+}

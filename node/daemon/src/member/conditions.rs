@@ -1,0 +1,218 @@
+//! Watches this node's machine for problems, and reports them to the leader, which lists them in `rswarm status`.
+//!
+//! Each source has a loop of its own, so that a slow one does not delay the others.
+
+use super::Member;
+use crate::clock;
+use crate::doctor::{NodeFacts, apparmor, cgroups, disk, egress, kernel, ports, routes};
+use rswarm_control::conditions::clock_skew;
+use rswarm_control::model::{NodeCondition, Subnet};
+use rswarm_control::problems::{self, Kind, Subject};
+use rswarm_control::time::Timestamp;
+use rswarm_netoverlay::{Problem, ProblemKind};
+use rswarm_proto::v1 as pb;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// The interval of checks that only read memory or one counter.
+const FAST_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval of checks that read tables of the kernel, and of probes after a failure.
+const SLOW_INTERVAL: Duration = Duration::from_secs(10);
+/// The interval of egress probes, which send a packet.
+const PROBE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The current conditions of this node.
+#[derive(Default)]
+pub(super) struct Conditions(Mutex<Findings>);
+
+#[derive(Clone, Default, PartialEq)]
+struct Findings {
+    by_source: BTreeMap<&'static str, Vec<NodeCondition>>,
+    routes: Vec<Subnet>,
+}
+
+impl Member {
+    /// The current problems of this node's machine, whether or not a leader has recorded them.
+    pub fn conditions(&self) -> Vec<NodeCondition> {
+        self.conditions.findings().by_source.values().flatten().cloned().collect()
+    }
+
+    /// The networks that overlap the routes of this machine.
+    pub fn subnet_overlaps(&self) -> Vec<NodeCondition> {
+        let routes = self.conditions.findings().routes.clone();
+        routes::overlaps(&self.facts(), &routes)
+    }
+
+    /// Checks the overlay and the gateway now.
+    pub async fn check_networking(&self) {
+        let overlay = self.agent.overlay().problems().await.into_iter().map(of_overlay);
+        publish(self, "networking", overlay.chain(ports::unavailable(&self.agent.gateway_ports())).collect());
+    }
+
+    /// The facts about this node that the checks of its machine need.
+    pub(crate) fn facts(&self) -> NodeFacts {
+        let (identity, state) = (self.identity(), self.manager().map(|manager| manager.cluster().state()));
+        let others = self.agent.managers().into_iter().filter(|manager| manager.node != identity.node);
+        let advertised =
+            identity.advertise_addr.parse::<SocketAddr>().ok().filter(|_| identity.advertises_own);
+        let with_peer_name = |condition: NodeCondition| {
+            let bare = NodeCondition { fix: String::new(), ..condition.clone() };
+            NodeCondition {
+                message: problems::of_condition(state.as_deref(), Subject::Cluster, &bare).words,
+                ..condition
+            }
+        };
+        NodeFacts {
+            hostname: crate::machine::hostname(),
+            port: identity.listen_addr.parse::<SocketAddr>().map_or(crate::config::PORT, |addr| addr.port()),
+            local_ip: advertised.map(|addr| addr.ip()),
+            has_peers: state.as_ref().is_none_or(|state| state.nodes().nth(1).is_some()),
+            managers: others.filter_map(|manager| manager.addr.parse().ok()).collect(),
+            gateway: self.agent.gateway_ports(),
+            networks: match &state {
+                Some(state) => state.networks().cloned().collect(),
+                None => self.agent.assignment().networks.values().cloned().collect(),
+            },
+            conditions: self.conditions().into_iter().map(with_peer_name).collect(),
+        }
+    }
+}
+
+impl Conditions {
+    fn findings(&self) -> MutexGuard<'_, Findings> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Runs all checks until the member stops.
+pub(super) async fn monitor(member: Arc<Member>) {
+    let member = &*member;
+    // The first report also clears the conditions of an earlier daemon, so it has to know of a full disk already.
+    let routes = routes::read().await.unwrap_or_default();
+    member.conditions.findings().routes = routes;
+    check_disks(member).await;
+    send(member);
+    publish(member, "cgroups", cgroups::condition(&member.host_services().executor).into_iter().collect());
+    let disks = async {
+        loop {
+            sleep(FAST_INTERVAL * 2).await;
+            check_disks(member).await;
+        }
+    };
+    tokio::select! {
+        () = member.stopping().cancelled() => {}
+        _ = async { tokio::join!(disks, watch_daemon(member), watch_host(member), watch_egress(member)) } => {}
+    }
+}
+
+async fn check_disks(member: &Member) {
+    let config = &member.host_services().config;
+    let was_full = member.conditions().iter().any(|condition| condition.kind() == Kind::Disk);
+    let disks = disk::measure(config).await;
+    let full = disks
+        .iter()
+        .filter_map(|(path, usage)| disk::pressure(path, *usage, config.disk_thresholds, was_full));
+    publish(member, "disk", full.collect());
+}
+
+async fn watch_daemon(member: &Member) {
+    let mut last_skew = None;
+    loop {
+        member.check_networking().await;
+        publish(member, "apparmor", apparmor(&member.host_services.executor).into_iter().collect());
+        // A heartbeat that waited while this process was paused looks like a wrong clock, but only once.
+        let skew = clock_skew(clock::offset_ms());
+        if skew == last_skew {
+            publish(member, "clock", skew.iter().cloned().collect());
+        }
+        last_skew = skew;
+        sleep(FAST_INTERVAL).await;
+    }
+}
+
+async fn watch_host(member: &Member) {
+    let mut is_kernel_complete = false;
+    loop {
+        if let Some(routes) = routes::read().await {
+            let before = std::mem::replace(&mut member.conditions.findings().routes, routes.clone());
+            if before != routes {
+                send(member);
+            }
+        }
+        publish(member, "firewall", ports::blocked(&member.facts()).await);
+        sleep(SLOW_INTERVAL).await;
+        // Not at the daemon's start, when clients are waiting for it.
+        if !is_kernel_complete {
+            let missing: Vec<_> =
+                kernel::missing().await.into_iter().map(|(condition, _)| condition).collect();
+            is_kernel_complete = missing.is_empty();
+            publish(member, "kernel", missing);
+        }
+    }
+}
+
+/// Probes only while containers run that could need egress.
+async fn watch_egress(member: &Member) {
+    let target = &member.host_services().config.egress_target;
+    let mut has_failed = false;
+    loop {
+        sleep(SLOW_INTERVAL).await;
+        let is_needed = member.agent().assignment().networks.values().any(|network| !network.internal);
+        let failure = match is_needed {
+            true => match egress::probe(target, &member.facts().managers).await {
+                egress::Probe::Failed(condition) => Some(condition),
+                egress::Probe::Reached(_) | egress::Probe::Inconclusive(_) => None,
+            },
+            false => None,
+        };
+        // One lost packet is no problem yet.
+        let had_failed = std::mem::replace(&mut has_failed, failure.is_some());
+        publish(member, "egress", failure.into_iter().filter(|_| had_failed).collect());
+        if is_needed && !has_failed {
+            sleep(PROBE_INTERVAL - SLOW_INTERVAL).await;
+        }
+    }
+}
+
+fn of_overlay(problem: Problem) -> NodeCondition {
+    let kind = match &problem.kind {
+        ProblemKind::PortUnavailable { .. } => Kind::Port,
+        ProblemKind::PortBlocked { .. } => Kind::Firewall,
+        ProblemKind::Network { .. } => Kind::Network,
+        ProblemKind::EgressBlocked => Kind::Egress,
+        _ => Kind::Overlay,
+    };
+    let peer = problem.kind.peer().and_then(|peer| peer.to_string().parse().ok());
+    NodeCondition { peer, ..NodeCondition::new(kind, problem.message, problem.fix) }
+}
+
+/// Replaces the conditions of one source, and tells the leader if they have changed.
+fn publish(member: &Member, source: &'static str, mut conditions: Vec<NodeCondition>) {
+    let mut findings = member.conditions.findings();
+    let known = findings.by_source.entry(source).or_default();
+    let now = Timestamp(clock::now().0.saturating_add_signed(clock::offset_ms()));
+    for condition in &mut conditions {
+        let before = known.iter().find(|before| before.is_same(condition));
+        if before.is_none() && condition.peer.is_none() {
+            tracing::warn!("{condition}");
+        }
+        condition.since = before.map_or(now, |before| before.since);
+    }
+    if *known != conditions {
+        *known = conditions;
+        drop(findings);
+        send(member);
+    }
+}
+
+fn send(member: &Member) {
+    // The lock is held until the report is queued, so that an older report cannot overtake a newer one.
+    let findings = member.conditions.findings();
+    member.agent().report_host(pb::HostReport {
+        routes: findings.routes.iter().map(Into::into).collect(),
+        conditions: findings.by_source.values().flatten().map(Into::into).collect(),
+    });
+}

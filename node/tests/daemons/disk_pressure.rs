@@ -1,0 +1,64 @@
+//! A worker whose disk fills up.
+
+use crate::image_kit::registry::Registry;
+use crate::image_kit::{Layer, docker_archive};
+use crate::room::{Node, Room};
+use nix::mount::{MsFlags, mount};
+use std::fs;
+
+fn has(node: &Node<'_>, image: &str) -> bool {
+    node.rswarm(&["image", "inspect", image]).code == 0
+}
+
+#[test]
+fn a_filling_disk_loses_unused_images_and_then_receives_no_tasks() {
+    let Some(room) = Room::open() else { return };
+    let registry = room.netns.run(Registry::start).expect("the namespace is there");
+    let (manager, mut worker) = (room.manager("n1"), room.machine("n2"));
+    fs::create_dir(&worker.state).expect("a directory");
+    mount(Some("tmpfs"), &worker.state, Some("tmpfs"), MsFlags::empty(), Some("size=100m"))
+        .expect("a small disk");
+    worker.start();
+    worker.join(&manager.token("worker"), "127.0.0.1:2377", "127.0.0.2").done();
+    let there = format!("node.id=={}", worker.node_id());
+    let create = |name: &str, image: &str| {
+        let options = ["--restart-condition", "none", "--constraint", &there];
+        manager
+            .rswarm(&[&["service", "create", "-d", "--name", name], &options[..], &[image]].concat())
+            .done();
+    };
+
+    let [removed, previous, current] = ["removed", "previous", "current"].map(|tag| {
+        let (digest, _) = registry.offer("app", tag, &[Layer::new().file("version", tag).end()]);
+        let name = format!("{}/app:{tag}", registry.address);
+        create(tag, &name);
+        worker.until("it has pulled the image", |node| has(node, digest.as_str()));
+        (name, digest.to_string())
+    });
+    // Only a rollback of `current` still needs `previous`.
+    for image in [&previous.0, &current.0] {
+        manager.rswarm(&["service", "update", "-d", "--replicas", "0", "--image", image, "current"]).done();
+    }
+    manager.rswarm(&["service", "rm", "removed", "previous"]).done();
+    let archive = room.path("loaded.tar");
+    fs::write(&archive, docker_archive(&["loaded:1"], &[Layer::new().file("only", "copy").end()]))
+        .expect("a file");
+    worker.rswarm(&["image", "load", "--input", archive.to_str().expect("a path")]).done();
+
+    let filler = worker.state.join("filler");
+    fs::write(&filler, vec![1; 97 << 20]).expect("it fits");
+    manager.until("status reports the disk", |node| {
+        node.rswarm(&["status"]).out.contains("receives no new tasks")
+    });
+    worker.until("the unused image is gone", |node| !has(node, &removed.1));
+    assert!(has(&worker, &previous.1) && has(&worker, &current.1) && has(&worker, "loaded:1"));
+    create("web", "rswarm/demo");
+    manager.until("why names the disk", |node| {
+        node.rswarm(&["why", "web"]).out.contains("disk pressure on 1 node")
+    });
+
+    fs::remove_file(filler).expect("it is there");
+    manager.until("the task runs", |node| {
+        node.rswarm(&["service", "ps", "--format", "{{.CurrentState}}", "web"]).out.starts_with("Running")
+    });
+}

@@ -1,0 +1,74 @@
+//! A manager's state directory and a backup, as the binary of commit b9d63a4a wrote them. They hold a stack with two
+//! releases, a secret, a config, routes and gateway settings. The JSON files are what that binary printed about them.
+
+use crate::room::{Node, Room};
+use serde_json::Value;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+fn stored(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/b9d63a4a").join(name)
+}
+
+/// Asserts that `now` has everything that `then` has. Later versions may add keys.
+fn assert_contains(now: &Value, then: &Value, path: &str) {
+    match (now, then) {
+        (Value::Object(_), Value::Object(fields)) => {
+            fields.iter().for_each(|(key, then)| assert_contains(&now[key], then, &format!("{path}.{key}")));
+        }
+        (Value::Array(now), Value::Array(then)) if now.len() == then.len() => {
+            now.iter().zip(then).for_each(|(now, then)| assert_contains(now, then, &format!("{path}[]")));
+        }
+        _ => assert_eq!(now, then, "{path}"),
+    }
+}
+
+fn assert_intact(node: &Node<'_>) {
+    node.until("the level rises", |node| {
+        node.rswarm(&["status", "--format", "{{.Level}}"]).out.trim()
+            == rswarm_control::level::LATEST.to_string()
+    });
+    for (file, command) in [
+        ("services.json", &["service", "inspect", "plain", "shop_db", "shop_web", "site"][..]),
+        ("networks.json", &["network", "inspect", "default", "shop_backend"]),
+        ("secrets.json", &["secret", "inspect", "shop_password"]),
+        ("configs.json", &["config", "inspect", "shop_page"]),
+    ] {
+        let then = serde_json::from_slice(&fs::read(stored(file)).expect("a stored file")).expect("JSON");
+        assert_contains(&serde_json::from_str(&node.rswarm(command).done()).expect("JSON"), &then, file);
+    }
+    node.rswarm(&["service", "scale", "-q", "plain=1"]).done();
+    node.until("the route works", |node| {
+        node.room.exchange(80, "GET /", "b.test").starts_with("HTTP/1.1 200")
+    });
+    let copy = node.room.path("password");
+    node.rswarm(&["cp", "plain.1:/run/secrets/shop_password", copy.to_str().expect("a path")]).done();
+    assert_eq!(fs::read_to_string(copy).expect("the copy"), "hunter2");
+    node.rswarm(&["stack", "rollback", "-d", "shop"]).done();
+    let format = "{{.Spec.TaskTemplate.ContainerSpec.Domainname}}";
+    assert_eq!(node.rswarm(&["service", "inspect", "--format", format, "shop_web"]).done(), "shop.test\n");
+}
+
+#[test]
+fn the_state_directory_of_b9d63a4a_opens_intact() {
+    let Some(room) = Room::open() else { return };
+    let mut node = room.machine("n1");
+    let archive = flate2::read::GzDecoder::new(File::open(stored("state.tar.gz")).expect("a stored file"));
+    tar::Archive::new(archive).unpack(&node.state).expect("the archive unpacks");
+    node.start();
+    assert_intact(&node);
+    assert!(node.rswarm(&["volume", "ls", "-q"]).done().contains("kept"));
+}
+
+#[test]
+fn a_backup_of_b9d63a4a_is_restored_intact() {
+    let Some(room) = Room::open() else { return };
+    let node = room.daemon("n1");
+    let [backup, passphrase] =
+        ["cluster.backup", "passphrase"].map(|name| stored(name).display().to_string());
+    node.rswarm(&["restore", &backup, "--passphrase-file", &passphrase, "--listen-addr", "127.0.0.2:2377"])
+        .done();
+    let old = node.rswarm(&["node", "ls", "--format", "{{.ID}}"]).done().replace(&node.node_id(), "");
+    node.rswarm(&["node", "rm", "--force", old.trim()]).done();
+    assert_intact(&node);
+}
