@@ -60,7 +60,11 @@ pub(crate) async fn probe(target: &EgressTarget, peers: &[SocketAddr]) -> Probe 
 
 /// A target that a user has chosen is expected to be reachable from the host.
 async fn probe_address(addr: SocketAddr, is_chosen: bool) -> Probe {
-    match host::probe_egress(addr, TIMEOUT).await {
+    // In a task of its own, so that the probe removes its network even if the caller gives up.
+    let Ok(result) = crate::background::spawn(host::probe_egress(addr, TIMEOUT)).await else {
+        return Probe::Inconclusive(format!("the probe of {addr} was interrupted"));
+    };
+    match result {
         Ok(Egress::Reachable) => Probe::Reached(addr),
         Ok(Egress::HostUnreachable { error }) if is_chosen => unreachable_target(&addr.to_string(), &error),
         Ok(Egress::HostUnreachable { error }) => {
