@@ -1,6 +1,7 @@
 use super::*;
+use crate::model::{Mount, Observed, VolumeSpec};
 use crate::problems::problems;
-use crate::testing::{MIB, Testbed, spec};
+use crate::testing::{MIB, Testbed, spec, with_task};
 
 fn upgraded() -> (Testbed, NodeId, NodeId) {
     let mut testbed = Testbed::new();
@@ -95,6 +96,31 @@ fn a_node_under_disk_pressure_keeps_its_tasks_and_receives_no_new_ones() {
     report(&mut testbed, full, &[]);
     testbed.settle();
     assert_eq!(on(&testbed, full), 2);
+}
+
+#[test]
+fn a_task_whose_volume_is_on_a_node_under_disk_pressure_is_still_replaced_there() {
+    let (mut testbed, ..) = upgraded();
+    let db = with_task(spec("db", 1), |task| {
+        task.containers[0].mounts.push(Mount::Volume {
+            source: "data".into(),
+            target: "/data".into(),
+            read_only: false,
+            no_copy: false,
+            spec: VolumeSpec::default(),
+        });
+    });
+    let service = testbed.service(db);
+    testbed.settle();
+    testbed.all_run();
+    let first = testbed.tasks(service)[0].clone();
+    let home = first.node.expect("it is placed");
+    report(&mut testbed, home, &[full_disk()]);
+    testbed.report(first.id, Observed::Failed);
+    testbed.pass(Duration::from_secs(60));
+    testbed.settle();
+    let successor = testbed.state.tasks_of(service).find(|task| task.id != first.id).expect("a successor");
+    assert_eq!(successor.node, Some(home), "{}", successor.note);
 }
 
 #[test]

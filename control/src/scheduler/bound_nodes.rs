@@ -52,6 +52,17 @@ pub(crate) fn of(state: &State, task: &Task) -> Option<BoundNodes> {
     }
 }
 
+/// The nodes under disk pressure that are the only place for this task, or for a waiting task of its service.
+pub(super) fn under_disk_pressure(state: &State, task: &Task) -> BTreeSet<NodeId> {
+    if !state.nodes().any(|node| node.has_disk_pressure()) {
+        return BTreeSet::new();
+    }
+    let waiting = state.tasks_of(task.service).filter(|other| other.node.is_none() && other.is_live());
+    let homes = waiting.map(AsRef::as_ref).chain([task]).filter_map(|task| of(state, task));
+    let nodes = homes.filter(|home| home.is_only).flat_map(|home| home.nodes);
+    nodes.filter(|id| state.node(*id).is_some_and(|node| node.has_disk_pressure())).collect()
+}
+
 /// The last task of this slot that ran with one of this task's volumes.
 fn last<'a>(state: &'a State, task: &Task) -> Option<&'a Arc<Task>> {
     let budget = |other: &Task| other.spec.volumes().any(|name| task.spec.volumes().any(|its| its == name));

@@ -35,8 +35,9 @@ pub(crate) enum Refusal {
 /// Maximum number of available devices listed when another is missing.
 const DEVICES_TOLD: usize = 8;
 
-/// Reasons that lie in the node itself and cannot change during a turn.
-pub(super) fn closed(capacity: &NodeCapacity, spec: &TaskSpec) -> Option<Refusal> {
+/// Reasons that lie in the node itself and cannot change during a turn. Disk pressure does not keep a task from the
+/// node to which it `is_bound`, because it could not run anywhere else.
+pub(super) fn closed(capacity: &NodeCapacity, spec: &TaskSpec, is_bound: bool) -> Option<Refusal> {
     let node = &capacity.node;
     if node.status != NodeStatus::Ready {
         return Some(Refusal::Unseen);
@@ -67,7 +68,7 @@ pub(super) fn closed(capacity: &NodeCapacity, spec: &TaskSpec) -> Option<Refusal
     let mut named = devices.filter(|device| device.is_cdi());
     let missing = named.find(|device| !node.description.devices.contains(&device.source));
     let missing = missing.map(|device| Refusal::Device(device.source.clone()));
-    missing.or_else(|| node.has_disk_pressure().then_some(Refusal::DiskPressure))
+    missing.or_else(|| (node.has_disk_pressure() && !is_bound).then_some(Refusal::DiskPressure))
 }
 
 /// Checks the node's free resources for a task of which `same` others run there.

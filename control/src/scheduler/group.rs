@@ -7,6 +7,7 @@
 //! The best node is the best of all leaves' best ones, so a decision takes as many steps as there are leaves,
 //! not nodes.
 
+use super::bound_nodes;
 use super::filter::{self, Refusal};
 use super::node_capacity::{HostPorts, NodeCapacity, host_ports};
 use super::node_set::{NodeSet, Touch};
@@ -89,6 +90,8 @@ pub(super) struct Group {
     pub(super) spec: Arc<TaskSpec>,
     pub(super) ports: HostPorts,
     filling: Filling,
+    /// The nodes under disk pressure to which waiting tasks of this group are bound.
+    full_homes: BTreeSet<NodeId>,
     terms: Vec<Term>,
     /// The node set's columns that this group uses.
     columns: Vec<usize>,
@@ -134,6 +137,7 @@ impl Group {
             spec_version: task.spec_version,
             ports: host_ports(service.map(AsRef::as_ref)),
             filling: spec.placement.filling.unwrap_or(node_set.filling),
+            full_homes: bound_nodes::under_disk_pressure(state, task),
             spec,
             terms,
             columns,
@@ -223,9 +227,13 @@ impl Group {
         }
     }
 
+    fn closed(&self, capacity: &NodeCapacity) -> Option<Refusal> {
+        filter::closed(capacity, &self.spec, self.full_homes.contains(&capacity.node.id))
+    }
+
     fn fixed(&self, capacity: &NodeCapacity) -> Fixed {
         let placement = &self.spec.placement;
-        let open = filter::closed(capacity, &self.spec).is_none();
+        let open = self.closed(capacity).is_none();
         let avoided = matching::untolerated(placement, &capacity.node)
             .filter(|taint| taint.effect == Effect::PreferNoSchedule)
             .count();
@@ -388,7 +396,7 @@ impl Group {
 
     /// Why a node cannot take a task; `None` if it can.
     pub(super) fn refusal(&self, capacity: &NodeCapacity, place: u32) -> Option<Refusal> {
-        if let Some(closed) = filter::closed(capacity, &self.spec) {
+        if let Some(closed) = self.closed(capacity) {
             return Some(closed);
         }
         let affinity = |term: &Term| Refusal::Affinity(term.words.clone());

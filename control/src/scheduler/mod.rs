@@ -92,7 +92,8 @@ pub(crate) fn closed(state: &State, spec: &TaskSpec) -> Option<filter::Refusals>
     let mut refusals = filter::Refusals::default();
     for node in state.nodes().filter(|node| node.status != NodeStatus::Left) {
         let capacity = NodeCapacity::new(state, node, state.clock(), None, &BTreeMap::new());
-        refusals.add(filter::closed(&capacity, spec)?, &capacity, spec);
+        let may_be_bound = spec.volumes().next().is_some();
+        refusals.add(filter::closed(&capacity, spec, may_be_bound)?, &capacity, spec);
     }
     Some(refusals)
 }
