@@ -111,6 +111,13 @@ struct Masks(Vec<(Regex, &'static str)>);
 impl Masks {
     fn new() -> Result<Self> {
         let patterns = [
+            // The output of health and readiness checks: in JSON up to the end of its string, elsewhere of its line.
+            (
+                r#"(": ?"(?:[^"\\\n]|\\.)*?(?:unhealthy container|not healthy yet|not ready)): (?:[^"\\]|\\.)*"#,
+                "$1 (***)",
+            ),
+            (r"(unhealthy container|not healthy yet|not ready): .*", "$1 (***)"),
+            (r#"\b(said=|said":).*"#, "$1***"),
             (r"RSWTKN-1-[0-9A-Za-z]+-[0-9A-Za-z]+", "RSWTKN-***"),
             (r"(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?-----END [A-Z ]*PRIVATE KEY-----", "***"),
             (r"://[^/@\s]+@", "://***@"),
@@ -140,12 +147,17 @@ mod tests {
             "cannot reach https://ann:hunter2@proxy.test:3128",
             "Authorization: Bearer hunter2hunter2",
             "exec failed: DB_PASSWORD=hunter2",
+            r#"db.1 failed: unhealthy container: psql: "db": "x" rejects hunter2"#,
+            r#"WARN unhealthy task=a said="redis hunter2""#,
+            "not healthy yet: hunter2",
             r#"{"api-token": "hunter2"}"#,
             "-----BEGIN EC PRIVATE KEY-----\nhunter2\n-----END EC PRIVATE KEY-----",
         ] {
             let masked = masks.apply(text.into());
             assert!(!masked.contains("hunter2") && masked.contains("***"), "{masked}");
         }
+        let json = r#"{"Words":"db: unhealthy container: \"hunter2\"","Kind":"tasks"}"#;
+        assert_eq!(masks.apply(json.into()), r#"{"Words":"db: unhealthy container (***)","Kind":"tasks"}"#);
         let harmless = "secret db_password is used by service web at https://example.test/a";
         assert_eq!(masks.apply(harmless.into()), harmless);
     }
