@@ -15,7 +15,7 @@ const NAME: &str = "disk";
 const PARTS: [&str; 4] = ["raft", "images", "containers", "volumes"];
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) async fn checks(config: &Config) -> Vec<Check> {
+pub(super) async fn checks(config: &Config, was_full: bool) -> Vec<Check> {
     let Ok(disks) = tokio::time::timeout(TIMEOUT, measure(config)).await else {
         let message = format!("the file system of {} does not respond", config.state_dir.display());
         return vec![failed(
@@ -27,7 +27,8 @@ pub(super) async fn checks(config: &Config) -> Vec<Check> {
         return vec![skipped(NAME, format!("cannot measure {}", config.state_dir.display()))];
     }
     let check =
-        |(path, usage): &(PathBuf, DiskUsage)| match pressure(path, *usage, config.disk_thresholds, false) {
+        |(path, usage): &(PathBuf, DiskUsage)| match pressure(path, *usage, config.disk_thresholds, was_full)
+        {
             Some(condition) => failed(NAME, condition),
             None => {
                 let gib = usage.available_bytes as f64 / f64::from(1 << 30);

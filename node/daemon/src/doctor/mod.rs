@@ -49,7 +49,7 @@ pub fn without_daemon(egress_target: String) -> LocalBoxFuture<'static, Result<p
     Box::pin(async move {
         let config = config?;
         let target = config.egress_target.or_requested(&egress_target)?;
-        let mut checks = machine(&config, None).await;
+        let mut checks = machine(&config, None, false).await;
         checks.push(ports::free(config.listen_addr));
         checks.extend(before_joining(config.listen_addr, &target, &[]).await);
         Ok(report(&config, checks))
@@ -63,7 +63,8 @@ pub(crate) async fn with_daemon(
     egress_target: &str,
 ) -> Result<pb::MachineChecks> {
     let (config, target) = (&host.config, host.config.egress_target.or_requested(egress_target)?);
-    let mut checks = machine(config, Some(&host.executor)).await;
+    let is_full = member.is_some_and(|member| member.conditions.iter().any(|c| c.kind() == Kind::Disk));
+    let mut checks = machine(config, Some(&host.executor), is_full).await;
     match member {
         Some(member) => {
             checks.extend(ports::of_member(member).await);
@@ -91,7 +92,7 @@ pub(crate) async fn preflight(
     peers: &[SocketAddr],
 ) -> Result<Vec<Check>> {
     let target = host.config.egress_target.or_requested(egress_target)?;
-    let mut checks = machine(&host.config, Some(&host.executor)).await;
+    let mut checks = machine(&host.config, Some(&host.executor), false).await;
     let is_fatal = |check: &&Check| check.name == kernel::NAME && check.outcome() == Outcome::Failed;
     if let Some(Check { message, fix, .. }) = checks.iter().find(is_fatal) {
         bail!("{message}\nhelp: {fix}");
@@ -112,10 +113,10 @@ pub(crate) fn apparmor(executor: &Executor) -> Option<NodeCondition> {
 }
 
 /// The checks that are the same inside and outside of a cluster.
-async fn machine(config: &Config, executor: Option<&Executor>) -> Vec<Check> {
+async fn machine(config: &Config, executor: Option<&Executor>, was_disk_full: bool) -> Vec<Check> {
     let mut checks = kernel::checks().await;
     checks.extend([cgroups::check(executor), clock::check()]);
-    checks.extend(disk::checks(config).await);
+    checks.extend(disk::checks(config, was_disk_full).await);
     let obsolete =
         config.obsolete.iter().map(|message| NodeCondition::new(Kind::Host, message, "remove the key"));
     checks.extend(obsolete.map(|condition| warning("config", condition)));

@@ -104,7 +104,7 @@ fn no_room(full: &Full) -> String {
 }
 
 /// The cure when there is no room for a manager's log.
-pub const FREE: &str = "free some there (`rswarm image prune` and `rswarm volume prune` remove what is not used), and \
+pub const FREE: &str = "free disk space there (`rswarm image prune` and `rswarm volume prune` remove what is not used), and \
                         it goes on by itself";
 
 impl From<WriteError> for Status {

@@ -110,7 +110,11 @@ pub(super) async fn monitor(member: Arc<Member>) {
 
 async fn check_disks(member: &Member) {
     let config = &member.host_services().config;
-    let was_full = member.conditions().iter().any(|condition| condition.kind() == Kind::Disk);
+    // After a restart of the daemon, only the cluster's state remembers the pressure.
+    let state = member.manager().map(|manager| manager.cluster().state());
+    let recorded = state.as_ref().and_then(|state| state.node(member.identity().node.parse().ok()?));
+    let was_full = recorded.is_some_and(|node| node.has_disk_pressure())
+        || member.conditions().iter().any(|condition| condition.kind() == Kind::Disk);
     let disks = disk::measure(config).await;
     let full = disks
         .iter()
