@@ -28,6 +28,7 @@ mod join;
 mod join_token;
 pub mod lab;
 mod leave;
+mod local_tasks;
 mod login;
 mod logout;
 mod network;

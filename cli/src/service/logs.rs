@@ -1,8 +1,8 @@
 //! `rswarm service logs -f web`
 
 use crate::context::{Colour, Context};
+use crate::local_tasks;
 use crate::output::units::{now_ms, parse_moment, rfc3339};
-use crate::task::local;
 use crate::{pb, refused};
 use anyhow::{Context as _, Result};
 use futures_util::stream::{StreamExt as _, select_all};
@@ -85,8 +85,8 @@ impl LogOptions {
             let what = move || format!("cannot read the logs of `{of}`");
             let stream = match client.control.logs(request.clone()).await {
                 Ok(stream) => stream.into_inner().boxed(),
-                Err(status) if local::is_without_leader(&status) => {
-                    let lines = local::logs(&mut client, &request).await.with_context(what)?;
+                Err(status) if local_tasks::is_without_leader(&status) => {
+                    let lines = local_tasks::logs(&mut client, &request).await.with_context(what)?;
                     lines.ok_or_else(|| refused(&status)).with_context(what)?
                 }
                 Err(status) => return Err(refused(&status)).with_context(what),

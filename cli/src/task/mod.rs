@@ -6,13 +6,13 @@ pub mod cp;
 pub mod exec;
 mod input;
 pub mod kill;
-pub(crate) mod local;
 pub mod pause;
 pub mod port_forward;
 pub mod stats;
 pub mod stop;
 pub mod top;
 
+use crate::local_tasks;
 use crate::{Answered, Client, Context, Ended, Failure, pb};
 use anyhow::{Context as _, Result, bail};
 use input::Room;
@@ -50,8 +50,8 @@ async fn enter(
     };
     let (mut sender, messages) = open(task.into());
     let mut answer = client.tasks.enter(messages).await;
-    if answer.as_ref().is_err_and(local::is_without_leader)
-        && let Some(id) = local::running_task(client, task).await
+    if answer.as_ref().is_err_and(local_tasks::is_without_leader)
+        && let Some(id) = local_tasks::running_task(client, task).await
     {
         let messages;
         (sender, messages) = open(id);

@@ -31,7 +31,7 @@ const ALLOWED: &[(&str, &[(&str, &str)])] = &[
             ("node/daemon/src/agent/enter.rs", "pipes"),
             ("node/daemon/src/doctor/cgroups.rs", "missing_at"),
             ("node/daemon/src/doctor/kernel.rs", "is_initial_user_namespace"),
-            ("node/daemon/src/machine/load.rs", "now memory processes"),
+            ("node/daemon/src/machine_load.rs", "now memory processes"),
             ("node/daemon/src/overlay.rs", "host_servers"),
             ("node/daemon/src/systemd.rs", "own_cgroup"),
         ],

@@ -17,6 +17,7 @@ mod host;
 pub mod identity;
 pub mod idle_memory;
 pub mod machine;
+pub mod machine_load;
 pub mod manager;
 pub mod member;
 mod membership;

@@ -1,7 +1,5 @@
 //! Facts about this machine: its name, its capacity, and its limits.
 
-pub mod load;
-
 use crate::host::HostServices;
 use rswarm_containers::cdi::Devices;
 use rswarm_control::level;
@@ -104,7 +102,7 @@ pub fn raise_file_limit() -> std::io::Result<()> {
 
 /// The machine's memory, in bytes.
 pub fn memory_bytes() -> u64 {
-    load::memory().0
+    crate::machine_load::memory().0
 }
 
 /// The machine's processors, in billionths.

@@ -110,7 +110,7 @@ pub fn limits(resources: &TaskResources) -> Result<Limits> {
     Ok(Limits {
         nano_cpus: some(limits.nano_cpus),
         memory_bytes: some(limits.memory_bytes),
-        pids: some(bounds.pids.unwrap_or_else(|| default_pids(crate::machine::load::processes().0))),
+        pids: some(bounds.pids.unwrap_or_else(|| default_pids(crate::machine_load::processes().0))),
         swap_bytes: match bounds.swap {
             Swap::None => 0,
             Swap::Unlimited => u64::MAX,

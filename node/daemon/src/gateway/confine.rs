@@ -1,7 +1,7 @@
 //! The limits of a gateway's process. Clients decide how much memory it needs, and somebody may break into it: even then it
 //! opens no files, starts no programs, and connects to nothing by itself but its daemon.
 
-use crate::machine::load;
+use crate::machine_load;
 use anyhow::{Context as _, Result};
 use nix::sched::{CloneFlags, unshare};
 use nix::unistd::chroot;
@@ -47,7 +47,7 @@ fn group(path: &str) -> Option<Cgroup> {
 pub(super) fn enter_group(path: &str) -> Result<()> {
     let group = group(path).context("there are no control groups")?;
     group.create()?;
-    let (memory, _) = load::memory();
+    let (memory, _) = machine_load::memory();
     let limits = Limits {
         memory_bytes: Some(memory / MEMORY_PART).filter(|bytes| *bytes > 0),
         pids: Some(THREADS_MAX),

@@ -4,7 +4,7 @@
 mod rings;
 
 use super::{task_runner, used};
-use crate::machine::{self, load};
+use crate::{machine, machine_load};
 use prost::Message as _;
 use rings::{Measured, Measurement, Rings};
 use rswarm_containers::executor::{Executor, InUse};
@@ -142,20 +142,20 @@ fn read(file: OwnedFd) -> io::Result<pb::UseLeft> {
 /// The numbers of the kernel at one time.
 struct Counted {
     at: Instant,
-    machine: load::Ticks,
+    machine: machine_load::Ticks,
     tasks: InUse,
 }
 
 impl Counted {
     async fn now(executor: &Executor) -> Self {
-        Self { at: Instant::now(), machine: load::Ticks::now(), tasks: executor.in_use().await }
+        Self { at: Instant::now(), machine: machine_load::Ticks::now(), tasks: executor.in_use().await }
     }
 
     /// The mean use since `before`, by task.
     fn since(&self, before: &Self) -> Measured {
         let machine = pb::Used {
             nano_cpus: self.machine.used_since(before.machine, machine::nano_cpus()),
-            memory_bytes: load::memory().1,
+            memory_bytes: machine_load::memory().1,
             pids: 0,
         };
         let passed = self.at - before.at;

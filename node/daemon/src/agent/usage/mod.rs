@@ -5,7 +5,7 @@ mod files;
 pub mod history;
 
 use super::task_runner;
-use crate::machine::{self, load};
+use crate::{machine, machine_load};
 pub use files::Layers;
 use history::History;
 use rswarm_containers::executor::{Executor, Usage};
@@ -71,18 +71,19 @@ impl Measured {
             let measured = host_path::run(pool, move || files::disks(&kept, &layers, until));
             crate::background::spawn(tokio::time::timeout(FILES_MAX + host_path::STALL_TIMEOUT, measured))
         };
-        let (ticks, begun, before) = (load::Ticks::now(), Instant::now(), self.executor.in_use().await);
+        let (ticks, begun, before) =
+            (machine_load::Ticks::now(), Instant::now(), self.executor.in_use().await);
         tokio::time::sleep(LOOK).await;
         let (passed, after) = (begun.elapsed(), self.executor.in_use().await);
         let total = pb::Used {
             nano_cpus: machine::nano_cpus(),
             memory_bytes: machine::memory_bytes(),
-            pids: load::processes().0,
+            pids: machine_load::processes().0,
         };
         let machine = pb::Used {
-            nano_cpus: load::Ticks::now().used_since(ticks, total.nano_cpus),
-            memory_bytes: load::memory().1,
-            pids: load::processes().1,
+            nano_cpus: machine_load::Ticks::now().used_since(ticks, total.nano_cpus),
+            memory_bytes: machine_load::memory().1,
+            pids: machine_load::processes().1,
         };
         let tasks = after.all.map(|now| used(&now, before.all.as_ref(), passed));
         let each = after.each.iter().filter(|_| ask.tasks).filter_map(|(id, now)| {
