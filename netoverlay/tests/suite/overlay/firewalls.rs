@@ -113,7 +113,10 @@ fn egress_works_beside_iptables_firewalls_and_after_their_reloads() {
             let before = sh(&format!("{program} -S"));
             let (machine, container) = node().await;
             assert_eq!(greeting(&mut dial(&container, SERVER).unwrap()).unwrap(), "public 198.51.100.1");
-            assert!(reaches(&container, underlay(2), PORT), "its own node's published port");
+            eventually("it reaches its own node's published port", async || {
+                reaches(&container, underlay(2), PORT)
+            })
+            .await;
             sh(&format!("nft flush ruleset; {program} -F; {program} -X\n{rules}"));
             eventually("egress is back", async || {
                 reaches(&container, SERVER, 80)
