@@ -110,14 +110,15 @@ fn a_task_whose_volume_is_on_a_node_under_disk_pressure_is_still_replaced_there(
             spec: VolumeSpec::default(),
         });
     });
-    let service = testbed.service(db);
+    let service = testbed.service(db.clone());
     testbed.settle();
     testbed.all_run();
     let first = testbed.tasks(service)[0].clone();
     let home = first.node.expect("it is placed");
     report(&mut testbed, home, &[full_disk()]);
-    testbed.report(first.id, Observed::Failed);
-    testbed.pass(Duration::from_secs(60));
+    testbed.update(with_task(db, |task| task.resources.limits.memory_bytes = 64 * MIB));
+    testbed.settle();
+    testbed.report(first.id, Observed::Shutdown);
     testbed.settle();
     let successor = testbed.state.tasks_of(service).find(|task| task.id != first.id).expect("a successor");
     assert_eq!(successor.node, Some(home), "{}", successor.note);
