@@ -20,15 +20,19 @@ pub(crate) struct CapacityCache {
     nodes: OrdMap<NodeId, Arc<Node>>,
     tasks: TaskMap,
     ports: BTreeMap<ServiceId, HostPorts>,
+    /// The time of the last access.
+    at: Timestamp,
 }
 
 impl CapacityCache {
     /// The nodes with their free capacity, sorted by id.
     pub(super) fn of(&mut self, state: &State, now: Timestamp) -> Vec<NodeCapacity> {
         let ports = all_host_ports(state);
-        if ports != self.ports {
+        // If the clock was set back, failures that had expired count again.
+        if ports != self.ports || now < self.at {
             *self = Self { ports, ..Self::default() };
         }
+        self.at = now;
         // Failures expire with time, even if nothing else changes.
         let blamed = self.capacities.values().filter(|capacity| capacity.is_blamed());
         let mut stale: BTreeSet<NodeId> = blamed.map(|capacity| capacity.node.id).collect();
