@@ -907,7 +907,9 @@ fn a_running_task_is_entered_from_every_manager() {
         let ran = cluster.rswarm(asked, &["exec", "-t", "web.1", "/rswarm", "nonsense"])?;
         ensure!(ran.code == 2 && ran.stdout.contains("nonsense") && ran.stderr.is_empty(), "{ran:?}");
         cluster.refuses(asked, &["exec", "wob.1", "/rswarm"], "did you mean `web.1`")?;
-        cluster.refuses("n3", &["exec", "web.1", "/rswarm"], "manager")?;
+        // A worker enters its own tasks, and knows no others.
+        ensure!(cluster.ok("n3", &["exec", "web.1", "/rswarm", "--version"])?.starts_with("rswarm "));
+        cluster.refuses("n3", &["exec", "web.2", "/rswarm"], "manager")?;
 
         let processes = cluster.ok(asked, &["top", "web.1"])?;
         ensure!(processes.lines().count() == 2 && processes.contains("demo"), "{processes}");
