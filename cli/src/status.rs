@@ -217,7 +217,9 @@ fn quorum(status: &pb::StatusResponse) -> String {
 fn node_table(status: &pb::StatusResponse, nodes: &[Node], now_ms: u64) -> Result<String> {
     let mut nodes: Vec<&Node> = nodes.iter().collect();
     nodes.sort_by(|a, b| crate::output::order::natural(&a.hostname, &b.hostname).then(a.id.cmp(&b.id)));
-    let mut text = "NODE\tROLE\tSTATUS\tAVAILABILITY\tADDRESS\tSINCE\n".to_owned();
+    // Only a leader updates the status of nodes.
+    let heading = if status.quorum { "STATUS" } else { "LAST KNOWN STATUS" };
+    let mut text = format!("NODE\tROLE\t{heading}\tAVAILABILITY\tADDRESS\tSINCE\n");
     for node in nodes {
         let leads = status.leader_id == node.id.to_string();
         writeln!(
@@ -401,6 +403,7 @@ mod tests {
         lost.quorum = false;
         lost.managers[1].reachable = false;
         assert_eq!(quorum(&lost), "LOST: fewer than 2 of 3 managers reach each other; changes are refused");
+        assert!(render(&lost, samples::NOW).expect("it renders").contains("LAST KNOWN STATUS"));
     }
 
     #[test]

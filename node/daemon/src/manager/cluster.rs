@@ -182,7 +182,9 @@ impl Cluster {
             };
             tracing::debug!(%error, "cannot read");
             if tokio::time::Instant::now() >= deadline {
-                return Err(Status::unavailable(NO_QUORUM));
+                let help =
+                    "`rswarm --stale` before a command that lists or inspects shows the last known state";
+                return Err(Status::unavailable(format!("{NO_QUORUM}\nhelp: {help}")));
             }
             // The leader may just have come back, and this manager may not know it yet.
             tokio::time::sleep(Duration::from_millis(100)).await;
