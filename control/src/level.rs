@@ -68,7 +68,8 @@ pub const HTTP_ROUTES: u32 = 6;
 pub const CERTIFICATES: u32 = 6;
 /// The level from which the cluster's time can be set back.
 pub const CLOCK: u32 = 6;
-/// The level from which the managers know that a node is [shutting down](crate::shutdown).
+/// The level from which the managers know that a node is [shutting down](crate::shutdown), or that its daemon is
+/// restarting.
 pub const SHUTDOWN: u32 = 7;
 /// The level from which nodes report their [conditions](crate::conditions).
 pub const CONDITIONS: u32 = 7;

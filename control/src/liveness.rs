@@ -18,6 +18,9 @@ pub const HEARTBEAT: Duration = Duration::from_millis(250);
 pub const SUSPECT_AFTER: Duration = Duration::from_millis(1_000);
 /// Silence after which a node is down. With the start of a replacement elsewhere, that makes three seconds.
 pub const DOWN_AFTER: Duration = Duration::from_millis(2_500);
+/// Silence after which a node is down if its daemon has announced a restart. Its containers are still running, and
+/// an upgrade on a slow machine takes longer than [`DOWN_AFTER`].
+pub const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for which replacement is held back after many nodes have become silent at once.
 pub const BRAKE_HOLD: Duration = Duration::from_secs(30);
 /// Time for which a node that has just come back still counts as missing. Nodes return one after the other;
@@ -235,6 +238,7 @@ pub(crate) fn watch(builder: &mut PlanBuilder, heartbeats: &Heartbeats) {
         if status != node.status {
             let silence = builder.now.since(heartbeats.silent_since(&node, builder.now)).as_secs_f32();
             let message = match status {
+                NodeStatus::Suspect if node.description.restarting => "its daemon is restarting".into(),
                 NodeStatus::Suspect => match brake {
                     None | Some(Brake { until: Some(_), .. }) => format!("not heard from for {silence:.1} s"),
                     Some(Brake { silent, nodes, until: None }) => format!(
@@ -280,6 +284,7 @@ fn verdict(
 ) -> (NodeStatus, Option<Timestamp>) {
     let since = heartbeats.silent_since(node, now);
     let (suspect_after, down_after) = heartbeats.patience(node.id);
+    let down_after = if node.description.restarting { down_after.max(RESTART_TIMEOUT) } else { down_after };
     let held = since.after(down_after.max(BRAKE_HOLD));
     let down_at = match brake {
         None => since.after(down_after),
@@ -443,6 +448,21 @@ mod tests {
         assert_eq!(status(&mut testbed, 1_000), NodeStatus::Suspect);
         assert_eq!(status(&mut testbed, 1_400), NodeStatus::Suspect);
         assert_eq!(status(&mut testbed, 200), NodeStatus::Down);
+    }
+
+    #[test]
+    fn a_daemon_that_announces_a_restart_gets_more_time_to_return() {
+        let mut testbed = Testbed::new();
+        let node = testbed.node("n1", 64);
+        testbed.alter(node, |node| node.description.restarting = true);
+        testbed.heartbeats.beat(node, testbed.now);
+        let mut status_after = |time| {
+            testbed.pass(time);
+            testbed.tick();
+            testbed.state.node(node).expect("a member").status
+        };
+        assert_eq!(status_after(DOWN_AFTER * 2), NodeStatus::Suspect);
+        assert_eq!(status_after(RESTART_TIMEOUT - DOWN_AFTER * 2), NodeStatus::Down);
     }
 
     #[test]

@@ -43,6 +43,7 @@ pub fn node(hostname: &str, id: u64) -> Node {
             level: 2,
             packet_max: 1430,
             shutting_down: false,
+            restarting: false,
             routes: Vec::new(),
         },
         session: 1,

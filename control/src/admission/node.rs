@@ -145,6 +145,7 @@ pub(super) fn open_session(state: &State, session: &Session) -> Admitted {
     let (hostname, addr) = (session.hostname.clone(), session.addr.clone());
     let mut description = bounded(&session.description);
     description.shutting_down &= state.level() >= crate::level::SHUTDOWN;
+    description.restarting &= state.level() >= crate::level::SHUTDOWN;
     Ok((
         vec![Change::OpenSession { node: id, epoch, hostname, addr, description }],
         Answer::Session { epoch },

@@ -159,6 +159,8 @@ declare! {
         pub packet_max: u32 [level 0],
         /// Whether the machine is shutting down, or was when its last session ended. See [`crate::shutdown`].
         pub shutting_down: bool [level 7],
+        /// Whether the daemon has announced that it stops and leaves its containers running, as for an upgrade.
+        pub restarting: bool [level 7],
         /// The IPv4 subnets to which the machine has routes, which new networks avoid. Like `packet_max`, they need no
         /// level: without them, networks only avoid the node's address.
         pub routes: Vec<Subnet> [level 0],

@@ -50,6 +50,10 @@ fn silence(state: &State, node: &Node, now: Timestamp) -> Option<Problem> {
             };
             Some(of(node, Severity::Degraded, Kind::NodeLost, since, words))
         }
+        NodeStatus::Suspect if node.description.restarting => {
+            let words = "its daemon has stopped; its tasks are replaced unless it restarts soon".into();
+            Some(of(node, Severity::Warning, Kind::NodeSilent, since, words))
+        }
         NodeStatus::Suspect => {
             let words = "is silent; it is lost if that goes on".into();
             Some(of(node, Severity::Warning, Kind::NodeSilent, since, words))

@@ -125,6 +125,9 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
     };
     if !is_shutdown {
         tracing::info!(why, "stopping; containers go on");
+        if let Ok(member) = daemon.member() {
+            member.agent().announce_restart().await;
+        }
     } else if let Err(error) = systemd::with_extended_timeout(crate::shutdown::prepare(&daemon)).await {
         tracing::error!("{error:#}");
     }

@@ -45,6 +45,7 @@ pub async fn describe(host_services: &HostServices, underlay: Underlay) -> Descr
         level: level(),
         packet_max: underlay.packet().into(),
         shutting_down: false,
+        restarting: false,
         routes: crate::doctor::routes::read().await.unwrap_or_default(),
     }
 }

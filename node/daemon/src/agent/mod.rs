@@ -58,7 +58,7 @@ use session::{Managers, Outbox, Session};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tables::{Ports, Tables};
@@ -139,8 +139,7 @@ pub struct Agent {
     outbox: Outbox,
     node: String,
     clear: mpsc::Sender<oneshot::Sender<()>>,
-    /// Whether new sessions announce a shutdown of the machine.
-    shutting_down: Arc<AtomicBool>,
+    announcements: Arc<shutdown::Announcements>,
     shutdowns: mpsc::Sender<shutdown::Request>,
     executor: Arc<Executor>,
     images: Arc<Store>,
@@ -181,8 +180,8 @@ impl Agent {
         let (assignment_sender, assignment) = watch::channel(Arc::default());
         let (clear, clears) = mpsc::channel(1);
         let (shutdown_sender, shutdowns) = mpsc::channel(1);
-        let shutting_down = Arc::new(AtomicBool::new(false));
-        let announced = shutting_down.clone();
+        let announcements = Arc::<shutdown::Announcements>::default();
+        let announced = announcements.clone();
         let stop_plan = shutdown::load_plan(&host_services.config.run_dir).await;
         let (done_sender, done) = mpsc::channel(256);
         let (found_sender, found) = mpsc::channel(256);
@@ -202,7 +201,8 @@ impl Agent {
                     pb::Hello {
                         hostname: crate::machine::hostname(),
                         description: Some(pb::NodeDescription {
-                            shutting_down: announced.load(Ordering::Relaxed),
+                            shutting_down: announced.shutdown.load(Ordering::Relaxed),
+                            restarting: announced.restart.load(Ordering::Relaxed),
                             ..(&crate::machine::describe(&described, underlay).await).into()
                         }),
                         addr: my_addr.to_string(),
@@ -294,7 +294,7 @@ impl Agent {
             outbox: said,
             node: node.to_string(),
             clear,
-            shutting_down,
+            announcements,
             shutdowns: shutdown_sender,
             executor,
             images,

@@ -11,7 +11,7 @@ use rswarm_control::ids::TaskId;
 use rswarm_control::shutdown::{DRAIN_TIMEOUT, StopPlan, StopSettings};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -21,11 +21,22 @@ const PLAN_FILE: &str = "stop-plan.json";
 /// How long the node waits for the leader to accept the announcement, and later to record the exits. That is enough
 /// for an election among slow machines.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the announcement of a restart may delay it.
+const RESTART_ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time that a task may take to exit beyond its grace period.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The service, dependencies and grace period of each task.
 type StoredPlan = BTreeMap<String, (String, Vec<String>, Duration)>;
+
+/// What new sessions announce to the leader.
+#[derive(Default)]
+pub(super) struct Announcements {
+    /// The machine is shutting down.
+    pub(super) shutdown: AtomicBool,
+    /// The daemon is stopping, and its containers keep running.
+    pub(super) restart: AtomicBool,
+}
 
 /// A request to the agent's loop to evict all tasks.
 pub(super) struct Request {
@@ -38,7 +49,7 @@ impl Agent {
     /// Announces the shutdown to the leader and stops all tasks. Every wait is bounded, so containers may be left for
     /// [`stop_containers`].
     pub async fn shut_down(&self) {
-        let has_leader = self.announce_shutdown().await;
+        let has_leader = self.announce(&self.announcements.shutdown, LEADER_TIMEOUT).await;
         if !has_leader {
             tracing::warn!("no leader responds: stopping tasks without draining their connections");
         }
@@ -61,17 +72,22 @@ impl Agent {
         }
     }
 
-    /// Opens a session that announces the shutdown. Returns whether a leader has accepted it.
-    async fn announce_shutdown(&self) -> bool {
-        self.shutting_down.store(true, Ordering::Relaxed);
-        if self.silent_for().is_some_and(|silence| silence > LEADER_TIMEOUT) {
+    /// Tells the leader that the daemon stops, so that it waits longer before it replaces this node's tasks.
+    pub async fn announce_restart(&self) {
+        self.announce(&self.announcements.restart, RESTART_ANNOUNCEMENT_TIMEOUT).await;
+    }
+
+    /// Opens a session with an announcement. Returns whether a leader has accepted it within `limit`.
+    async fn announce(&self, announcement: &AtomicBool, limit: Duration) -> bool {
+        announcement.store(true, Ordering::Relaxed);
+        if self.silent_for().is_some_and(|silence| silence > limit) {
             return false;
         }
         // Every session begins with an assignment.
         let mut assignment = self.assignment.clone();
         assignment.mark_unchanged();
         self.elsewhere.notify_one();
-        matches!(timeout(LEADER_TIMEOUT, assignment.changed()).await, Ok(Ok(())))
+        matches!(timeout(limit, assignment.changed()).await, Ok(Ok(())))
     }
 }
 
