@@ -1,7 +1,7 @@
 //! IP forwarding and masquerading for the uplinks, without making the host a router.
 //!
 //! The host-wide `net.ipv4.ip_forward` belongs to the administrator and to other programs. While it is off,
-//! forwarding is enabled per interface, and a filter drops new connections that would be forwarded from those
+//! forwarding is enabled per interface, and a filter lets only replies to the uplinks be forwarded from those
 //! interfaces. They are marked by the value 2, which the kernel treats like 1. When Docker, libvirt or a VPN turns
 //! the host-wide setting on, the kernel overwrites all marks with 1, and so the filter covers nothing any more.
 //!
@@ -137,7 +137,9 @@ fn table(mut guard: Vec<Rule>) -> Table {
     let mut table = masquerade(TABLE, Statement::Within(Field::IpSource, POOL.into(), POOL_PREFIX_LEN));
     if !guard.is_empty() {
         let is_reply = Statement::AnyOf(Field::CtState, ct::ESTABLISHED | ct::RELATED);
-        guard.insert(0, Rule(vec![is_reply, Statement::Verdict(Verdict::Accept)]));
+        // A connection that began while another program had flushed the rules must not go on.
+        let to_uplink = Statement::Within(Field::IpDestination, POOL.into(), POOL_PREFIX_LEN);
+        guard.insert(0, Rule(vec![to_uplink, is_reply, Statement::Verdict(Verdict::Accept)]));
         let base = Base::new(ChainKind::Filter, Hook::Forward, priority::FILTER);
         table.chains.push(Chain::base("not_a_router", base, guard));
     }

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{Firewall, HostRules};
+use super::{Firewall, HostRules, exceptions::has_legacy_filter};
 use crate::{
     device::{chain, changes::Changes, netns::Netns},
     supervisor::Supervised,
@@ -123,6 +123,17 @@ async fn maintain(
         tokio::select! {
             Some(request) = requests.recv() => reply = Some(request),
             _ = tokio::time::timeout(if polls { POLL_INTERVAL } else { RESYNC_INTERVAL }, changed) => {}
+            () = legacy_filter_loaded(), if matches!(part, Part::Exceptions) && !polls => {}
+        }
+    }
+}
+
+/// Returns when a program first uses `iptables-legacy`, which the kernel does not announce.
+async fn legacy_filter_loaded() {
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        if has_legacy_filter() {
+            return;
         }
     }
 }

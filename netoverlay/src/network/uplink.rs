@@ -118,6 +118,7 @@ async fn pair_of(host: &Links, name: &str) -> Result<Option<(Ipv4Addr, Ipv4Addr)
 pub(crate) fn masquerade(name: &str, which: Statement) -> Table {
     let mut table = Table::new(Family::Ip, name);
     let base = Base::new(ChainKind::Nat, Hook::Postrouting, priority::SRCNAT);
-    table.chains.push(Chain::base("masquerade", base, vec![Rule(vec![which, Statement::Masquerade])]));
+    // Not a keyword of nft, or a saved ruleset could not be loaded again.
+    table.chains.push(Chain::base("outbound", base, vec![Rule(vec![which, Statement::Masquerade])]));
     table
 }

@@ -205,6 +205,7 @@ fn a_node_routes_only_once_another_program_turns_forwarding_on_and_never_turns_i
             assert!(dial(&container, SERVER).is_ok() && dial(&container, PRIVATE_SERVER).is_ok());
             assert!(!neighbors.are_routed(), "after {flush}");
         }
+        sh("nft list ruleset | nft --check --file /dev/stdin");
         let late = Ipv4Addr::new(10, 9, 0, 2);
         let vpn = Neighbors::attach(&links, "vpn", late).await;
         eventually("a later interface is reached", async || reaches(&container, late, 80)).await;
@@ -214,6 +215,25 @@ fn a_node_routes_only_once_another_program_turns_forwarding_on_and_never_turns_i
         eventually("the other program's packets pass", async || reaches(&vpn, SERVER, 80)).await;
         purge(vec![machine]).await;
         assert!(dial(&vpn, SERVER).is_ok());
+    });
+}
+
+#[test]
+fn a_connection_that_was_routed_without_the_filter_does_not_go_on() {
+    with_firewall_tools(|links| async move {
+        let neighbors = Neighbors::new(&links).await;
+        let (machine, container) = node().await;
+        let listener = neighbors.private.run(|| TcpListener::bind((PRIVATE_SERVER, 81))).unwrap().unwrap();
+        neighbors.host.set_sysctls(&[(FORWARDING, "1")]).unwrap();
+        eventually("the node routes", async || neighbors.are_routed()).await;
+        let client = neighbors.public.run(|| TcpStream::connect((PRIVATE_SERVER, 81))).unwrap().unwrap();
+        let (server, _) = listener.accept().unwrap();
+        neighbors.host.set_sysctls(&[(FORWARDING, "0")]).unwrap();
+        eventually("the filter is back", async || reaches(&container, SERVER, 80)).await;
+        std::io::Write::write_all(&mut &client, b"x").unwrap();
+        server.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
+        assert!(server.peek(&mut [0]).is_err());
+        purge(vec![machine]).await;
     });
 }
 
