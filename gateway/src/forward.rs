@@ -69,12 +69,16 @@ impl Gateway {
             let task = untried.or_else(|| service.choose(number, &[])).ok_or(Failure::NoTask)?;
             if untried.is_some() {
                 tried.push(task.place);
+                if task.is_avoided() && service.choose(number, &tried).is_some() {
+                    continue;
+                }
             }
             let goal = Goal::new(task.place, target);
             let connection = match self.idle.connect(&self.ways, goal, is_repeatable).await {
                 Ok(connection) => connection,
                 Err(error) => {
                     tracing::debug!(service = service.name, address = %task.place.address, %error, "no connection");
+                    is_no_way(&error).then(|| task.note_unreachable());
                     if !is_no_way(&error) {
                         failures += 1;
                     } else if no_way_since.get_or_insert_with(Instant::now).elapsed() >= WAY_WITHIN {

@@ -12,6 +12,7 @@ mod calls;
 mod certificates;
 mod compress;
 mod counts;
+mod departure;
 mod doors;
 mod exchange;
 mod forward;

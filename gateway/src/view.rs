@@ -4,8 +4,9 @@ use crate::counts::{Counts, Tally};
 use crate::table::{self, Table};
 use rswarm_routes::{GatewaySettings, Route, Router};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 /// The services of one table.
 #[derive(Default)]
@@ -38,7 +39,12 @@ pub(crate) struct Task {
     /// Counts the requests of the task's version.
     pub(crate) tally: Arc<Tally>,
     load: Arc<AtomicUsize>,
+    /// When a connection last found no route to the task. Without a quorum, no table says that its node is lost.
+    unreachable_at: Arc<Mutex<Option<Instant>>>,
 }
+
+/// How long other tasks are preferred to one that could not be reached.
+const AVOID_FOR: Duration = Duration::from_secs(5);
 
 /// A request at a task, which counts until this is dropped.
 pub(crate) struct Load(Arc<AtomicUsize>);
@@ -56,6 +62,7 @@ impl View {
                 place: *place,
                 tally: counts.of(&service.name, version),
                 load: known.get(place).map(|task| task.load.clone()).unwrap_or_default(),
+                unreachable_at: known.get(place).map(|task| task.unreachable_at.clone()).unwrap_or_default(),
             };
             Service {
                 name: service.name.clone(),
@@ -128,6 +135,17 @@ impl Task {
         let mixed = (place ^ place >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
         format!("{:016x}", mixed ^ mixed >> 31)
+    }
+
+    pub(crate) fn note_unreachable(&self) {
+        *self.unreachable_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    }
+
+    pub(crate) fn is_avoided(&self) -> bool {
+        self.unreachable_at
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .is_some_and(|at| at.elapsed() < AVOID_FOR)
     }
 
     fn requests(&self) -> usize {

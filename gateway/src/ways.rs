@@ -4,6 +4,7 @@
 //! itself, with sockets from its [`Stock`].
 
 use crate::calls::{Call, NO_WAY, REACHED, answer, ask};
+use crate::departure::Listed;
 use crate::stock::Stock;
 use crate::table::{Table, Task};
 use rswarm_routes::Protocol;
@@ -33,6 +34,7 @@ pub struct Daemon {
     socket: PathBuf,
     stock: Arc<Stock>,
     absence: Arc<Absence>,
+    listed: Listed,
     /// How long the daemon may be away before requests fail that get no socket from the stock.
     patience: Duration,
 }
@@ -88,9 +90,9 @@ pub(crate) struct Way {
 }
 
 impl Way {
-    fn of(socket: TcpStream) -> io::Result<Self> {
+    fn of<S: Stream + 'static>(socket: TcpStream, wrap: impl FnOnce(TcpStream) -> S) -> io::Result<Self> {
         socket.set_nodelay(true)?;
-        Ok(Self { stream: Box::new(socket), passes_daemon: false })
+        Ok(Self { stream: Box::new(wrap(socket)), passes_daemon: false })
     }
 }
 
@@ -106,7 +108,7 @@ impl Ways {
         match self {
             Self::Direct => {
                 let address = SocketAddrV4::new(task.address, port);
-                Way::of(timeout(CONNECT_WITHIN, TcpStream::connect(address)).await??)
+                Way::of(timeout(CONNECT_WITHIN, TcpStream::connect(address)).await??, |socket| socket)
             }
             Self::Daemon(daemon) => daemon.connect(Call { task, port }).await,
         }
@@ -115,7 +117,10 @@ impl Ways {
     /// Prepares for the networks of a table. Returns those to which no connection leads any more.
     pub(crate) fn follow(&self, table: &Table) -> BTreeSet<u32> {
         match self {
-            Self::Daemon(daemon) => daemon.stock.follow(table),
+            Self::Daemon(daemon) => {
+                daemon.listed.follow(table);
+                daemon.stock.follow(table)
+            }
             Self::Direct => BTreeSet::new(),
         }
     }
@@ -132,19 +137,26 @@ impl Ways {
 impl Daemon {
     /// The daemon that listens at a socket.
     pub fn at(socket: impl Into<PathBuf>) -> Self {
-        Self { socket: socket.into(), stock: Arc::default(), absence: Arc::default(), patience: AWAY_MAX }
+        Self {
+            socket: socket.into(),
+            stock: Arc::default(),
+            absence: Arc::default(),
+            listed: Listed::default(),
+            patience: AWAY_MAX,
+        }
     }
 
     async fn connect(&self, call: Call) -> io::Result<Way> {
         loop {
-            let error = match timeout(CONNECT_WITHIN, reach(&self.socket, call)).await? {
+            let error = match timeout(CONNECT_WITHIN, reach(&self.socket, call, &self.listed)).await? {
                 Ok(reached) => return reached.map_err(io::Error::from),
                 Err(error) => error,
             };
             tracing::debug!(%error, "the daemon is away");
             if let Ok(socket) = self.stock.take(call.task.network) {
                 let address = SocketAddrV4::new(call.task.address, call.port).into();
-                return Way::of(timeout(CONNECT_WITHIN, socket.connect(address)).await??);
+                let socket = timeout(CONNECT_WITHIN, socket.connect(address)).await??;
+                return Way::of(socket, |socket| self.listed.stream(socket, call.task));
             }
             let away = self.absence.note().elapsed();
             if away >= self.patience {
@@ -166,7 +178,7 @@ pub(crate) fn is_no_way(error: &io::Error) -> bool {
 ///
 /// # Errors
 /// If the daemon does not answer.
-async fn reach(socket: &Path, call: Call) -> io::Result<Result<Way, io::ErrorKind>> {
+async fn reach(socket: &Path, call: Call, listed: &Listed) -> io::Result<Result<Way, io::ErrorKind>> {
     let mut stream = UnixStream::connect(socket).await?;
     ask(&mut stream, &call).await?;
     let (byte, mut sockets) = answer(&stream).await?;
@@ -180,7 +192,7 @@ async fn reach(socket: &Path, call: Call) -> io::Result<Result<Way, io::ErrorKin
     };
     let socket = std::net::TcpStream::from(socket);
     socket.set_nonblocking(true)?;
-    Way::of(TcpStream::from_std(socket)?).map(Ok)
+    Way::of(TcpStream::from_std(socket)?, |socket| listed.stream(socket, call.task)).map(Ok)
 }
 
 #[cfg(test)]

@@ -198,6 +198,23 @@ fn a_gateway_has_nothing_of_its_daemon_and_another_follows_its_end() {
 }
 
 #[test]
+fn a_gateway_that_hangs_is_replaced() {
+    let Some(room) = Room::open() else { return };
+    let mut node = room.daemon("n1");
+    serve(&room, &node);
+    if room.groups().is_empty() {
+        return eprintln!("skipped: this machine has no cgroups");
+    }
+    let first = gateway(&room).expect("it runs");
+    nix::sys::signal::kill(nix::unistd::Pid::from_raw(first), nix::sys::signal::Signal::SIGSTOP)
+        .expect("it runs");
+    node.stop();
+    node.start();
+    node.until("another gateway runs", |_| gateway(&room).is_some_and(|pid| pid != first));
+    node.until("it serves", |_| ask(&room, "a.test") == "HTTP/1.1 200 OK");
+}
+
+#[test]
 fn a_node_that_has_left_keeps_no_control_group_of_gateways() {
     let Some(room) = Room::open() else { return };
     let node = room.daemon("n1");

@@ -220,8 +220,14 @@ impl Keeper {
     /// The gateway that runs already, if there is one.
     async fn find(&self) -> Option<Running> {
         let mut stream = UnixStream::connect(self.directory.join(CONTROL)).await.ok()?;
-        let hello = timeout(ANSWER, frames::receive(&mut stream)).await.ok()?.ok()??;
-        Some(Running { stream, hello })
+        let Ok(hello) = timeout(ANSWER, frames::receive(&mut stream)).await else {
+            // It would keep its ports, and no other gateway could start.
+            tracing::warn!("the gateway does not respond, and is killed");
+            let group = self.group.clone();
+            let _ = tokio::task::spawn_blocking(move || confine::end_group(&group)).await;
+            return None;
+        };
+        Some(Running { stream, hello: hello.ok()?? })
     }
 
     /// Starts a gateway that answers at these ports.

@@ -1,0 +1,126 @@
+//! Connections to tasks that have left the table. A task that drains still acknowledges packets and may take its time.
+//! One whose node was lost does not, and its requests must not wait as long as they would for a daemon's restart.
+
+use crate::table::{Table, Task};
+use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle, set_tcp_keepintvl, set_tcp_user_timeout};
+use std::collections::BTreeSet;
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+
+/// How long a task that has left the table may acknowledge nothing.
+const SILENCE_MAX_MS: u32 = 5_000;
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The tasks of the latest table.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Listed(watch::Sender<BTreeSet<Task>>);
+
+/// A connection that shortens its timeout when its task leaves the table.
+pub(crate) struct TaskStream {
+    socket: TcpStream,
+    departure: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+}
+
+impl Listed {
+    pub(crate) fn follow(&self, table: &Table) {
+        let tasks: BTreeSet<Task> =
+            table.services.iter().flat_map(|service| &service.tasks).copied().collect();
+        self.0.send_if_modified(|known| {
+            let has_lost = !known.is_subset(&tasks);
+            *known = tasks;
+            has_lost
+        });
+    }
+
+    pub(crate) fn stream(&self, socket: TcpStream, task: Task) -> TaskStream {
+        let mut tasks = self.0.subscribe();
+        let departure = async move { drop(tasks.wait_for(|tasks| !tasks.contains(&task)).await) };
+        TaskStream { socket, departure: Some(Box::pin(departure)) }
+    }
+}
+
+impl TaskStream {
+    /// Looks at the table whenever the socket has to wait.
+    fn watch<T>(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        if polled.is_pending() && self.departure.as_mut().is_some_and(|it| it.as_mut().poll(cx).is_ready()) {
+            self.departure = None;
+            set_tcp_user_timeout(&self.socket, SILENCE_MAX_MS)?;
+            set_tcp_keepintvl(&self.socket, PROBE_INTERVAL)?;
+            set_socket_keepalive(&self.socket, true)?;
+            set_tcp_keepidle(&self.socket, PROBE_INTERVAL)?;
+        }
+        polled
+    }
+}
+
+impl AsyncRead for TaskStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let polled = Pin::new(&mut self.socket).poll_read(cx, buffer);
+        self.watch(cx, polled)
+    }
+}
+
+impl AsyncWrite for TaskStream {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let polled = Pin::new(&mut self.socket).poll_write(cx, bytes);
+        self.watch(cx, polled)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let polled = Pin::new(&mut self.socket).poll_write_vectored(cx, parts);
+        self.watch(cx, polled)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.socket.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::table::Service;
+    use rustix::net::sockopt::tcp_user_timeout;
+    use std::net::Ipv4Addr;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    #[tokio::test]
+    async fn a_task_that_has_left_may_respond_but_not_stay_silent() {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
+        let socket =
+            TcpStream::connect(listener.local_addr().expect("an address")).await.expect("it listens");
+        let (mut server, _) = listener.accept().await.expect("a connection");
+        let (listed, task) = (Listed::default(), Task { network: 7, address: Ipv4Addr::LOCALHOST });
+        let services = vec![Service { tasks: vec![task], ..Service::default() }];
+        listed.follow(&Table { services, ..Table::default() });
+        let mut stream = listed.stream(socket, task);
+        for timeout in [0, SILENCE_MAX_MS] {
+            let (read, written) = tokio::join!(biased; stream.read_u8(), server.write_u8(7));
+            assert_eq!((read.ok(), written.ok()), (Some(7), Some(())));
+            assert_eq!(tcp_user_timeout(&stream.socket), Ok(timeout));
+            listed.follow(&Table::default());
+        }
+    }
+}
