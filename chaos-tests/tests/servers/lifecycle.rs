@@ -19,6 +19,18 @@ fn a_debian_node_returns_after_a_reset_and_a_power_cut() -> Result<()> {
     ensure!(shell("curl -fsS 'http://[fd00:10::5]/'")?.contains("from fd00:10::11"));
     ensure!(shell("resolvectl query name.example.com 2>&1 || true")?.contains("not found"));
 
+    let tasks = || shell("rswarm service ps --format '{{.ID}} {{.DesiredState}}' web");
+    shell("rswarm service create --name web rswarm/demo")?;
+    let before = tasks()?;
+    shell("systemctl kill --kill-who=main rswarm-containers; systemctl isolate multi-user.target")?;
+    shell(
+        "systemctl is-active rswarm-containers; systemctl kill --signal=KILL --kill-who=main rswarm-containers",
+    )?;
+    shell(
+        "while systemctl is-active rswarm-containers | grep -q ^[ad]; do sleep 1; done; systemctl restart rswarm",
+    )?;
+    ensure!(tasks()? == before, "the task was replaced: {}", tasks()?);
+
     lab.pause("n1")?;
     ensure!(lab.status()?.nodes[0].power == Power::Paused);
     let archive = Path::new(env!("CARGO_TARGET_TMPDIR")).join("lifecycle.tar.zst");

@@ -7,6 +7,7 @@
 
 use crate::config::Config;
 use anyhow::{Context as _, Result, ensure};
+use nix::sys::signal::{SigSet, Signal};
 use rswarm_shim::cgroup::{Cgroup, Layout};
 use std::ffi::OsStr;
 use std::os::linux::net::SocketAddrExt as _;
@@ -44,7 +45,12 @@ impl Service {
     pub async fn delegate(&mut self, config: &mut Config) -> Result<()> {
         let show = ["show", "--property=ControlGroup", "--value", &self.companion];
         let mut cgroup = output(Command::new("systemctl").args(show)).await?;
-        if cgroup.is_empty() {
+        let former = format!("system.slice/{}", self.companion);
+        if cgroup.is_empty() && is_populated(&former) {
+            // systemd cannot start a unit in a cgroup that passes controllers on to its children.
+            tracing::warn!(unit = self.companion, "the unit has ended; its containers stay in its cgroup");
+            cgroup = former;
+        } else if cgroup.is_empty() {
             self.start_companion(config).await?;
             cgroup = output(Command::new("systemctl").args(show)).await?;
         }
@@ -71,6 +77,10 @@ impl Service {
             "OOMScoreAdjust=-1000".into(),
             // Tools such as needrestart would otherwise restart all containers after an upgrade.
             "RefuseManualStop=yes".into(),
+            "IgnoreOnIsolate=yes".into(),
+            // Containers are stopped by the daemon or by `ExecStop`, never because the main process has ended.
+            "KillMode=process".into(),
+            "KillSignal=SIGHUP".into(),
             "After=network-online.target local-fs.target remote-fs.target".into(),
             format!("Before={}", unit.context("cannot read /proc/self/cgroup")?),
             format!("RequiresMountsFor={state_dir}"),
@@ -131,6 +141,8 @@ pub fn dispatch() -> Option<ExitCode> {
     std::env::args_os().nth(1).filter(|first| first == OsStr::new(HOLD_COMMAND))?;
     // `killall rswarm` is meant for the daemon.
     let _ = nix::sys::prctl::set_name(c"rswarm-cgroup");
+    // Without the unit, nothing would stop containers in order at shutdown. systemd ends it with SIGHUP.
+    let _ = [Signal::SIGTERM, Signal::SIGINT].into_iter().collect::<SigSet>().thread_block();
     // A cgroup with processes cannot pass controllers on to its children, so this process moves into a leaf first.
     let entered =
         own_cgroup().as_deref().and_then(holder_cgroup).context("there are no cgroups").and_then(|leaf| {
@@ -161,6 +173,12 @@ fn own_cgroup() -> Option<String> {
     let text = std::fs::read_to_string("/proc/self/cgroup").ok()?;
     let find = |prefix: &str| text.lines().find_map(|line| Some(line.split_once(prefix)?.1.to_owned()));
     find(":name=systemd:/").or_else(|| find("0::/"))
+}
+
+/// Whether a cgroup of the unified hierarchy has processes.
+fn is_populated(cgroup: &str) -> bool {
+    let events = std::fs::read_to_string(format!("/sys/fs/cgroup/{cgroup}/cgroup.events"));
+    events.is_ok_and(|events| events.lines().any(|line| line == "populated 1"))
 }
 
 /// The name of the companion for a system service's cgroup.
