@@ -45,7 +45,10 @@ impl Down {
                 remove(cx, &mut client, &name, &self.wait).await?;
                 names
             }
-            None => Vec::new(),
+            None => volumes::Names {
+                own: Vec::new(),
+                external: self.project.external_volumes(cx, &self.source, &name)?,
+            },
         };
         volumes::remove(cx, &mut client, &name, names).await
     }

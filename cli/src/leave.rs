@@ -1,20 +1,36 @@
 //! `rswarm leave`
 
+use crate::volume::cluster;
 use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
+use std::io::IsTerminal as _;
 
 /// Take this machine out of its cluster
 #[derive(Debug, clap::Args)]
 pub struct Leave {
-    /// Leave even if this node is a manager, or no manager can be told
+    /// Leave even if this node is a manager, has volumes that services need, or no manager can be told
     #[arg(short, long)]
     force: bool,
+    /// With --force, let services wait for the node's volumes instead of starting with empty ones
+    #[arg(long, requires = "force")]
+    keep_volumes: bool,
 }
 
 impl Leave {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let left = cx.client().await?.local.leave(pb::LeaveRequest { force: self.force }).await;
-        left.answered().context("cannot leave the cluster")?;
+        let (mut client, Self { force, keep_volumes }) = (cx.client().await?, self);
+        if keep_volumes
+            && matches!(cluster::list_if_known(cx).await, Ok(None))
+            && client.brief_status().await?.quorum
+        {
+            anyhow::bail!("--keep-volumes needs managers of this version; upgrade them first");
+        }
+        if force && !keep_volumes && std::io::stdin().is_terminal() {
+            let node = client.brief_status().await?.node_id;
+            anyhow::ensure!(cluster::confirms_abandoning(cx, &node).await?, "the node has not left");
+        }
+        let left = client.local.leave(pb::LeaveRequest { force, keep_volumes }).await;
+        cx.warn(&left.answered().context("cannot leave the cluster")?.warnings)?;
         writeln!(cx.out, "Node left the cluster.")?;
         Ok(())
     }

@@ -5,6 +5,7 @@ use crate::stack::deploy::{DeployOptions, deploy};
 use crate::stack::project::checked;
 use crate::stack::source::{FileOptions, Source};
 use anyhow::Result;
+use rswarm_control::model::ComposeProject;
 use std::path::PathBuf;
 
 /// Deploy the Compose project of this directory, and wait until it runs
@@ -15,6 +16,9 @@ pub struct Up {
     /// Remove objects of the project that the files no longer name
     #[arg(long, visible_alias = "prune")]
     remove_orphans: bool,
+    /// Restart the services with new anonymous volumes, instead of passing theirs on
+    #[arg(short = 'V', long)]
+    renew_anon_volumes: bool,
     #[command(flatten)]
     options: DeployOptions,
 }
@@ -38,7 +42,9 @@ impl Up {
             Some(name) => checked(name)?.to_owned(),
             None => source.name(cx)?,
         };
-        deploy(cx, source, &name, self.remove_orphans, &self.options).await
+        let project =
+            ComposeProject { anonymous_generation: self.renew_anon_volumes.into(), ..Default::default() };
+        deploy(cx, source, &name, (self.remove_orphans, Some(project)), &self.options).await
     }
 }
 
@@ -49,5 +55,20 @@ impl ProjectOptions {
             Some(name) => Ok(checked(name)?.to_owned()),
             None => Source::open(&self.files, options)?.name(cx),
         }
+    }
+
+    /// The volumes that the project's files declare as external, if there are any files.
+    pub fn external_volumes(
+        &self,
+        cx: &mut Context,
+        options: &FileOptions,
+        name: &str,
+    ) -> Result<Vec<String>> {
+        let mut source = match Source::open(&self.files, options) {
+            Err(_) if self.files.is_empty() => return Ok(Vec::new()),
+            opened => opened?,
+        };
+        let external = source.declared(cx, name)?.external.into_iter();
+        Ok(external.filter(|(kind, _)| *kind == "volume").map(|(_, name)| name).collect())
     }
 }

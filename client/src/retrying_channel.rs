@@ -27,7 +27,8 @@ const ATTEMPT: Duration = Duration::from_millis(100);
 /// The service whose calls are repeated: each is a single message.
 const NAMED: &str = "/rswarm.v1.Control/";
 /// The calls of that service that are answered by a stream.
-const STREAMS: [&str; 2] = ["/rswarm.v1.Control/WatchService", "/rswarm.v1.Control/Logs"];
+const STREAMS: [&str; 3] =
+    ["/rswarm.v1.Control/ExportVolume", "/rswarm.v1.Control/WatchService", "/rswarm.v1.Control/Logs"];
 
 /// The age of the oldest answer, if answers may be old.
 pub type Ages = Arc<Mutex<Option<Age>>>;

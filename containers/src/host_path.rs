@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 pub(crate) use mount_table::MountTable;
+pub use mount_table::shared_mounts;
 use tokio::sync::{Semaphore, oneshot};
 
 /// The most threads that one file system can block.

@@ -73,10 +73,26 @@ pub fn between(before: &State, after: &State) -> AffectedNodes {
     }
     for change in before.service_map().diff(after.service_map()) {
         match sides(change) {
-            (Some(old), Some(new)) if old.spec.depends_on.keys().eq(new.spec.depends_on.keys()) => {}
+            (Some(old), Some(new))
+                if old.spec.depends_on.keys().eq(new.spec.depends_on.keys())
+                    && old.declaration == new.declaration
+                    && (old.spec.mode == new.spec.mode || new.spec.task.mounts().next().is_none()) => {}
             (Some(old), _) => nodes.extend(after.tasks_of(old.id).filter_map(|task| task.node)),
             (None, _) => {}
         }
+    }
+    for change in before.volume_report_map().diff(after.volume_report_map()) {
+        let (old, new) = sides(change);
+        nodes.extend(old.or(new).map(|report| report.node));
+    }
+    // Any node may have a copy or a reader of a volume, and volumes change rarely.
+    if before.volume_map().diff(after.volume_map()).next().is_some() {
+        return AffectedNodes::Everyone;
+    }
+    let moves =
+        after.cluster_volumes().filter_map(|volume| Some([volume.home?, volume.transfer.as_ref()?.target]));
+    if !before.shares_nodes_with(after) || !before.service_map().ptr_eq(after.service_map()) {
+        nodes.extend(moves.flatten());
     }
     // Nodes pull images with credentials, and their gateways have certificates.
     let of_nodes = |state: &State| {

@@ -50,7 +50,13 @@ mod tests {
         let (source, target, propagation) = (socket.clone(), socket, Propagation::default());
         let mut spec = with_task(spec("tool", 1), |task| {
             task.containers[0].image = image.to_owned();
-            task.containers[0].mounts.push(Mount::Bind { source, target, read_only, propagation });
+            task.containers[0].mounts.push(Mount::Bind {
+                source,
+                target,
+                read_only,
+                propagation,
+                scope: Default::default(),
+            });
         });
         spec.labels.extend(role.map(|role| (API_LABEL.to_owned(), role.to_owned())));
         let mut testbed = Testbed::new();

@@ -1,6 +1,10 @@
 //! A node's assignment: its tasks, and the networks that they join. It is sent in full when a session opens
 //! and as differences after that; an unchanged assignment is not sent at all.
 
+mod volumes;
+
+pub use volumes::TaskStorage;
+
 use crate::http::has_gateway;
 use crate::ids::{NetworkId, NodeId, PayloadId, ServiceId, TaskId};
 use crate::images;
@@ -8,6 +12,8 @@ use crate::model::{
     Claims, ContentKind, Desired, GatewaySettings, Health, Network, Observed, Slot, Task, TaskSpec,
 };
 use crate::state::State;
+use crate::template::Placeholders;
+use crate::volume_copies::AssignedVolume;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -27,6 +33,8 @@ pub struct Assignment {
     pub certificates: BTreeSet<PayloadId>,
     /// The settings of the node's gateway.
     pub gateway: GatewaySettings,
+    /// The volumes that the node has, receives, or is asked to mount, by name.
+    pub volumes: BTreeMap<String, AssignedVolume>,
 }
 
 /// A task, as far as its node needs to know it.
@@ -53,6 +61,14 @@ pub struct AssignedTask {
     pub credential: Option<PayloadId>,
     /// The names of the services that the task's service depends on, for the order of a [shutdown](crate::shutdown).
     pub depends_on: Vec<String>,
+    pub storage: TaskStorage,
+}
+
+impl<'a> Placeholders<'a> {
+    /// The values for `task` on the node `node_id`, whose host name is `hostname`.
+    pub fn new(task: &'a AssignedTask, node_id: &'a str, hostname: &'a str) -> Self {
+        Self::with((task.service, &task.service_name), (task.slot, task.id), (node_id, hostname))
+    }
 }
 
 impl AssignedTask {
@@ -76,6 +92,7 @@ impl AssignedTask {
             claims: task.claims.clone(),
             credential,
             depends_on: dependencies(state, task).cloned().collect(),
+            storage: TaskStorage::of(state, task),
         }
     }
 
@@ -92,6 +109,7 @@ impl AssignedTask {
             && (addresses, claims) == (&task.addresses, &task.claims)
             && *credential == its_credential
             && self.depends_on.iter().eq(dependencies(state, task))
+            && self.storage == TaskStorage::of(state, task)
     }
 
     /// The environment variables that tell a container its generic resources: the kind in capitals, with the
@@ -131,6 +149,8 @@ pub struct Difference {
     pub certificates: Vec<PayloadId>,
     pub removed_certificates: Vec<PayloadId>,
     pub gateway: Option<GatewaySettings>,
+    pub volumes: Vec<AssignedVolume>,
+    pub removed_volumes: Vec<String>,
 }
 
 /// The assignment of `node`.
@@ -157,7 +177,11 @@ impl Assignment {
         };
         let certificates = certificates(state, node);
         let of_tasks = tasks.iter().filter(|task| task.is_live()).flat_map(needed);
-        let payloads: BTreeSet<PayloadId> = of_tasks.chain(certificates.iter().copied()).collect();
+        let volumes = volumes::of(state, node, |image| credentials.get(images::registry(image)).copied());
+        let moves = volumes.values().filter_map(|volume| volume.transfer.as_ref());
+        let of_moves = moves.flat_map(|transfer| &transfer.images).filter_map(|image| image.credential);
+        let payloads: BTreeSet<PayloadId> =
+            of_tasks.chain(certificates.iter().copied()).chain(of_moves).collect();
 
         let is_news = |task: &&&Arc<Task>| {
             !self
@@ -182,6 +206,16 @@ impl Assignment {
             certificates: certificates.difference(&self.certificates).copied().collect(),
             removed_certificates: self.certificates.difference(&certificates).copied().collect(),
             gateway: gateway_settings(state).filter(|settings| **settings != self.gateway).cloned(),
+            removed_volumes: self
+                .volumes
+                .keys()
+                .filter(|name| !volumes.contains_key(*name))
+                .cloned()
+                .collect(),
+            volumes: volumes
+                .into_values()
+                .filter(|volume| self.volumes.get(&volume.name) != Some(volume))
+                .collect(),
         };
         self.follow(difference.clone());
         difference
@@ -206,6 +240,10 @@ impl Assignment {
         if let Some(gateway) = difference.gateway {
             self.gateway = gateway;
         }
+        for name in difference.removed_volumes {
+            self.volumes.remove(&name);
+        }
+        self.volumes.extend(difference.volumes.into_iter().map(|volume| (volume.name.clone(), volume)));
         self.tasks.extend(difference.tasks.into_iter().map(|task| (task.id, task)));
         self.networks.extend(difference.networks.into_iter().map(|network| (network.id, network)));
     }

@@ -7,7 +7,9 @@ use crate::plan::{Hold, Memory, Plan, PlanBuilder};
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 use crate::unchanged::UnchangedServices;
-use crate::{allocator, authority, gateways, level, orchestrator, payloads, reaper, rebalance, scheduler};
+use crate::{
+    allocator, authority, gateways, level, orchestrator, payloads, reaper, rebalance, scheduler, volumes,
+};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -85,6 +87,7 @@ impl ControlLoop {
         authority::step(builder);
         reaper::end(builder);
         rebalance::step(builder);
+        volumes::step(builder);
         orchestrator::start(builder);
         self.unchanged.invalidate(builder.state(), builder.now);
         *builder.memory.of() = self.budget(builder);
@@ -162,8 +165,13 @@ fn raise_level(builder: &mut PlanBuilder) {
 pub(crate) fn place(builder: &mut PlanBuilder) {
     loop {
         allocator::allocate(builder);
+        // A task that waits may be the reason to give up a volume's home, or to move it.
+        while builder.state().unplaced().next().is_some() && settle_volumes(builder) {
+            allocator::allocate(builder);
+        }
         scheduler::schedule(builder);
         let before = builder.len();
+        settle_volumes(builder);
         let mut again = orchestrator::unblock(builder);
         // Slots without a place may allow other slots of their service to continue.
         again.extend(orchestrator::waiting(builder.state()));
@@ -172,6 +180,13 @@ pub(crate) fn place(builder: &mut PlanBuilder) {
             break;
         }
     }
+}
+
+/// Updates the volumes, and the services that this affects. Returns whether anything has changed.
+fn settle_volumes(builder: &mut PlanBuilder) -> bool {
+    let before = builder.len();
+    volumes::step(builder).into_iter().for_each(|service| orchestrator::reconcile(builder, service));
+    builder.len() != before
 }
 
 /// The decisions to wait that the next turn would make.

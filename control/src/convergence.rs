@@ -168,6 +168,7 @@ pub fn progress(state: &State, service: ServiceId) -> Option<Progress> {
     let count = |slots: BTreeSet<Slot>| u32::try_from(slots.len()).unwrap_or(u32::MAX);
     (progress.running, progress.current) = (count(running), count(current));
     let slots = slots(state, service.id);
+    let moved = slots.values().find_map(|tasks| orchestrator::moving(state, service, tasks.first()?));
     let given_up = slots.values().find(|tasks| is_given_up(service, tasks)).and_then(|tasks| tasks.last());
     let paused = service.update_status.as_ref().filter(|status| status.state.is_paused());
     let updating = service.update_status.as_ref().is_some_and(|status| status.state.is_moving());
@@ -205,6 +206,7 @@ pub fn progress(state: &State, service: ServiceId) -> Option<Progress> {
     } else if progress.verdict != Verdict::Settled {
         let task = culprit.or(waiting).or(given_up).or_else(failing);
         progress.trouble = task.map(|task| trouble(task));
+        progress.held = moved.map(|volume| format!("waits for {} to move", volume.describe()));
     }
     Some(progress)
 }

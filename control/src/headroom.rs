@@ -83,11 +83,11 @@ fn within(state: &State, now: Timestamp, mut work: usize) -> Headroom {
 
 /// Whether another node takes over the task if its node is lost.
 fn moves(state: &State, task: &Task) -> bool {
-    let waits = |service: &crate::model::Service| service.spec.task.node_loss() == OnNodeLoss::Wait;
     task.is_live()
         && task.is_wanted()
         && task.slot.node().is_none()
-        && state.service(task.service).is_some_and(|service| !waits(service))
+        && state.service(task.service).is_some()
+        && state.node_loss(task) != OnNodeLoss::Wait
 }
 
 /// The share of a node that these tasks reserve, in millionths: of processors or memory, whichever is higher.
@@ -111,8 +111,7 @@ fn without(
     let (id, was, status) = (node.id, node.status, NodeStatus::Down);
     builder.propose(Change::SetNodeStatus { node: id, was, status, message: String::new() });
     let ends = |task: &&Arc<Task>| {
-        let policy = state.service(task.service).map(|service| service.spec.task.node_loss());
-        policy.is_some_and(|policy| policy != OnNodeLoss::Replace)
+        state.service(task.service).is_some() && state.node_loss(task) != OnNodeLoss::Replace
     };
     for task in tasks.iter().filter(ends) {
         let (observed, message) = (Observed::Orphaned, String::new());

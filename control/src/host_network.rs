@@ -177,6 +177,7 @@ mod tests {
                 services: vec![service],
                 contents: Vec::new(),
                 prune: true,
+                compose: None,
             };
             assert_eq!(testbed.words(&Request::ApplySet(set)), "done");
             let task = &named(&testbed, "agent").spec.task;

@@ -75,6 +75,8 @@ pub const SHUTDOWN: u32 = 7;
 pub const CONDITIONS: u32 = 7;
 /// The level from which the address pools can be changed, and the default network replaced.
 pub const ADDRESS_POOLS: u32 = 7;
+/// The level from which [volumes](crate::volumes) are objects with a home and a generation.
+pub const VOLUME_OBJECTS: u32 = 7;
 
 /// The level from which a daemon supports everything in a task's spec. An older one would silently ignore
 /// some of it.

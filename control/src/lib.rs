@@ -85,6 +85,8 @@ pub mod template;
 mod testing;
 pub mod time;
 mod unchanged;
+pub mod volume_copies;
+mod volume_use;
 pub mod volumes;
 pub mod worker;
 pub mod writers;

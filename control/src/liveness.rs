@@ -461,8 +461,9 @@ mod tests {
             testbed.tick();
             testbed.state.node(node).expect("a member").status
         };
-        assert_eq!(status_after(DOWN_AFTER * 2), NodeStatus::Suspect);
-        assert_eq!(status_after(RESTART_TIMEOUT - DOWN_AFTER * 2), NodeStatus::Down);
+        assert_eq!(status_after(DOWN_AFTER / 2), NodeStatus::Suspect);
+        assert_eq!(status_after(RESTART_TIMEOUT / 2), NodeStatus::Suspect);
+        assert_eq!(status_after(RESTART_TIMEOUT / 2), NodeStatus::Down);
     }
 
     #[test]

@@ -60,6 +60,17 @@ pub fn find_running_task(state: &State, text: &str) -> Result<Arc<Task>, Refused
     find_task_that(state, text, |task| task.observed == Observed::Running)
 }
 
+/// As [`find_running_task`], but also prefers an exited task, which has files, to one that has not started.
+pub fn find_started_task(state: &State, text: &str) -> Result<Arc<Task>, Refused> {
+    let running = find_running_task(state, text)?;
+    match running.observed {
+        Observed::Starting | Observed::Running => Ok(running),
+        _ => find_task_that(state, text, |task| {
+            task.status.running_at.is_some() || task.status.exit_code.is_some()
+        }),
+    }
+}
+
 /// Among the tasks with this name, prefers one that `fits`, then a live one, then the youngest.
 fn find_task_that(state: &State, text: &str, fits: fn(&Task) -> bool) -> Result<Arc<Task>, Refused> {
     let named = state.tasks().filter(|task| task.name() == text);

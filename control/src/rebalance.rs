@@ -36,11 +36,11 @@ pub(crate) fn admit(
         ));
     }
     let services: Vec<Arc<Service>> = match names {
-        [] => state.services().filter(|service| obstacle(service).is_none()).cloned().collect(),
+        [] => state.services().filter(|service| obstacle(state, service).is_none()).cloned().collect(),
         names => {
             let found: Result<Vec<_>, Refused> = names.iter().map(|name| find_service(state, name)).collect();
             let found = found?;
-            if let Some((service, why)) = found.iter().find_map(|s| obstacle(s).map(|why| (s, why))) {
+            if let Some((service, why)) = found.iter().find_map(|s| obstacle(state, s).map(|why| (s, why))) {
                 let name = &service.spec.name;
                 return Err(Refused::FailedPrecondition(format!(
                     "service {name} cannot be rebalanced: {why}"
@@ -66,9 +66,13 @@ pub(crate) fn admit(
 }
 
 /// The reason why a service's tasks cannot be moved.
-fn obstacle(service: &Service) -> Option<String> {
+fn obstacle(state: &State, service: &Service) -> Option<String> {
+    let is_pinned = || {
+        !state.volume_map().is_empty()
+            && state.tasks_of(service.id).any(|task| crate::volume_use::is_pinned(state, task))
+    };
     match service.spec.mode {
-        Mode::Replicated { .. } if service.spec.task.volumes().next().is_some() => {
+        Mode::Replicated { .. } if service.spec.task.volumes().next().is_some() || is_pinned() => {
             Some("its tasks keep data in volumes of their nodes".into())
         }
         Mode::Replicated { .. } => None,
@@ -268,7 +272,8 @@ fn on_return(builder: &mut PlanBuilder) {
     settings.rebalance_since = Some(*seen);
     builder.propose(Change::SetSettings { version: cluster.meta.version, settings });
     let mut node_set = NodeSet::new(builder.state(), builder.now, None);
-    let may = |service: &&Arc<Service>| obstacle(service).is_none() && service.rebalance.is_none();
+    let may =
+        |service: &&Arc<Service>| obstacle(builder.state(), service).is_none() && service.rebalance.is_none();
     for service in builder.state().services().filter(may).cloned().collect::<Vec<_>>() {
         if next(&mut node_set, builder.state(), &service, 1).is_empty() {
             continue;

@@ -2,11 +2,12 @@
 
 use crate::ids::ServiceId;
 use crate::state::State;
-use crate::{api_programs, conditions, host_network, nowhere, writers};
+use crate::{api_programs, conditions, host_network, nowhere, volumes, writers};
 
 /// All warnings about a service as it is now.
 pub fn service_warnings(state: &State, service: ServiceId) -> Vec<String> {
     let mut warnings = writers::warnings(state, service);
+    warnings.extend(volumes::warnings(state, service));
     warnings.extend(nowhere::reasons(state, service));
     warnings.extend(host_network::warning(state, service));
     warnings.extend(api_programs::warning(state, service));

@@ -1,8 +1,7 @@
 //! Placeholders in a service's spec that depend on the task and its node: `{{.Task.Slot}}` and others.
 
-use crate::assignment::AssignedTask;
 use crate::ids::{ServiceId, TaskId};
-use crate::model::{Slot, Task};
+use crate::model::{Service, Slot, Task};
 
 /// Whether `text` has a different value for each of a service's tasks.
 pub(crate) fn is_per_task(text: &str) -> bool {
@@ -21,10 +20,18 @@ pub struct Placeholders<'a> {
 }
 
 impl<'a> Placeholders<'a> {
-    /// The values for `task` on the node `node_id`, whose host name is `hostname`.
-    pub fn new(task: &'a AssignedTask, node_id: &'a str, hostname: &'a str) -> Self {
-        let AssignedTask { id, service, service_name, slot, .. } = task;
-        Self { service: *service, service_name, slot: *slot, task: *id, node_id, hostname }
+    /// The values for a task on the node `node_id`, whose host name is `hostname`.
+    pub(crate) fn with(
+        (service, service_name): (ServiceId, &'a str),
+        (slot, task): (Slot, TaskId),
+        (node_id, hostname): (&'a str, &'a str),
+    ) -> Self {
+        Self { service, service_name, slot, task, node_id, hostname }
+    }
+
+    /// The values for any task of a slot, on any node.
+    pub(crate) fn of_slot(service: &'a Service, slot: Slot) -> Self {
+        Self::with((service.id, &service.spec.name), (slot, TaskId(0)), ("", ""))
     }
 
     /// The values for a task without a node, as if it were placed on this one.
@@ -78,18 +85,11 @@ impl<'a> Placeholders<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Desired, TaskSpec};
-    use std::sync::Arc;
 
     #[test]
     #[rustfmt::skip]
     fn known_placeholders_are_filled_and_others_left_alone() {
-        let task = AssignedTask {
-            id: TaskId(7), service: ServiceId(8), service_name: "web".into(), slot: Slot::Replica(3),
-            spec: Arc::new(TaskSpec::default()), desired: Desired::Running, ended: false, started: false, unhealthy: false,
-            addresses: Vec::new(), claims: Default::default(), credential: None, depends_on: Vec::new(),
-        };
-        let words = Placeholders::new(&task, "0n1", "n1");
+        let words = Placeholders::with((ServiceId(8), "web"), (Slot::Replica(3), TaskId(7)), ("0n1", "n1"));
         for (text, filled) in [
             ("plain",                                "plain"),
             ("{{.Service.Name}}-{{.Task.Slot}}",     "web-3"),
@@ -100,6 +100,6 @@ mod tests {
         ] {
             assert_eq!(words.fill(text), filled);
         }
-        assert_eq!(words.fill("{{.Task.Name}}"), format!("web.3.{}", task.id));
+        assert_eq!(words.fill("{{.Task.Name}}"), format!("web.3.{}", TaskId(7)));
     }
 }

@@ -5,7 +5,7 @@
 //! do either. States share unchanged parts, so comparing pointers is enough.
 
 use crate::ids::{NodeId, ServiceId};
-use crate::model::{Cluster, Mode, Node, Service};
+use crate::model::{Cluster, Mode, Node, Service, Volume};
 use crate::state::State;
 use crate::state::TaskMap;
 use crate::time::Timestamp;
@@ -20,6 +20,7 @@ pub(crate) struct UnchangedServices {
     now: Timestamp,
     cluster: Option<Arc<Cluster>>,
     nodes: OrdMap<NodeId, Arc<Node>>,
+    volumes: OrdMap<String, Arc<Volume>>,
     /// All services of the last turn.
     listed: OrdMap<ServiceId, Arc<Service>>,
     services: BTreeMap<ServiceId, CheckedService>,
@@ -38,7 +39,7 @@ impl UnchangedServices {
     /// changed. Removed services are forgotten as well.
     pub(crate) fn invalidate(&mut self, state: &State, now: Timestamp) {
         let same_cluster = same(self.cluster.as_ref(), state.cluster());
-        if !same_cluster || now < self.now {
+        if !same_cluster || now < self.now || !self.volumes.ptr_eq(state.volume_map()) {
             self.services.clear();
         }
         for change in self.nodes.diff(state.node_map()) {
@@ -65,6 +66,7 @@ impl UnchangedServices {
         self.now = now;
         self.cluster = state.cluster().cloned();
         self.nodes = state.node_map().clone();
+        self.volumes = state.volume_map().clone();
         self.listed = state.service_map().clone();
     }
 

@@ -234,7 +234,7 @@ impl Worker {
                 continue;
             }
             let before = effects.list.len();
-            step(self.node, self.lease, assigned, &mut self.held, task, &mut effects);
+            step(self.node, self.lease, &assignment.tasks, &mut self.held, task, &mut effects);
             // The managers do not know yet that the task has ended; an earlier report may have been lost.
             let Some(held) = self.held.get_mut(&task) else { continue };
             let unheard = assigned.is_some_and(|assigned| !assigned.ended) && held.observed.is_terminal();
@@ -261,7 +261,7 @@ impl Worker {
                 effects.push(Action::Report(held.report(task, self.node)));
             }
         }
-        if let Some(assigned) = assigned {
+        if let Some(assigned) = &self.assigned {
             step(self.node, self.lease, assigned, &mut self.held, task, &mut effects);
         }
         let has_ended = self.held.get(&task).is_none_or(|held| held.observed.is_terminal());
@@ -289,7 +289,7 @@ impl Worker {
         };
         let mut effects = Effects { generation: &mut self.generation, list: Vec::new() };
         for task in assigned.values().filter(|task| task.spec.is_fenced()) {
-            step(self.node, self.lease, Some(task), &mut self.held, task.id, &mut effects);
+            step(self.node, self.lease, assigned, &mut self.held, task.id, &mut effects);
         }
         effects.list
     }
@@ -361,13 +361,14 @@ impl Effects<'_> {
 fn step(
     node: NodeId,
     lease: Lease,
-    assigned: Option<&AssignedTask>,
+    tasks: &BTreeMap<TaskId, AssignedTask>,
     held: &mut BTreeMap<TaskId, LocalTask>,
     id: TaskId,
     effects: &mut Effects<'_>,
 ) {
+    let assigned = tasks.get(&id);
     let wanted = assigned.filter(|task| task.is_wanted());
-    let waits = wanted.is_some_and(|task| volume_exclusion::must_wait(task, held));
+    let waits = wanted.is_some_and(|task| volume_exclusion::must_wait(task, tasks, held));
     let Some(this) = held.get_mut(&id) else {
         let Some(assigned) = assigned.filter(|task| !task.ended) else { return };
         let mut new = LocalTask { place: Some(volume_exclusion::SlotSpec::of(assigned)), ..LocalTask::new() };

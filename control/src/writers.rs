@@ -57,11 +57,6 @@ fn volumes(spec: &TaskSpec) -> impl Iterator<Item = Volume<'_>> {
     })
 }
 
-/// Whether a task may write to a volume on its node.
-pub(crate) fn writes(spec: &TaskSpec) -> bool {
-    volumes(spec).next().is_some()
-}
-
 /// Whether two tasks of one slot may write to the same volume if they run on the same node.
 pub(crate) fn collide(one: &TaskSpec, other: &TaskSpec) -> bool {
     volumes(one).any(|mine| volumes(other).any(|its| mine.may_be(&its)))
@@ -81,7 +76,13 @@ pub fn warnings(state: &State, service: ServiceId) -> Vec<String> {
                 service.spec.name
             ));
         }
-        let others = state.services().filter(|other| other.id != service.id && is_at_work(state, other));
+        // The services of a stack that name one volume are meant to share it.
+        let owner =
+            |service: &Service| service.declaration.as_ref().map(|declaration| declaration.owner.clone());
+        let is_stranger = |other: &Service| owner(service).is_none() || owner(other) != owner(service);
+        let others = state
+            .services()
+            .filter(|other| other.id != service.id && is_stranger(other) && is_at_work(state, other));
         for other in others.filter(|other| volumes(&other.spec.task).any(|its| volume.is(&its))) {
             let by_hand = other.spec.task.containers.iter().any(|container| container.profile.standalone);
             let what = if by_hand { "container" } else { "service" };
@@ -103,16 +104,7 @@ fn is_at_work(state: &State, service: &Service) -> bool {
 
 /// Directories of the node to which a task may write, except those that never contain user data.
 fn directories(spec: &TaskSpec) -> impl Iterator<Item = &str> {
-    const NO_DATA: [&str; 5] = ["/dev", "/proc", "/run", "/sys", "/var/run"];
-    let is_data = |path: &str| {
-        let mut none = NO_DATA.iter().filter_map(|none| path.strip_prefix(none));
-        !none.any(|rest| rest.is_empty() || rest.starts_with('/')) && !path.ends_with(".sock")
-    };
-    let mounts = spec.containers.iter().flat_map(|container| &container.mounts);
-    mounts.filter_map(move |mount| match mount {
-        Mount::Bind { source, read_only: false, .. } if is_data(source) => Some(source.as_str()),
-        Mount::Bind { .. } | Mount::Volume { .. } | Mount::Tmpfs { .. } => None,
-    })
+    spec.mounts().filter_map(Mount::data_path)
 }
 
 #[cfg(test)]
@@ -147,7 +139,13 @@ mod tests {
         let mut bound = spec("own", false, &[]);
         let bind = |source: &str, target: &str| {
             let (source, target) = (source.to_owned(), target.to_owned());
-            Mount::Bind { source, target, read_only: false, propagation: Default::default() }
+            Mount::Bind {
+                source,
+                target,
+                read_only: false,
+                propagation: Default::default(),
+                scope: Default::default(),
+            }
         };
         bound.containers[0].mounts = vec![bind("/srv/pg", "/data"), bind("/var/run/docker.sock", "/docker")];
         let told = asked("bound", 1, bound);
@@ -162,7 +160,14 @@ mod tests {
         let spec = VolumeSpec { options: options.collect(), ..VolumeSpec::default() };
         let (source, target) = (name.to_owned(), "/data".to_owned());
         let mut container = ContainerSpec::new("demo");
-        container.mounts = vec![Mount::Volume { source, target, read_only, no_copy: false, spec }];
+        container.mounts = vec![Mount::Volume {
+            source,
+            target,
+            read_only,
+            no_copy: false,
+            spec,
+            scope: Default::default(),
+        }];
         TaskSpec { containers: vec![container], ..TaskSpec::default() }
     }
 
@@ -183,6 +188,5 @@ mod tests {
             assert_eq!(collide(&other, &data), does, "{other:?}");
         }
         assert!(collide(&spec("a", false, &directory), &spec("b", false, &directory)), "it is one directory");
-        assert!(!writes(&spec("data", true, &[])) && writes(&data));
     }
 }

@@ -89,7 +89,8 @@ pub(crate) async fn update(api: &Api, call: &mut Call, name: &str) -> Result<Rep
 }
 
 pub(crate) async fn remove(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
-    let request = pb::RemoveNodeRequest { node: name.to_owned(), force: call.flag("force") };
+    let request =
+        pb::RemoveNodeRequest { node: name.to_owned(), force: call.flag("force"), keep_volumes: false };
     api.client().await?.control.remove_node(request).await?;
     Ok(Reply::empty(StatusCode::OK))
 }

@@ -131,6 +131,7 @@ pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure>
                 spec: Some((&spec).into()),
                 networks: Vec::new(),
                 author: AUTHOR.to_owned(),
+                abandon_data: false,
             };
             let updated = client.control.update_service(request).await?.into_inner();
             api.unchanged.updated(&before);
@@ -161,6 +162,7 @@ async fn roll_back(client: &mut Client, before: &Service, version: u64) -> Resul
         service: before.id.to_string(),
         to: before.previous.last().map_or(0, |revision| revision.number),
         author: AUTHOR.to_owned(),
+        abandon_data: false,
     };
     Ok(client.control.rollback_service(request).await?.into_inner().warnings)
 }
@@ -252,6 +254,7 @@ mod tests {
             rebalance: None,
             declaration: None,
             held: false,
+            pins_host_paths: false,
         }
     }
 

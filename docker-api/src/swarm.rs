@@ -89,7 +89,11 @@ pub(crate) async fn join(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
 }
 
 pub(crate) async fn leave(api: &Api, call: &Call) -> Result<Reply, Failure> {
-    api.client().await?.local.leave(pb::LeaveRequest { force: call.flag("force") }).await?;
+    api.client()
+        .await?
+        .local
+        .leave(pb::LeaveRequest { force: call.flag("force"), keep_volumes: false })
+        .await?;
     Ok(Reply::empty(StatusCode::OK))
 }
 

@@ -208,6 +208,7 @@ mod tests {
             rebalance: None,
             declaration: None,
             held: false,
+            pins_host_paths: false,
         };
         let filters = Filters::read(r#"{"_up-to-date":{"true":true}}"#, &FILTERS).expect("a filter");
         for (image, desired, counts) in [

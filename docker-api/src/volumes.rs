@@ -57,9 +57,23 @@ pub(crate) async fn prune(api: &Api, call: &mut Call) -> Result<Reply, Failure> 
     let with_named = call.version < (1, 42)
         || filters.values("all").iter().any(|all| matches!(all.as_str(), "1" | "true"));
     let mut client = api.client().await?;
+    let needed = match client.control.list_cluster_volumes(pb::ListClusterVolumesRequest {}).await {
+        Ok(listed) => listed.into_inner().volumes,
+        // The node is in no cluster, or its managers are too old to know.
+        Err(status)
+            if matches!(
+                status.code(),
+                Code::FailedPrecondition | Code::Unimplemented | Code::PermissionDenied
+            ) =>
+        {
+            Vec::new()
+        }
+        Err(status) => return Err(status.into()),
+    };
     let mut removed = Vec::new();
     for volume in all(&mut client).await? {
-        let is_unwanted = volume.users.is_empty() && (with_named || is_made_up(&volume.name));
+        let is_needed = needed.iter().any(|listed| listed.name == volume.name && !listed.services.is_empty());
+        let is_unwanted = volume.users.is_empty() && !is_needed && (with_named || is_made_up(&volume.name));
         if !is_unwanted || !filters.labels("label", &volume.labels) {
             continue;
         }

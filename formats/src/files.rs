@@ -13,8 +13,21 @@ pub struct Files {
     pub contents: BTreeMap<String, Vec<u8>>,
     /// Files that could not be read, with the reasons.
     pub missing: BTreeMap<String, String>,
+    /// The permission bits of the files that were read from a disk.
+    pub modes: BTreeMap<String, u32>,
+    /// Those of the missing files that are directories, or that do not exist and may become one.
+    pub directories: BTreeMap<String, Directory>,
     /// The values of variables that the files may use.
     pub variables: BTreeMap<String, String>,
+}
+
+/// The state of a directory that a bind mount names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Directory {
+    /// It is empty or absent.
+    Empty,
+    /// It has files.
+    Filled,
 }
 
 /// The result of reading files that may refer to others.
@@ -40,6 +53,8 @@ pub struct Declared {
     pub contents: Vec<ContentDraft>,
     /// The objects of the cluster that the services use and the files do not declare: kinds with names.
     pub external: BTreeSet<(&'static str, String)>,
+    /// The host paths that Compose would create if they were missing.
+    pub create_paths: BTreeSet<String>,
     /// The outcome for each part of the files.
     pub remarks: Vec<Remark>,
 }

@@ -26,7 +26,7 @@ const INDEX: &str = "rswarm-stale-index";
 const UNHEARD_MS: &str = "rswarm-stale-unheard-ms";
 
 /// Calls that only read the state. Every manager answers them.
-const READS: [&str; 7] = [
+const READS: [&str; 8] = [
     "/rswarm.v1.Control/GetCluster",
     "/rswarm.v1.Control/ListNodes",
     "/rswarm.v1.Control/ListServices",
@@ -34,6 +34,7 @@ const READS: [&str; 7] = [
     "/rswarm.v1.Control/ListNetworks",
     "/rswarm.v1.Control/ListContents",
     "/rswarm.v1.Control/ListSets",
+    "/rswarm.v1.Control/ListClusterVolumes",
 ];
 
 /// Whether the call with this path only reads the state.

@@ -38,6 +38,13 @@ fn of_message(path: &str, message: &[u8]) -> Option<u32> {
             let request = pb::RemoveServiceRequest::decode(message).ok()?;
             return request.stop_grace_ns.map(|_| level::SHORTER_STOP);
         }
+        "/rswarm.v1.Control/RemoveNode" => {
+            return pb::RemoveNodeRequest::decode(message)
+                .ok()?
+                .keep_volumes
+                .then_some(level::VOLUME_OBJECTS);
+        }
+        "/rswarm.v1.Control/ApplySet" => What::ApplySet(pb::DeclaredSet::decode(message).ok()?),
         "/rswarm.v1.Control/UpdateCluster" => {
             return pb::UpdateClusterRequest::decode(message)
                 .ok()?
@@ -58,6 +65,14 @@ fn of_message(path: &str, message: &[u8]) -> Option<u32> {
     let spec = match what {
         What::CreateService(create) => create.spec?,
         What::UpdateService(update) => update.spec?,
+        What::ApplySet(set) => {
+            let specs =
+                set.services.into_iter().filter_map(|service| ServiceSpec::try_from(service.spec?).ok());
+            let renews = set.compose.is_some_and(|project| project.anonymous_generation != 0);
+            let needed =
+                specs.map(|spec| level::of_spec(&spec)).chain(renews.then_some(level::VOLUME_OBJECTS));
+            return needed.max().filter(|needed| *needed > level::DECLARATIONS);
+        }
         // Daemons that do not know one of the others refuse it.
         _ => return None,
     };

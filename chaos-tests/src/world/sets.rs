@@ -34,6 +34,7 @@ impl World {
             networks: vec![NetworkSpec::new(network)],
             origin: format!("commit {}", self.fresh()),
             prune: self.rng.percent(70),
+            compose: None,
         };
         let owner = set.owner.clone();
         let request = match self.rng.below(10) {

@@ -2,6 +2,7 @@
 
 use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
+use std::io::IsTerminal as _;
 
 /// Remove nodes that are down or have left
 #[derive(Debug, clap::Args)]
@@ -9,18 +10,30 @@ pub struct Rm {
     /// Ids, beginnings of ids, or host names
     #[arg(required = true, value_name = "NODE")]
     nodes: Vec<String>,
-    /// Remove nodes even if they are up
+    /// Remove nodes even if they are up, or have volumes that services need
     #[arg(short, long)]
     force: bool,
+    /// With --force, let services wait for the node's volumes instead of starting with empty ones
+    #[arg(long, requires = "force")]
+    keep_volumes: bool,
 }
 
 impl Rm {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
         cx.each(&self.nodes, async |cx, node| {
-            let request = pb::RemoveNodeRequest { node: client.node(node).await?, force: self.force };
+            if self.force && !self.keep_volumes && std::io::stdin().is_terminal() {
+                let (nodes, listed) = super::all(&mut client).await?;
+                let id = super::find(&nodes, &listed.self_id, node)?.id.to_string();
+                anyhow::ensure!(
+                    crate::volume::cluster::confirms_abandoning(cx, &id).await?,
+                    "`{node}` was not removed"
+                );
+            }
+            let (force, keep_volumes) = (self.force, self.keep_volumes);
+            let request = pb::RemoveNodeRequest { node: client.node(node).await?, force, keep_volumes };
             let removed = client.control.remove_node(request).await;
-            removed.answered().with_context(|| format!("cannot remove `{node}`"))?;
+            cx.warn(&removed.answered().with_context(|| format!("cannot remove `{node}`"))?.warnings)?;
             Ok(writeln!(cx.out, "{node}")?)
         })
         .await

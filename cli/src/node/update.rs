@@ -2,7 +2,8 @@
 
 use super::{AvailabilityArg, RoleArg};
 use crate::service::dry_run::{self, DryRun};
-use crate::{Answered, Client, Context, pb};
+use crate::volume::relocate::empty_node;
+use crate::{Answered, Client, Context, Failure, pb};
 use anyhow::{Context as _, Result};
 use rswarm_control::model::{HTTP_LABEL, Node, Taint, Toleration};
 use rswarm_formats::short;
@@ -20,6 +21,9 @@ pub struct Update {
     /// Whether the node may be given tasks
     #[arg(long, value_enum)]
     availability: Option<AvailabilityArg>,
+    /// With `--availability drain`, first move the node's volumes and their services to other nodes
+    #[arg(long, requires = "availability", conflicts_with = "dry_run")]
+    move_volumes: bool,
     /// Role of the node
     #[arg(long, value_enum)]
     role: Option<RoleArg>,
@@ -71,9 +75,23 @@ impl Update {
             return self.dry.rehearse(cx, &mut client, What::UpdateNode(request)).await.with_context(what);
         }
         let drains = self.availability == Some(AvailabilityArg::Drain);
+        let mut emptied = None;
+        if self.move_volumes {
+            anyhow::ensure!(drains, Failure::usage("--move-volumes needs `--availability drain`"));
+            let (nodes, listed) = super::all(&mut client).await?;
+            let id = emptied.insert(super::find(&nodes, &listed.self_id, &self.node)?.id.to_string());
+            // Before the drain, so that tasks keep running while their data is copied.
+            empty_node(cx, &mut client, id)
+                .await
+                .with_context(|| format!("`{}` was not drained", self.node))?;
+        }
         let taken_down = if drains { taken_down(&mut client, &request).await } else { String::new() };
         let updated = client.control.update_node(request).await;
         updated.answered().with_context(|| format!("cannot update `{}`", self.node))?;
+        if let Some(id) = emptied {
+            // A new volume may have been placed there meanwhile.
+            empty_node(cx, &mut client, &id).await?;
+        }
         writeln!(cx.out, "{}", self.node)?;
         cx.out.flush()?;
         write!(cx.err, "{taken_down}")?;

@@ -191,14 +191,14 @@ fn restart(out: &mut String, service: &Service) -> std::fmt::Result {
 
 fn mount(mount: &Mount) -> String {
     match mount {
-        Mount::Bind { source, target, read_only, propagation } => {
+        Mount::Bind { source, target, read_only, propagation, .. } => {
             let spreads = match propagation {
                 Propagation::Private => String::new(),
                 other => format!(" ({})", other.name()),
             };
             format!("{source} at {target}{}{spreads}", if *read_only { " (read-only)" } else { "" })
         }
-        Mount::Volume { source, target, read_only, no_copy: _, spec } => {
+        Mount::Volume { source, target, read_only, no_copy: _, spec, .. } => {
             let device = spec.options.get("device").map(|device| format!(" on {device}")).unwrap_or_default();
             let name = if source.is_empty() { "(anonymous)" } else { source.as_str() };
             format!("volume {name}{device} at {target}{}", if *read_only { " (read-only)" } else { "" })

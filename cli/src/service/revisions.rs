@@ -28,6 +28,9 @@ pub struct Rollback {
     /// Revision to go back to, as shown by `service history` [default: the last one before the present]
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     to: Option<u64>,
+    /// Let tasks start without a host path or a device that their constraints then leave behind
+    #[arg(long)]
+    abandon_data: bool,
     #[command(flatten)]
     dry: DryRun,
     #[command(flatten)]
@@ -103,7 +106,7 @@ fn render(service: &Service, now_ms: u64, options: &Options) -> Result<String> {
 
 impl Rollback {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        roll_back(cx, &self.service, self.to, &self.dry, &self.wait).await
+        roll_back(cx, &self.service, self.to, self.abandon_data, &self.dry, &self.wait).await
     }
 }
 
@@ -112,6 +115,7 @@ pub async fn roll_back(
     cx: &mut Context,
     name: &str,
     to: Option<u64>,
+    abandon_data: bool,
     dry: &DryRun,
     wait: &wait::Options,
 ) -> Result<()> {
@@ -120,6 +124,7 @@ pub async fn roll_back(
         service: name.to_owned(),
         to: to.unwrap_or_default(),
         author: crate::author(),
+        abandon_data,
     };
     if dry.is_asked() {
         let what = || format!("cannot roll back `{name}`");
@@ -127,6 +132,7 @@ pub async fn roll_back(
     }
     let answer = client.control.rollback_service(request).await.answered();
     let answer = answer.with_context(|| format!("cannot roll back `{name}`"))?;
+    cx.warn(&answer.warnings)?;
     writeln!(cx.out, "{name}")?;
     cx.out.flush()?;
     wait::revised(cx, &mut client, name, &answer, wait).await

@@ -52,6 +52,9 @@ pub struct Update {
     /// Remove a constraint
     #[arg(long, value_name = "KEY==VALUE")]
     constraint_rm: Vec<Constraint>,
+    /// Let tasks start without a host path or a device that their constraints then leave behind
+    #[arg(long)]
+    abandon_data: bool,
     #[command(flatten)]
     rules: Changes,
     #[command(flatten)]
@@ -108,8 +111,9 @@ pub struct Update {
 impl Update {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let (name, wait, dry) = (self.service.clone(), self.wait.clone(), self.dry.clone());
+        let abandon_data = self.abandon_data;
         if self.rollback {
-            return super::revisions::roll_back(cx, &name, None, &dry, &wait).await;
+            return super::revisions::roll_back(cx, &name, None, abandon_data, &dry, &wait).await;
         }
         let what = || format!("cannot update `{name}`");
         let registry = self.registry.clone();
@@ -126,12 +130,12 @@ impl Update {
         absent.extend(self.absent(&spec));
         self.apply(&mut spec).with_context(what)?;
         cx.warn(&absent)?;
+        let request = pb::UpdateServiceRequest { abandon_data, ..asked(&service, &spec) };
         if dry.is_asked() {
-            let request = asked(&service, &spec);
             return dry.rehearse(cx, &mut client, What::UpdateService(request)).await.with_context(what);
         }
         registry.share(cx, &mut client, &spec).await?;
-        let updated = send(&mut client, &service, &spec).await.with_context(what)?;
+        let updated = client.control.update_service(request).await.answered().with_context(what)?;
         cx.warn(&updated.warnings)?;
         wait.tell(cx, &updated.images)?;
         writeln!(cx.out, "{name}")?;
@@ -268,6 +272,7 @@ pub fn asked(service: &Service, spec: &ServiceSpec) -> pb::UpdateServiceRequest 
         spec: Some(spec.into()),
         networks: Vec::new(),
         author: crate::author(),
+        abandon_data: false,
     }
 }
 

@@ -26,6 +26,12 @@ pub struct Options {
     timeout: Duration,
 }
 
+impl Default for Options {
+    fn default() -> Self {
+        Self { detach: false, quiet: false, timeout: Duration::from_secs(600) }
+    }
+}
+
 impl Options {
     /// Prints lines about a request unless `--quiet` is given, such as the images to which the names in a service's
     /// spec were resolved.

@@ -6,8 +6,9 @@ use crate::service::dry_run::DryRun;
 use crate::service::registry_flags::share_logins;
 use crate::service::results::finish;
 use crate::service::wait;
-use crate::{Answered, Context};
+use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
+use rswarm_control::model::ComposeProject;
 use rswarm_proto::v1::planned_request::What;
 use std::path::PathBuf;
 
@@ -38,6 +39,9 @@ pub struct DeployOptions {
     /// Store this node's credentials for the images' registries in the cluster, so that every node can pull
     #[arg(long)]
     with_registry_auth: bool,
+    /// Let tasks start without a host path or a device that their new constraints leave behind
+    #[arg(long)]
+    abandon_data: bool,
     #[command(flatten)]
     dry: DryRun,
     #[command(flatten)]
@@ -51,16 +55,17 @@ impl Deploy {
             Some(name) => name,
             None => source.name(cx)?,
         };
-        deploy(cx, source, &name, self.prune, &self.options).await
+        deploy(cx, source, &name, (self.prune, None), &self.options).await
     }
 }
 
-/// Applies the files as the stack `name`, and waits for its services.
+/// Applies the files as the stack `name`, and waits for its services. The `mode` says whether to prune, and whether
+/// to keep data as Compose does.
 pub async fn deploy(
     cx: &mut Context,
     mut source: Source,
     name: &str,
-    prune: bool,
+    mode: (bool, Option<ComposeProject>),
     options: &DeployOptions,
 ) -> Result<()> {
     let declared = source.declared(cx, name)?;
@@ -72,8 +77,8 @@ pub async fn deploy(
     if options.with_registry_auth && !options.dry.is_asked() {
         share_logins(cx, &mut client, declared.services.values().map(|service| &service.spec)).await?;
     }
-    let asked = request(&mut client, name, source.origin(), declared, prune, options.resolve_image).await;
-    let asked = asked.with_context(what)?;
+    let asked = request(&mut client, name, source.origin(), declared, mode, options.resolve_image).await;
+    let asked = pb::DeclaredSet { abandon_data: options.abandon_data, ..asked.with_context(what)? };
     if options.dry.is_asked() {
         return options.dry.rehearse(cx, &mut client, What::ApplySet(asked)).await.with_context(what);
     }

@@ -29,6 +29,9 @@ pub struct Rollback {
     /// Release to go back to, as shown by `stack history` [default: the one before the present]
     #[arg(long, value_name = "RELEASE", value_parser = clap::value_parser!(u64).range(1..))]
     to: Option<u64>,
+    /// Let tasks start without a host path or a device that their constraints then leave behind
+    #[arg(long)]
+    abandon_data: bool,
     #[command(flatten)]
     dry: DryRun,
     #[command(flatten)]
@@ -85,13 +88,14 @@ fn images(owner: &str, release: &pb::Release) -> String {
 
 impl Rollback {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let Self { stack, to, dry, wait } = self;
+        let Self { stack, to, abandon_data, dry, wait } = self;
         let what = || format!("cannot roll back `{stack}`");
         let mut client = cx.client().await?;
         let request = pb::RollbackSetRequest {
             owner: stack.clone(),
             to: to.unwrap_or_default(),
             author: crate::author(),
+            abandon_data,
         };
         if dry.is_asked() {
             return dry.rehearse(cx, &mut client, What::RollbackSet(request)).await.with_context(what);

@@ -1,14 +1,16 @@
 //! From the objects that files declare to one request for all of them.
 
 use crate::content::list;
-use crate::{Client, Failure, pb};
+use crate::{Answered, Client, Failure, pb};
 use anyhow::{Context as _, Result};
 use clap::ValueEnum;
+use pb::list_cluster_volumes_response::Listed;
 use rswarm_control::admission::{ContentSpec, DeclaredService, DeclaredSet};
-use rswarm_control::model::{ContentKind, HOST_NETWORK};
+use rswarm_control::model::{ComposeProject, ContentKind, HOST_NETWORK};
 use rswarm_formats::draft::{ContentDraft, ServiceDraft};
 use rswarm_formats::files::Declared;
 use std::collections::BTreeSet;
+use tonic::Code;
 
 /// The deployments in which the names of images are looked up.
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -28,10 +30,10 @@ pub async fn request(
     owner: &str,
     origin: String,
     declared: Declared,
-    prune: bool,
+    (prune, compose): (bool, Option<ComposeProject>),
     resolve_image: ResolveImage,
 ) -> Result<pb::DeclaredSet> {
-    let Declared { services, networks, contents: drafts, external, .. } = declared;
+    let Declared { services, networks, contents: drafts, external, create_paths, .. } = declared;
     check(client, &external).await?;
     let mut contents = Vec::new();
     for ContentDraft { kind, name, labels, template, bytes } in drafts {
@@ -48,6 +50,7 @@ pub async fn request(
         contents: Vec::new(),
         services: services.into_values().map(service).collect(),
         prune,
+        compose: compose.map(|project| ComposeProject { create_paths, ..project }),
     };
     let resolve_image = match resolve_image {
         ResolveImage::Always => pb::declared_set::ResolveImage::Unspecified,
@@ -71,6 +74,7 @@ async fn check(client: &mut Client, external: &BTreeSet<(&'static str, String)>)
             "network" => client.networks(&[]).await?.into_iter().map(|network| network.name).collect(),
             "secret" => contents(client, ContentKind::Secret).await?,
             "config" => contents(client, ContentKind::Config).await?,
+            "volume" => volumes(client, external).await?,
             _ => Vec::new(),
         };
         known.extend(names.into_iter().map(|name| (kind, name)));
@@ -81,18 +85,43 @@ async fn check(client: &mut Client, external: &BTreeSet<(&'static str, String)>)
     }
 }
 
+/// The volumes that have data on some node, or had it on one that has left.
+async fn volumes(client: &mut Client, external: &BTreeSet<(&'static str, String)>) -> Result<Vec<String>> {
+    let wanted = external.iter().filter(|(kind, _)| *kind == "volume").map(|(_, name)| name.clone());
+    let listed = match client.control.list_cluster_volumes(pb::ListClusterVolumesRequest {}).await {
+        // Until all managers are upgraded, they do not know every volume.
+        Err(status) if matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) => {
+            return Ok(wanted.collect());
+        }
+        listed => listed.answered()?.volumes,
+    };
+    let has_data =
+        |it: &Listed| !it.copies.is_empty() || it.volume.as_ref().is_some_and(|it| it.generation != 0);
+    let known = listed.into_iter().filter(has_data).map(|listed| listed.name);
+    // This node may not have reported a volume that was created a moment ago.
+    let local = client.local.list_volumes(pb::ListVolumesRequest::default()).await.answered()?.volumes;
+    Ok(known
+        .chain(local.into_iter().map(|it| it.name))
+        .chain(wanted.filter(|name| name.contains("{{")))
+        .collect())
+}
+
 async fn contents(client: &mut Client, kind: ContentKind) -> Result<Vec<String>> {
     Ok(list(client, kind, &[], false).await?.into_iter().map(|(content, _)| content.name).collect())
 }
 
 /// The failure for objects that the cluster does not have, with the commands that make them.
 fn absent(external: &BTreeSet<(&str, String)>, known: &BTreeSet<(&str, String)>) -> Option<Failure> {
-    // A volume belongs to a node, and is made where a task needs it.
-    let absent =
-        external.difference(known).filter(|(kind, _)| ["network", "secret", "config"].contains(kind));
+    let absent = external
+        .difference(known)
+        .filter(|(kind, _)| ["network", "secret", "config", "volume"].contains(kind));
     let (mut objects, mut commands) = (Vec::new(), Vec::new());
     for (kind, name) in absent {
-        let file = if *kind == "network" { "" } else { " FILE" };
+        let file = match *kind {
+            "network" => String::new(),
+            "volume" => format!("` or `rswarm volume import {name} SOURCE"),
+            _ => " FILE".to_owned(),
+        };
         objects.push(format!("{kind} {name}"));
         commands.push(format!("`rswarm {kind} create {name}{file}`"));
     }
@@ -112,10 +141,10 @@ mod tests {
         let external =
             objects(&[("network", "proxy"), ("secret", "key"), ("volume", "data"), ("config", "nginx")]);
         let known = objects(&[("config", "nginx"), ("config", "proxy")]);
-        let error = absent(&external, &known).expect("two are absent");
+        let error = absent(&external, &known).expect("three are absent");
         expect_test::expect![[r"
-            Error: the cluster does not have: network proxy, secret key
-              help: make it first: `rswarm network create proxy`, `rswarm secret create key FILE`
+            Error: the cluster does not have: network proxy, secret key, volume data
+              help: make it first: `rswarm network create proxy`, `rswarm secret create key FILE`, `rswarm volume create data` or `rswarm volume import data SOURCE`
         "]]
         .assert_eq(&crate::failure::report(&error.into()));
         assert!(absent(&external, &external).is_none());

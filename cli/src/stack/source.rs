@@ -8,10 +8,11 @@ use crate::Failure;
 use crate::context::{Colour, Context};
 use anyhow::{Context as _, Result};
 use rswarm_formats::compose::{self, Loading, Project, load};
-use rswarm_formats::files::{Declared, Files, Outcome, Reading, Remark};
+use rswarm_formats::files::{Declared, Directory, Files, Outcome, Reading, Remark};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::Read;
+use std::io::{ErrorKind, Read};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 /// The largest file that is read, in bytes. The largest secrets and configs are smaller.
@@ -180,9 +181,13 @@ impl Source {
                 is_new = true;
                 match regular(&self.directory.join(&name)) {
                     Ok(text) => {
+                        let mode = fs::metadata(self.directory.join(&name)).map(|it| it.permissions().mode());
+                        self.files.modes.extend(mode.map(|mode| (name.clone(), mode)));
                         self.files.contents.insert(name, text);
                     }
                     Err(why) => {
+                        let directory = directory(&self.directory.join(&name));
+                        self.files.directories.extend(directory.map(|it| (name.clone(), it)));
                         self.files.missing.insert(name, why);
                     }
                 }
@@ -290,6 +295,20 @@ fn regular(path: &Path) -> Result<Vec<u8>, String> {
         return Err("it is not a file".to_owned());
     }
     File::open(path).map_err(|error| error.to_string()).and_then(bounded)
+}
+
+/// The state of a path that is a directory or absent. Placeholders that keep a directory in git do not count.
+fn directory(path: &Path) -> Option<Directory> {
+    let is_placeholder =
+        |entry: fs::DirEntry| [".gitkeep", ".gitignore", ".keep"].iter().any(|it| entry.file_name() == *it);
+    match fs::read_dir(path).map(|mut entries| entries.all(|entry| entry.is_ok_and(is_placeholder))) {
+        Ok(true) => Some(Directory::Empty),
+        Ok(false) => Some(Directory::Filled),
+        // A database's directory often belongs to another user.
+        Err(error) if error.kind() == ErrorKind::PermissionDenied && path.is_dir() => Some(Directory::Filled),
+        Err(error) if error.kind() == ErrorKind::NotFound && !path.is_symlink() => Some(Directory::Empty),
+        Err(_) => None,
+    }
 }
 
 fn bounded(from: impl Read) -> Result<Vec<u8>, String> {

@@ -12,16 +12,30 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// The pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The names of the stack's own volumes that these services have.
-pub async fn names(client: &mut Client, stack: &str, services: &[String]) -> Result<Vec<String>> {
+/// The volumes of a stack's services.
+#[derive(Default)]
+pub struct Names {
+    pub own: Vec<String>,
+    pub external: Vec<String>,
+}
+
+/// The volumes that these services have.
+pub async fn names(client: &mut Client, stack: &str, services: &[String]) -> Result<Names> {
     // A request without names would be about all services of the cluster.
     if services.is_empty() {
-        return Ok(Vec::new());
+        return Ok(Names::default());
     }
     let services: Vec<Service> = checked(client.services(services).await?.services)?;
     let containers = services.iter().flat_map(|service| &service.spec.task.containers);
-    let names = containers.flat_map(|container| &container.mounts).filter_map(|mount| own(mount, stack));
-    Ok(names.map(str::to_owned).collect())
+    let mut names = Names::default();
+    for mount in containers.flat_map(|container| &container.mounts) {
+        match (own(mount, stack), mount) {
+            (Some(name), _) => names.own.push(name.to_owned()),
+            (None, Mount::Volume { source, .. }) => names.external.push(source.clone()),
+            (None, _) => {}
+        }
+    }
+    Ok(names)
 }
 
 /// The name of a volume that belongs to the stack.
@@ -35,10 +49,14 @@ fn own<'a>(mount: &'a Mount, stack: &str) -> Option<&'a str> {
 }
 
 /// Removes the stack's volumes from all nodes, and names the nodes that are off. `names` are known names of them.
-pub async fn remove(cx: &mut Context, client: &mut Client, stack: &str, names: Vec<String>) -> Result<()> {
+pub async fn remove(cx: &mut Context, client: &mut Client, stack: &str, names: Names) -> Result<()> {
     let deadline = Instant::now() + PATIENCE;
     let kept = loop {
-        let request = pb::RemoveSetVolumesRequest { owner: stack.to_owned(), names: names.clone() };
+        let request = pb::RemoveSetVolumesRequest {
+            owner: stack.to_owned(),
+            names: names.own.clone(),
+            external: names.external.clone(),
+        };
         let removed = client.control.remove_set_volumes(request).await.answered()?;
         let pb::RemoveSetVolumesResponse { removed, kept } = removed;
         for Removed { node, name } in removed {
@@ -96,6 +114,7 @@ mod tests {
                 labels: [(STACK_LABEL.to_owned(), stack.to_owned())].into(),
                 ..VolumeSpec::default()
             },
+            scope: Default::default(),
         };
         assert_eq!(own(&volume("files", "shop"), "shop"), Some("files"));
         assert_eq!(own(&volume("files", "blog"), "shop"), None);

@@ -52,7 +52,7 @@ pub(super) async fn plan(mut client: Client, body: &[u8]) -> Result<Reply, Refus
         return Ok(reply::json(to_json(&json!({ "remarks": remarks }))));
     }
     let origin = "rswarm ui".to_owned();
-    let asked = request(&mut client, name, origin, declared, prune, ResolveImage::Always).await?;
+    let asked = request(&mut client, name, origin, declared, (prune, None), ResolveImage::Always).await?;
     let request = pb::PlannedRequest { what: Some(What::ApplySet(asked)) };
     let told = client.insight.rehearse(request).await?.into_inner();
     let answer = json!({

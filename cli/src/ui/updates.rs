@@ -37,7 +37,8 @@ pub(super) async fn answer(mut client: Client, body: &[u8]) -> Result<Reply, Ref
             client.control.pause_update(pb::PauseUpdateRequest { service, pause }).await?;
         }
         Button::Rollback => {
-            let request = pb::RollbackServiceRequest { service, to: 0, author: crate::author() };
+            let request =
+                pb::RollbackServiceRequest { service, to: 0, author: crate::author(), abandon_data: false };
             client.control.rollback_service(request).await?;
         }
     }

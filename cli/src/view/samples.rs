@@ -44,6 +44,7 @@ pub fn node(hostname: &str, id: u64) -> Node {
             packet_max: 1430,
             shutting_down: false,
             restarting: false,
+            shared_paths: Vec::new(),
             routes: Vec::new(),
         },
         session: 1,
@@ -65,6 +66,7 @@ pub fn service(name: &str) -> Service {
             target: "/data".into(),
             read_only: true,
             propagation: Default::default(),
+            scope: Default::default(),
         },
         Mount::Tmpfs { target: "/tmp".into(), size_bytes: Some(64 << 20), mode: None, exec: false },
     ];
@@ -96,6 +98,7 @@ pub fn service(name: &str) -> Service {
         rebalance: None,
         declaration: None,
         held: false,
+        pins_host_paths: false,
     }
 }
 

@@ -4,11 +4,14 @@ use crate::output::{Listing, Options, Struct, Value, filter};
 use crate::{Context, pb};
 use anyhow::Result;
 
-/// List the volumes on this node
+/// List the volumes on this node, or on all
 #[derive(Debug, clap::Args)]
 pub struct Ls {
     #[command(flatten)]
     options: Options,
+    /// List the copies on all nodes, with their sizes and users
+    #[arg(long)]
+    cluster: bool,
 }
 
 pub const LISTING: Listing = Listing {
@@ -28,6 +31,9 @@ pub const LISTING: Listing = Listing {
 
 impl Ls {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
+        if self.cluster {
+            return super::ls_cluster::run(cx, &self.options).await;
+        }
         filter::known(&self.options.filters, &["name", "label", "dangling", "driver"])?;
         filter::truth(&self.options.filters, "dangling")?;
         let volumes = super::volumes(cx, Vec::new()).await?;

@@ -1,9 +1,17 @@
 //! `rswarm volume`
 
+pub mod adopt;
+pub mod cluster;
 pub mod create;
+pub mod dismiss;
+pub mod export;
+pub mod import;
 pub mod inspect;
 pub mod ls;
+mod ls_cluster;
 pub mod prune;
+pub mod relocate;
+pub mod reset;
 pub mod restore;
 pub mod rm;
 pub mod snapshot;
@@ -12,7 +20,7 @@ use crate::{Answered, Context, pb};
 use anyhow::Result;
 
 group! {
-    /// Manage this node's volumes
+    /// Manage volumes
     VolumeCommand {
         Create(create::Create),
         #[command(visible_alias = "list")]
@@ -23,6 +31,12 @@ group! {
         Prune(prune::Prune),
         Snapshot(snapshot::Snapshot),
         Restore(restore::Restore),
+        Move(relocate::Move),
+        Adopt(adopt::Adopt),
+        Reset(reset::Reset),
+        Dismiss(dismiss::Dismiss),
+        Import(import::Import),
+        Export(export::Export),
     }
 }
 

@@ -23,8 +23,13 @@ impl Prune {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         filter::known(&self.filters, &["label"])?;
         let volumes = super::volumes(cx, Vec::new()).await?;
+        let listed = super::cluster::list_if_known(cx).await;
+        let listed = listed.context("cannot find out which volumes services need")?.unwrap_or_default();
+        let is_needed =
+            |name: &str| listed.volumes.iter().any(|it| it.name == name && !it.services.is_empty());
         let unwanted = |volume: &&pb::Volume| {
             volume.users.is_empty()
+                && !is_needed(&volume.name)
                 && (self.all || is_made_up(&volume.name))
                 && filter::labels(&self.filters, "label", &volume.labels)
         };

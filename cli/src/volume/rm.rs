@@ -2,6 +2,7 @@
 
 use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
+use pb::change_volume_request::{Action, Plain};
 
 /// Remove volumes with their files and snapshots from this node
 #[derive(Debug, clap::Args)]
@@ -12,6 +13,9 @@ pub struct Rm {
     /// Do not fail if a volume does not exist
     #[arg(short, long)]
     force: bool,
+    /// Delete only the stale copies, on all nodes
+    #[arg(long, conflicts_with = "force")]
+    stale_copies: bool,
 }
 
 impl Rm {
@@ -19,7 +23,12 @@ impl Rm {
         let mut client = cx.client().await?;
         cx.each(&self.volumes, async |cx, name| {
             let request = pb::RemoveVolumeRequest { name: name.to_owned(), force: self.force };
-            let removed = client.local.remove_volume(request).await.answered();
+            let removed = match self.stale_copies {
+                true => {
+                    super::cluster::change(&mut client, name, Action::RemoveStale(Plain {})).await.map(drop)
+                }
+                false => client.local.remove_volume(request).await.answered().map(drop).map_err(Into::into),
+            };
             removed.with_context(|| format!("cannot remove `{name}`"))?;
             Ok(writeln!(cx.out, "{name}")?)
         })

@@ -30,6 +30,23 @@ impl MountTable {
     }
 }
 
+/// The mount points of network file systems, which several nodes may share.
+pub fn shared_mounts() -> Vec<PathBuf> {
+    shared_in(&std::fs::read("/proc/self/mounts").unwrap_or_default())
+}
+
+fn shared_in(text: &[u8]) -> Vec<PathBuf> {
+    const SHARED: [&[u8]; 8] =
+        [b"nfs", b"nfs4", b"cifs", b"smb3", b"ceph", b"fuse.ceph-fuse", b"fuse.ceph", b"fuse.glusterfs"];
+    let shared = text.split(|byte| *byte == b'\n').filter_map(|line| {
+        let mut fields = line.split(|byte| *byte == b' ').skip(1);
+        let (point, kind) = (fields.next()?, fields.next()?);
+        // A machine that boots from the network still has a root of its own.
+        (SHARED.contains(&kind) && point != b"/").then(|| unescape(point))
+    });
+    shared.collect()
+}
+
 /// Decodes the octal escapes of `fstab(5)`.
 fn unescape(mut field: &[u8]) -> PathBuf {
     let mut bytes = Vec::new();
@@ -54,5 +71,11 @@ mod tests {
         }
         assert_eq!(mounts.below(Path::new("/mnt")), Some(Path::new("/mnt/my nas")));
         assert_eq!(mounts.below(Path::new("/srv")), None);
+    }
+
+    #[test]
+    fn only_network_file_systems_count_as_shared() {
+        let mounts = b"nas:/r / nfs rw 0 0\n/dev/vdb /srv ext4 rw 0 0\nnas:/x /mnt/nas nfs4 rw 0 0\n";
+        assert_eq!(shared_in(mounts), [Path::new("/mnt/nas")]);
     }
 }

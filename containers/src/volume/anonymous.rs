@@ -23,7 +23,12 @@ fn prefix(container: &str) -> String {
 }
 
 fn name(container: &str, target: &str) -> String {
-    prefix(container) + &Digest::of(target.as_bytes()).hex()[CONTAINER_DIGITS..]
+    slot_name(&prefix(container), target)
+}
+
+/// The name of the anonymous volume at `target` that passes from one task of a slot to the next.
+pub fn slot_name(prefix: &str, target: &str) -> String {
+    prefix.to_owned() + &Digest::of(target.trim_end_matches('/').as_bytes()).hex()[CONTAINER_DIGITS..]
 }
 
 /// The paths at which a container gets volumes because its image declares them. At and below the container's
@@ -76,8 +81,8 @@ impl Volumes {
                     self.copy_from_image(layers, target, &made.join(DATA), copy::tree_in_memory)?;
                 }
                 let VolumeSpec { labels, options } = spec.clone();
-                let (fresh, untried, anonymous) = (false, false, true);
-                let record = Record { created_at_ms: now_ms, labels, options, fresh, untried, anonymous };
+                let record =
+                    Record { created_at_ms: now_ms, labels, options, anonymous: true, ..Record::default() };
                 let bytes = serde_json::to_vec(&record)?;
                 write_atomically(&made.join(RECORD), &bytes).map_err(io::Error::other)?;
                 fs::rename(&made, self.path(&name))

@@ -2,15 +2,18 @@
 //! source cannot lead the copy elsewhere. If the file system can share blocks between files, the copy takes
 //! no space.
 
+use std::collections::HashMap;
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
-use std::path::Path;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{
-    AtFlags, Dir, FileType, Gid, Mode, OFlags, Stat, Timespec, Timestamps, Uid, XattrFlags, chownat, fchmod,
-    fchown, fgetxattr, flistxattr, fsetxattr, fstat, futimens, ioctl_ficlone, mkdirat, mknodat, open, openat,
-    readlinkat, statat, symlinkat, utimensat,
+    AtFlags, Dir, FileType, Gid, Mode, OFlags, ResolveFlags, Stat, Timespec, Timestamps, Uid, XattrFlags,
+    chownat, fchmod, fchown, fgetxattr, flistxattr, fsetxattr, fstat, futimens, ioctl_ficlone, linkat,
+    mkdirat, mknodat, open, openat, openat2, readlinkat, statat, symlinkat, utimensat,
 };
 use rustix::io::Errno;
 
@@ -24,7 +27,7 @@ pub fn directory(path: &Path) -> io::Result<OwnedFd> {
     Ok(open(path, directory_flags(), Mode::empty())?)
 }
 
-fn directory_flags() -> OFlags {
+pub(super) fn directory_flags() -> OFlags {
     OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC
 }
 
@@ -41,11 +44,17 @@ pub fn tree(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
 
 /// The same, without waiting for the disk.
 pub fn tree_in_memory(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
-    descend(from, to, 0)
+    descend(from, to, Path::new(""), &mut Links { root: to, first: HashMap::new() })
 }
 
-fn descend(from: &OwnedFd, to: &OwnedFd, depth: usize) -> io::Result<()> {
-    if depth > DEPTH_MAX {
+/// The first copy of each file that has several names, by its device and inode.
+struct Links<'a> {
+    root: &'a OwnedFd,
+    first: HashMap<(u64, u64), PathBuf>,
+}
+
+fn descend(from: &OwnedFd, to: &OwnedFd, path: &Path, links: &mut Links<'_>) -> io::Result<()> {
+    if path.components().count() > DEPTH_MAX {
         return Err(io::Error::other(format!("it is deeper than {DEPTH_MAX} directories")));
     }
     for entry in Dir::read_from(from)? {
@@ -60,12 +69,20 @@ fn descend(from: &OwnedFd, to: &OwnedFd, depth: usize) -> io::Result<()> {
             Err(Errno::NOENT) => continue,
             Err(error) => return Err(error.into()),
         };
+        let path = || path.join(OsStr::from_bytes(name.to_bytes()));
         match FileType::from_raw_mode(stat.st_mode) {
             FileType::Directory => {
                 let inner = openat(from, name, directory_flags(), Mode::empty())?;
                 mkdirat(to, name, Mode::from_raw_mode(0o700))?;
                 let copy = openat(to, name, directory_flags(), Mode::empty())?;
-                descend(&inner, &copy, depth + 1)?;
+                descend(&inner, &copy, &path(), links)?;
+            }
+            FileType::RegularFile if stat.st_nlink > 1 => {
+                let first = links.first.get(&(stat.st_dev, stat.st_ino));
+                if first.is_none_or(|first| link(links.root, first, to, name).is_err()) {
+                    file(from, to, name)?;
+                    links.first.insert((stat.st_dev, stat.st_ino), path());
+                }
             }
             FileType::RegularFile => file(from, to, name)?,
             FileType::Symlink => {
@@ -81,6 +98,16 @@ fn descend(from: &OwnedFd, to: &OwnedFd, depth: usize) -> io::Result<()> {
         }
     }
     belongings(from, to)
+}
+
+/// Gives the file at `first` another name. A container may have changed the tree below `root` meanwhile.
+fn link(root: &OwnedFd, first: &Path, to: &OwnedFd, name: &std::ffi::CStr) -> Result<(), Errno> {
+    let (parent, how) = (
+        Path::new(".").join(first.parent().ok_or(Errno::INVAL)?),
+        ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS,
+    );
+    let parent = openat2(root, parent, directory_flags(), Mode::empty(), how)?;
+    linkat(parent, first.file_name().ok_or(Errno::INVAL)?, to, name, AtFlags::empty())
 }
 
 fn file(from: &OwnedFd, to: &OwnedFd, name: &std::ffi::CStr) -> io::Result<()> {

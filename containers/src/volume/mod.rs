@@ -1,9 +1,13 @@
 //! Named volumes of this machine: directories that outlive the containers that mount them.
 //!
 //! ```text
-//! <name>/volume.json        time of creation, options, and whether an image's files are yet to be copied in
+//! <name>/volume.json        time of creation, options, generation, and whether an image's files are yet to be copied in
 //! <name>/_data/             the files that containers see, unless they are on another file system
 //! <name>/snapshots/<name>/  copies made by `volume snapshot`
+//! .stale/<name>/<number>/   a copy that is no longer current, by its generation
+//! .incoming/<name>/<number>/  a copy that a move is writing
+//! .import/<name>/           a copy that `volume import` is writing
+//! .removed/<name>/<number>/ marks a copy that a user has removed, until the managers know
 //! .tmp/                     unfinished or removed volumes
 //! ```
 //!
@@ -11,8 +15,10 @@
 //! So a program that searches or removes this directory never touches files of other file systems.
 
 mod anonymous;
+mod copies;
 mod copy;
 mod mount;
+pub mod sync;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -26,7 +32,7 @@ use rustix::fs::{Mode, OFlags, RenameFlags, ResolveFlags, openat2, renameat_with
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-pub use anonymous::declared;
+pub use anonymous::{declared, slot_name};
 
 use crate::disk::write_atomically;
 use crate::host_path::{MountTable, STALL_TIMEOUT};
@@ -60,6 +66,10 @@ pub enum Error {
     InUse { volume: String, users: String },
     #[error("there is a volume `{0}` with other labels or options: remove it first, or choose another name")]
     Differs(String),
+    #[error("volume `{0}` exists already: add --replace to use the imported files instead")]
+    Exists(String),
+    #[error("volume `{0}` is being moved to another node")]
+    Sealed(String),
     /// The volume's options describe nothing that can be mounted.
     #[error("volume `{volume}`: {why}")]
     Options { volume: String, why: String },
@@ -89,7 +99,7 @@ pub struct Volume {
     pub snapshots: Vec<String>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Record {
     created_at_ms: u64,
     labels: BTreeMap<String, String>,
@@ -104,6 +114,12 @@ struct Record {
     /// The volume belongs to one container and is removed with it.
     #[serde(default)]
     anonymous: bool,
+    /// The generation that the managers have given this copy; 0 if they have not.
+    #[serde(default)]
+    generation: u64,
+    /// The move for which the copy is closed to containers; 0 if it is open.
+    #[serde(default)]
+    sealed_for: u64,
 }
 
 impl Record {
@@ -198,7 +214,7 @@ impl Volumes {
         match self.record(name)? {
             Some(record) if record.spec() != spec => return Err(Error::Differs(name.into())),
             Some(_) => {}
-            None => drop(self.make(name, spec, now_ms, false)?),
+            None => drop(self.make(name, spec, now_ms, false, 0)?),
         }
         self.get(name)
     }
@@ -206,27 +222,34 @@ impl Volumes {
     /// The directory of a volume for a container, and a [`Hold`] to keep until the container exists. If there
     /// is no such volume, it is created by `spec`, and filled with the files that the image has at `target`,
     /// unless `image` is `None`. A volume on another file system is not filled, and must be
-    /// [mounted](Self::mount) before the container starts.
+    /// [mounted](Self::mount) before the container starts; it takes the options of `spec`, since it has no files
+    /// here. A new volume gets the `generation`.
     ///
     /// # Errors
-    /// [`Error::Name`], [`Error::Options`], [`Error::Differs`] if the volume exists with other options than
-    /// `spec`, or an error of the disk. If filling a volume fails, it is tried again the next time.
+    /// [`Error::Name`], [`Error::Options`], [`Error::Differs`] if `spec` has options and the volume
+    /// has files of its own, or an error of the disk. If filling a volume fails, it is tried again the next time.
     pub fn ready(
         self: &Arc<Self>,
         name: &str,
         spec: &VolumeSpec,
         (container, target): (&str, &str),
         image: Option<&[PathBuf]>,
-        now_ms: u64,
+        (now_ms, generation): (u64, u64),
     ) -> Result<(PathBuf, Hold)> {
         check(name)?;
         let _changing = self.changing();
         let record = match self.record(name)? {
             Some(record) if !spec.options.is_empty() && record.options != spec.options => {
-                return Err(Error::Differs(name.into()));
+                if record.options.is_empty() {
+                    return Err(Error::Differs(name.into()));
+                }
+                files(name, spec)?;
+                let record = Record { options: spec.options.clone(), ..record };
+                self.write(name, &record).map(|()| record)?
             }
             Some(record) => record,
-            None => self.make(name, spec.clone(), now_ms, true)?,
+            // The managers must know of a slot's anonymous volume before its task can fail.
+            None => self.make(name, spec.clone(), now_ms, !is_made_up(name), generation)?,
         };
         let is_elsewhere = files(name, &record.spec())?.is_some();
         if record.fresh {
@@ -242,7 +265,8 @@ impl Volumes {
         Ok((path, self.hold(name)))
     }
 
-    fn hold(self: &Arc<Self>, name: &str) -> Hold {
+    /// Keeps a volume from being removed, sealed or set aside.
+    pub fn hold(self: &Arc<Self>, name: &str) -> Hold {
         *self.held.lock().unwrap_or_else(PoisonError::into_inner).entry(name.into()).or_default() += 1;
         Hold { volumes: self.clone(), name: name.into() }
     }
@@ -368,8 +392,11 @@ impl Volumes {
             let reason = format!("a file system is mounted on {}; unmount it first", mount.display());
             return doing(name, "remove it", Err(io::Error::other(reason)));
         }
-        let going = self.tmp();
+        let (going, generation) = (self.tmp(), self.record(name)?.map_or(0, |record| record.generation));
         doing(name, "remove it", fs::rename(self.path(name), &going))?;
+        if generation != 0 {
+            doing(name, "record its removal", self.note_removal(name, generation))?;
+        }
         self.changes.send_replace(());
         drop(changing);
         doing(name, "remove it", fs::remove_dir_all(going))
@@ -380,10 +407,13 @@ impl Volumes {
     /// # Errors
     /// [`Error::NotFound`], [`Error::SnapshotExists`], [`Error::Elsewhere`], or an error of the disk, after
     /// which no partial copy is left.
-    pub fn snapshot(&self, name: &str, snapshot: &str) -> Result<()> {
+    pub fn snapshot(self: &Arc<Self>, name: &str, snapshot: &str) -> Result<()> {
         check(snapshot)?;
-        let _changing = self.changing();
-        let volume = self.get(name)?;
+        // Other volumes need not wait for the copy.
+        let (volume, _hold) = {
+            let _changing = self.changing();
+            (self.unsealed(name)?, self.hold(name))
+        };
         if let Some(device) = volume.spec.options.get("device") {
             return Err(Error::Elsewhere { volume: name.into(), device: device.clone() });
         }
@@ -404,7 +434,7 @@ impl Volumes {
     pub fn restore(&self, name: &str, snapshot: &str, users: impl FnOnce() -> Vec<String>) -> Result<()> {
         check(snapshot)?;
         let _changing = self.changing();
-        let volume = self.get(name)?;
+        let volume = self.unsealed(name)?;
         if !volume.snapshots.iter().any(|known| known == snapshot) {
             let has = match volume.snapshots.is_empty() {
                 true => "none".into(),
@@ -423,6 +453,12 @@ impl Volumes {
             Some(record) => self.write(name, &Record { fresh: false, ..record }),
             None => Ok(()),
         }
+    }
+
+    fn unsealed(&self, name: &str) -> Result<Volume> {
+        let volume = self.get(name)?;
+        let is_sealed = self.record(name)?.is_some_and(|record| record.sealed_for != 0);
+        if is_sealed { Err(Error::Sealed(name.into())) } else { Ok(volume) }
     }
 
     fn changing(&self) -> std::sync::MutexGuard<'_, ()> {
@@ -452,17 +488,33 @@ impl Volumes {
         self.directory.join(TMP).join(format!("{}-{serial}", std::process::id()))
     }
 
-    fn make(&self, name: &str, spec: VolumeSpec, now_ms: u64, untried: bool) -> Result<Record> {
+    fn make(
+        &self,
+        name: &str,
+        spec: VolumeSpec,
+        now_ms: u64,
+        untried: bool,
+        generation: u64,
+    ) -> Result<Record> {
         files(name, &spec)?;
         let made = self.tmp();
         doing(name, "make it", fs::create_dir_all(made.join(DATA)))?;
         let VolumeSpec { labels, options } = spec;
-        let record =
-            Record { created_at_ms: now_ms, labels, options, fresh: true, untried, anonymous: false };
+        let record = Record {
+            created_at_ms: now_ms,
+            labels,
+            options,
+            fresh: true,
+            untried,
+            generation,
+            ..Record::default()
+        };
         let bytes = serde_json::to_vec(&record).map_err(io::Error::other);
         let write = bytes.and_then(|bytes| {
             write_atomically(&made.join(RECORD), &bytes).map_err(io::Error::other)?;
-            fs::rename(&made, self.path(name))
+            fs::rename(&made, self.path(name))?;
+            // The managers take a reported generation as a promise that the copy exists.
+            if generation == 0 { Ok(()) } else { fs::File::open(&self.directory)?.sync_all() }
         });
         doing(name, "make it", write)?;
         self.changes.send_replace(());
@@ -589,9 +641,9 @@ mod tests {
         fs::create_dir(&files).unwrap();
         fs::write(files.join("file"), "theirs").unwrap();
         let (spec, srv) = (bound(&files), BTreeSet::from(["srv".to_owned()]));
-        let (path, hold) = volumes.ready("srv", &spec, ("c1", "/srv"), None, 0).unwrap();
+        let (path, hold) = volumes.ready("srv", &spec, ("c1", "/srv"), None, (0, 0)).unwrap();
         assert!(matches!(volumes.remove("srv", nobody), Err(Error::InUse { .. })));
-        let (other, _) = volumes.ready("srv", &plain(), ("c2", "/srv"), None, 0).unwrap();
+        let (other, _) = volumes.ready("srv", &plain(), ("c2", "/srv"), None, (0, 0)).unwrap();
         volumes.mount("c1", &srv).unwrap();
         volumes.mount("c2", &srv).unwrap();
         assert_eq!(fs::read_to_string(path.join("file")).unwrap(), "theirs");
@@ -604,8 +656,9 @@ mod tests {
         let (volumes_at, mounts) = (directory.path().join("volumes"), directory.path().join("mounts"));
         let volumes = Arc::new(Volumes::open(volumes_at, mounts.clone()).unwrap());
         assert_eq!(names(&mounts).unwrap(), [""; 0]);
-        let differs = volumes.ready("srv", &bound(Path::new("/")), ("c3", "/"), None, 0);
-        assert!(matches!(differs, Err(Error::Differs(_))));
+        let differs = volumes.ready("srv", &bound(Path::new("/")), ("c3", "/"), None, (0, 0)).map(drop);
+        assert!(differs.is_ok(), "it has no files of its own, so it takes other options");
+        volumes.unmount("c3");
         assert!(matches!(volumes.snapshot("srv", "one"), Err(Error::Elsewhere { .. })));
         volumes.remove("srv", nobody).unwrap();
         assert_eq!(fs::read_to_string(files.join("file")).unwrap(), "theirs");
@@ -625,7 +678,7 @@ mod tests {
         let made = volumes.create("data", labelled.clone(), 7).unwrap();
         assert_eq!(volumes.create("data", labelled, 9).unwrap(), made);
         assert!(matches!(volumes.create("data", plain(), 9), Err(Error::Differs(_))));
-        let (path, hold) = volumes.ready("data", &plain(), ("c1", "/x"), None, 9).unwrap();
+        let (path, hold) = volumes.ready("data", &plain(), ("c1", "/x"), None, (9, 0)).unwrap();
         assert_eq!(path, made.path);
         let error = volumes.remove("data", nobody).unwrap_err().to_string();
         assert!(error.contains("being prepared"), "{error}");
@@ -657,7 +710,7 @@ mod tests {
         let options = nfs.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
         volumes.create("remote", VolumeSpec { options, ..plain() }, 0).unwrap();
         assert_eq!((kept(&volumes), has_changed()), ("made".into(), true));
-        let _held = volumes.ready("data", &plain(), ("c1", "/x"), None, 0).unwrap();
+        let _held = volumes.ready("data", &plain(), ("c1", "/x"), None, (0, 0)).unwrap();
         assert_eq!(kept(&volumes), "made", "its container may never begin, and another node be tried");
         has_changed();
         volumes.begun(&["data".to_owned()]).unwrap();
@@ -719,18 +772,19 @@ mod tests {
         fs::write(upper.join("usr/share/www/b"), "high").unwrap();
         rustix::fs::chown(upper.join("usr/share/www"), Some(rustix::fs::Uid::from_raw(33)), None).unwrap();
         let layers = [upper, lower];
-        let (path, _hold) = volumes.ready("www", &plain(), ("c1", "/srv/www"), Some(&layers), 0).unwrap();
+        let (path, _hold) =
+            volumes.ready("www", &plain(), ("c1", "/srv/www"), Some(&layers), (0, 0)).unwrap();
         let read = |name: &str| fs::read_to_string(path.join(name)).unwrap();
         assert_eq!((read("a"), read("b")), ("low".into(), "high".into()));
         assert_eq!(fs::metadata(&path).unwrap().uid(), 33);
         // Only once: files that containers have removed stay removed.
         fs::remove_file(path.join("a")).unwrap();
-        volumes.ready("www", &plain(), ("c1", "/srv/www"), Some(&layers), 0).unwrap();
+        volumes.ready("www", &plain(), ("c1", "/srv/www"), Some(&layers), (0, 0)).unwrap();
         assert!(!path.join("a").exists());
         let (empty, _hold) =
-            volumes.ready("empty", &plain(), ("c1", "/nothing/there"), Some(&layers), 0).unwrap();
+            volumes.ready("empty", &plain(), ("c1", "/nothing/there"), Some(&layers), (0, 0)).unwrap();
         assert_eq!(fs::read_dir(empty).unwrap().count(), 0);
-        let (empty, _hold) = volumes.ready("nocopy", &plain(), ("c1", "/srv/www"), None, 0).unwrap();
+        let (empty, _hold) = volumes.ready("nocopy", &plain(), ("c1", "/srv/www"), None, (0, 0)).unwrap();
         assert_eq!(fs::read_dir(empty).unwrap().count(), 0);
     }
 }

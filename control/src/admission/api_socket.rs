@@ -69,7 +69,13 @@ mod tests {
 
     fn asking(source: &str, read_only: bool, label: Option<&str>) -> ServiceSpec {
         let (source, target) = (source.to_owned(), "/var/run/docker.sock".to_owned());
-        let mount = Mount::Bind { source, target, read_only, propagation: Propagation::default() };
+        let mount = Mount::Bind {
+            source,
+            target,
+            read_only,
+            propagation: Propagation::default(),
+            scope: Default::default(),
+        };
         let mut spec = with_task(spec("web", 1), |task| task.containers[0].mounts.push(mount));
         spec.labels.extend(label.map(|label| (API_LABEL.to_owned(), label.to_owned())));
         spec

@@ -6,6 +6,7 @@
 mod api_socket;
 mod cluster;
 mod content;
+mod data_guard;
 mod dependencies;
 mod files;
 mod http;
@@ -18,10 +19,12 @@ mod service;
 mod set;
 mod stop;
 mod validate;
+mod volume;
 
 pub use crate::address_pools::DEFAULT_NETWORK;
 pub use crate::lookup::{
-    AskedTasks, find_any, find_content, find_network, find_node, find_running_task, find_service, find_task,
+    AskedTasks, find_any, find_content, find_network, find_node, find_running_task, find_service,
+    find_started_task, find_task,
 };
 pub use crate::model::{ContentSpec, DeclaredService, DeclaredSet, Joined, NetworkSpec};
 pub use crate::refused::Refused;
@@ -29,9 +32,11 @@ pub(crate) use crate::refused::no_cluster;
 pub use crate::state::Answer;
 pub use crate::support::has_level;
 pub use cluster::{Init, first_ids, init};
+pub use data_guard::DataPolicy;
 pub use node::{Join, NodeUpdate, Session};
 pub use profile::{LOG_BYTES_MIN, LOG_FILES_MAX, log_bytes};
 pub use restore::{Founder, LEAP, Restored, restore};
+pub use volume::VolumeAction;
 
 pub use set::{Done, Outcome, Owned, field_names, find_release, outcomes, owners};
 
@@ -68,6 +73,10 @@ pub enum Request {
     PauseUpdate { service: String, pause: bool },
     /// A request with the name of its author as the client sent it, for the service's history.
     By { author: String, request: Box<Request> },
+    /// A request that may take data away from services.
+    WithData { policy: DataPolicy, request: Box<Request> },
+    /// Move a volume, or decide on its copies.
+    ChangeVolume { name: String, action: VolumeAction },
     /// Move the tasks of these services, or of all, to the nodes on which they would be placed now.
     Rebalance { services: Vec<String> },
     /// Remove a service.
@@ -128,7 +137,33 @@ pub enum Request {
 /// Decides on a request. The changes are proposed together; if they turn out to be stale, the caller calls
 /// again.
 pub fn admit(state: &State, request: &Request, now: Timestamp) -> Admitted {
+    let (mut changes, answer) = decide(state, request, now)?;
+    let for_data = data_guard::check(state, &changes, request.data_policy(), now)?;
+    changes.extend(for_data);
+    Ok((changes, answer))
+}
+
+impl Request {
+    /// The same request, which abandons the data that it would leave behind if `abandons` is set.
+    #[must_use]
+    pub fn abandoning_data(self, abandons: bool) -> Self {
+        if abandons { Self::WithData { policy: DataPolicy::Abandon, request: Box::new(self) } } else { self }
+    }
+
+    fn data_policy(&self) -> DataPolicy {
+        match self {
+            Self::By { request, .. } => request.data_policy(),
+            Self::WithData { policy, .. } => *policy,
+            Self::RemoveNode { force: true, .. } | Self::Leave { force: true, .. } => DataPolicy::Abandon,
+            _ => DataPolicy::Protect,
+        }
+    }
+}
+
+fn decide(state: &State, request: &Request, now: Timestamp) -> Admitted {
     match request {
+        Request::WithData { request, .. } => decide(state, request, now),
+        Request::ChangeVolume { name, action } => volume::change(state, name, action, now),
         Request::CreateService { spec, networks } => service::create(state, spec, networks, now),
         Request::UpdateService { service, version, spec, networks } => {
             service::update(state, service, *version, spec, networks)
@@ -138,7 +173,7 @@ pub fn admit(state: &State, request: &Request, now: Timestamp) -> Admitted {
         Request::PauseUpdate { service, pause } => service::pause(state, service, *pause),
         Request::Rebalance { services } => rebalance::admit(state, services, now),
         Request::By { author, request } => {
-            let (mut changes, answer) = admit(state, request, now)?;
+            let (mut changes, answer) = decide(state, request, now)?;
             changes.iter_mut().for_each(|change| sign(change, author));
             Ok((changes, answer))
         }

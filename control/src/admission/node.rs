@@ -152,9 +152,17 @@ pub(super) fn open_session(state: &State, session: &Session) -> Admitted {
     ))
 }
 
-/// A description with no more routes than the state keeps.
+/// A description with no more routes and paths than the state keeps.
 fn bounded(description: &Description) -> Description {
-    Description { routes: conditions::widest(description.routes.iter().copied()), ..description.clone() }
+    const SHARED_PATHS_MAX: usize = 64;
+    let is_path = |path: &&String| path.starts_with('/') && path.len() <= 1024;
+    let shared_paths =
+        description.shared_paths.iter().filter(is_path).take(SHARED_PATHS_MAX).cloned().collect();
+    Description {
+        routes: conditions::widest(description.routes.iter().copied()),
+        shared_paths,
+        ..description.clone()
+    }
 }
 
 /// The refusal for a node that was removed from the cluster.

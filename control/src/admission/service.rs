@@ -45,6 +45,7 @@ pub(super) fn create(state: &State, spec: &ServiceSpec, networks: &[String], now
         rebalance: None,
         declaration: None,
         held,
+        pins_host_paths: state.level() >= crate::level::VOLUME_OBJECTS,
     };
     Ok((vec![Change::CreateService(Box::new(service))], Answer::Service(id)))
 }

@@ -97,6 +97,7 @@ fn volume(source: &str) -> Mount {
         read_only: false,
         no_copy: false,
         spec: VolumeSpec::default(),
+        scope: Default::default(),
     }
 }
 

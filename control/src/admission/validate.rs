@@ -9,7 +9,7 @@ use crate::model::{
     Allow, ContainerSpec, EndpointMode, EndpointSpec, Mount, Placement, PortMode, PortSpec, Protocol,
     Resources, ServiceSpec, TaskSpec,
 };
-use crate::model::{HealthSpec, HealthTest, HttpProbe, Probe, signal_number};
+use crate::model::{HealthSpec, HealthTest, HttpProbe, Probe, VolumeScope, signal_number};
 use crate::spelling::shown;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -261,6 +261,12 @@ fn mounts(mounts: &[Mount]) -> Result<(), Refused> {
             return invalid(format!("mount: target `{target}` is given twice"));
         }
         match mount {
+            Mount::Bind { scope: VolumeScope::Single, .. }
+            | Mount::Volume { scope: VolumeScope::Single | VolumeScope::Shared, .. } => {
+                return invalid(
+                    "mount: the scope of a volume can be `node`, and that of a path `node` or `shared`",
+                );
+            }
             Mount::Bind { source, .. } if !is_path(source) => {
                 return invalid(format!("mount: source `{}` is not an absolute path", source.escape_debug()));
             }

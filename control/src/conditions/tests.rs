@@ -108,6 +108,7 @@ fn a_task_whose_volume_is_on_a_node_under_disk_pressure_is_still_replaced_there(
             read_only: false,
             no_copy: false,
             spec: VolumeSpec::default(),
+            scope: Default::default(),
         });
     });
     let service = testbed.service(db.clone());

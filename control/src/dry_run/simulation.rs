@@ -149,6 +149,7 @@ impl Simulation {
                 }));
             }
         }
+        reports.extend(crate::volumes::simulated_reports(&self.state));
         if reports.is_empty() {
             // The end of a job is not simulated, so services that wait for one start after its beginning.
             let started = orchestrator::start_after_jobs(&self.state);

@@ -25,7 +25,14 @@ mod tests {
     fn with_data(name: &str) -> ServiceSpec {
         let (source, target) = ("data".to_owned(), "/data".to_owned());
         let volume = VolumeSpec::default();
-        let mount = Mount::Volume { source, target, read_only: false, no_copy: false, spec: volume };
+        let mount = Mount::Volume {
+            source,
+            target,
+            read_only: false,
+            no_copy: false,
+            spec: volume,
+            scope: Default::default(),
+        };
         with_task(spec(name, 1), |task| task.containers[0].mounts = vec![mount])
     }
 

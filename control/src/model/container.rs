@@ -1,6 +1,6 @@
 //! The spec of a task: one or more containers that share a network namespace.
 
-use super::{HealthSpec, Labels, Placement, Profile, Readiness, VolumeSpec};
+use super::{HealthSpec, Labels, Placement, Profile, Readiness, VolumeScope, VolumeSpec};
 use crate::ids::{NetworkId, PayloadId};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -50,10 +50,14 @@ impl TaskSpec {
         self.on_node_loss.unwrap_or(if local { OnNodeLoss::Wait } else { OnNodeLoss::Replace })
     }
 
+    /// The mounts of all containers.
+    pub fn mounts(&self) -> impl Iterator<Item = &Mount> {
+        self.containers.iter().flat_map(|container| &container.mounts)
+    }
+
     /// The names, as the user wrote them, of volumes whose files exist only on the task's node.
     pub fn volumes(&self) -> impl Iterator<Item = &str> {
-        let mounts = self.containers.iter().flat_map(|container| &container.mounts);
-        mounts.filter_map(Mount::local_volume)
+        self.mounts().filter_map(Mount::local_volume)
     }
 
     /// Whether a new task must run on the node where its predecessor left its data: it has local volumes, and
@@ -207,6 +211,8 @@ declare! {
             read_only: bool,
             /// Whether file systems that are mounted there later appear on the other side.
             propagation: Propagation [level 6],
+            /// Whether the path is on storage that the nodes share.
+            scope: VolumeScope [level 7],
         },
         /// A volume of the node, created on first use.
         Volume {
@@ -218,6 +224,8 @@ declare! {
             no_copy: bool,
             /// The properties of a new volume.
             spec: VolumeSpec [level 5] [wire labels, options],
+            /// Whether each node has its own copy.
+            scope: VolumeScope [level 7],
         },
         /// A file system in memory.
         Tmpfs {
@@ -268,7 +276,7 @@ impl Mount {
     /// A volume for one task, with the image's files at the target.
     pub fn anonymous(target: &str) -> Self {
         let (source, target, spec) = (String::new(), target.to_owned(), VolumeSpec::default());
-        Self::Volume { source, target, read_only: false, no_copy: false, spec }
+        Self::Volume { source, target, read_only: false, no_copy: false, spec, scope: Default::default() }
     }
 
     /// The name, as the user wrote it, of a volume whose files exist only on the task's node. An anonymous
@@ -277,6 +285,23 @@ impl Mount {
         let Self::Volume { source, spec, .. } = self else { return None };
         let name = if source.is_empty() { spec.options.get("device")? } else { source };
         (!spec.is_anywhere()).then_some(name.as_str())
+    }
+
+    /// The declared scope of the mount's data.
+    pub fn scope(&self) -> VolumeScope {
+        match self {
+            Self::Bind { scope, .. } | Self::Volume { scope, .. } => *scope,
+            Self::Tmpfs { .. } => VolumeScope::Auto,
+        }
+    }
+
+    /// The source of a writable bind mount, unless it is a place that never holds an application's data.
+    pub fn data_path(&self) -> Option<&str> {
+        const NO_DATA: [&str; 7] =
+            ["/dev", "/etc/localtime", "/etc/timezone", "/proc", "/run", "/sys", "/var/run"];
+        let Self::Bind { source, read_only: false, .. } = self else { return None };
+        let is_system = NO_DATA.iter().any(|system| std::path::Path::new(source).starts_with(system));
+        (!is_system && !source.ends_with(".sock")).then_some(source.as_str())
     }
 
     /// Absolute path in the container.
@@ -426,7 +451,14 @@ mod tests {
             ("", directory, Some("/srv"), 6),
         ] {
             let (source, target) = (source.to_owned(), "/data".to_owned());
-            let mount = Mount::Volume { source, target, read_only: false, no_copy: false, spec: volume };
+            let mount = Mount::Volume {
+                source,
+                target,
+                read_only: false,
+                no_copy: false,
+                spec: volume,
+                scope: Default::default(),
+            };
             let task = with_task(spec("web", 1), |task| task.containers[0].mounts.push(mount)).task;
             assert_eq!(task.volumes().next(), expected);
             assert_eq!(task.node_loss() == OnNodeLoss::Wait, expected.is_some(), "{expected:?}");

@@ -1,5 +1,6 @@
 //! Ownership of objects that are declared together.
 
+use crate::ids::NodeId;
 use std::collections::BTreeSet;
 
 /// The label with the stack's name by which Docker's tools know the objects of a stack.
@@ -17,6 +18,22 @@ declare! {
         pub fields: BTreeSet<String>,
         /// Whether the set no longer names the object, which is removed as soon as nothing uses it.
         pub abandoned: bool,
+        /// Set for a service that `rswarm up` has deployed.
+        pub compose: Option<ComposeProject> [level 7],
+    }
+}
+
+declare! {
+    /// Marks services that keep their data as under Docker Compose: replicas share their volumes, and anonymous
+    /// volumes pass from one task to the next.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct ComposeProject [level 7] [wire ComposeProject] {
+        /// The node on which the project was deployed, where `~` and `${PWD}` were expanded.
+        pub node: Option<NodeId>,
+        /// The host paths that are created at their first placement.
+        pub create_paths: BTreeSet<String>,
+        /// Raised to give a service new anonymous volumes. In a set, any value but 0 asks for that.
+        pub anonymous_generation: u32,
     }
 }
 

@@ -4,6 +4,7 @@ mod access;
 mod api_socket;
 mod certificate;
 mod cluster;
+mod cluster_volume;
 mod constraint;
 mod container;
 mod content;
@@ -35,6 +36,10 @@ pub use certificate::{
     Acme, CertificateOrder, ChallengeAnswer, HostCertificate, ORDERED_LABEL, OrderFailure,
 };
 pub use cluster::{Cluster, JoinTokens, Rotation, Secret, Settings};
+pub use cluster_volume::{
+    CopyLocation, MoveStage, StaleCopy, Volume, VolumeCopy, VolumeKind, VolumeMove, VolumeOrigin,
+    VolumeReport, VolumeScope, VolumeState,
+};
 pub use constraint::{Constraint, ConstraintKey, ConstraintOp, NotAConstraint};
 pub use container::{
     Bounds, ContainerSpec, EnvVar, IoBound, Mount, Propagation, Resources, RestartCondition, Swap,
@@ -43,7 +48,7 @@ pub use container::{OnNodeLoss, RestartPolicy, TaskResources, TaskSpec};
 pub use content::{
     CERTIFICATE_LABEL, Content, ContentFile, ContentKind, ContentVersion, OnChange, Opaque, Payload,
 };
-pub use declaration::{Declaration, STACK_LABEL};
+pub use declaration::{ComposeProject, Declaration, STACK_LABEL};
 pub use dependency::{Condition, Dependencies, circle_through};
 pub use endpoint::{Endpoint, EndpointMode, EndpointSpec, PortMode, PortSpec, Protocol, PublishedPort};
 pub use generic::{Claims, Need, NotGeneric, Stock, Stocks, stock_texts, stocks};
@@ -86,6 +91,8 @@ macro_rules! each_declared {
             Rebalance Release Report Resources RestartCondition RestartPolicy Revision Role Rollback Rotation
             Seccomp Service ServiceSpec Settings Slot Step Swap Task TaskResources TaskSpec TaskStatus
             Transition Ulimit UpdateConfig UpdateOrder UpdateState UpdateStatus Userns VolumeSpec
+            ComposeProject CopyLocation MoveStage StaleCopy Volume VolumeCopy VolumeKind VolumeMove VolumeOrigin
+            VolumeReport VolumeScope VolumeState
         }
     };
     ($use:ident: $($type:ident)+) => { $($crate::$type!($use);)+ };

@@ -164,5 +164,8 @@ declare! {
         /// The IPv4 subnets to which the machine has routes, which new networks avoid. Like `packet_max`, they need no
         /// level: without them, networks only avoid the node's address.
         pub routes: Vec<Subnet> [level 0],
+        /// The directories that hold the same files on several nodes. They need no level: only managers that pin
+        /// tasks to host paths read them.
+        pub shared_paths: Vec<String> [level 0],
     }
 }

@@ -11,6 +11,8 @@ words! {
         ManySilent = "many-silent",
         /// Tasks wait for the node that has their volume.
         VolumeAway = "volume-away",
+        /// A volume has stale copies, was abandoned, or could not be moved.
+        Volume = "volume",
         /// Tasks keep their slots on a lost node.
         PlaceKept = "place-kept",
         /// An image is not available, or a task could not be prepared for another reason.

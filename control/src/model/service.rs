@@ -45,6 +45,9 @@ declare! {
         /// Whether the service is new and has no tasks yet, because it [waits](ServiceSpec::depends_on) for others.
         /// Once it has started, it never waits again.
         pub held: bool [level 6],
+        /// Whether writable host paths pin the service's tasks. Services from before level 7 may rely on shared
+        /// storage that nobody has declared.
+        pub pins_host_paths: bool [level 7],
     }
 }
 

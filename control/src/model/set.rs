@@ -1,6 +1,6 @@
 //! Sets of objects that are declared together, and the releases that record them.
 
-use super::{ContentKind, Labels, ServiceSpec, Subnet};
+use super::{ComposeProject, ContentKind, Labels, ServiceSpec, Subnet};
 use crate::ids::PayloadId;
 use crate::time::Timestamp;
 use std::collections::BTreeSet;
@@ -22,6 +22,8 @@ declare! {
         pub services: Vec<DeclaredService>,
         /// Whether the owner's objects that the set does not name are removed. Volumes stay.
         pub prune: bool,
+        /// Set if the services keep their data as under Docker Compose.
+        pub compose: Option<ComposeProject> [level 7],
     }
 }
 

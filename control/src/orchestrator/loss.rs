@@ -5,6 +5,7 @@ use crate::model::matching;
 use crate::model::{Node, NodeStatus, OnNodeLoss, Task};
 use crate::plan::PlanBuilder;
 use crate::state::{Change, State};
+use crate::volume_use;
 use std::sync::Arc;
 
 impl State {
@@ -14,24 +15,21 @@ impl State {
     /// A task that waits for its node keeps it until the service's constraints exclude that node.
     pub(crate) fn keeps_place(&self, task: &Task) -> bool {
         let keeps_it = |node: &Arc<Node>| node.status == NodeStatus::Down && !self.is_sent_away(task, node);
-        // The node is looked up last, as that is not needed for most tasks.
-        task.has_begun() && self.policy(task) != OnNodeLoss::Replace && self.home(task).is_some_and(keeps_it)
+        task.has_begun()
+            && self.home(task).is_some_and(keeps_it)
+            && self.node_loss(task) != OnNodeLoss::Replace
     }
 
-    /// Whether the service's constraints have changed so that they exclude the node of a task that is not
-    /// fenced.
+    /// Whether a task that is not fenced must leave its node: its volume has another copy now, or the service's
+    /// constraints have changed so that they exclude the node.
     fn is_sent_away(&self, task: &Task, node: &Node) -> bool {
         let Some(service) = self.service(task.service) else { return false };
         let constraints = &service.spec.task.placement.constraints;
+        let is_excluded = *constraints != task.spec.placement.constraints
+            && !constraints.iter().all(|constraint| matching::holds(constraint, node));
         !task.spec.is_fenced()
-            && service.spec.task.node_loss() == OnNodeLoss::Wait
-            && *constraints != task.spec.placement.constraints
-            && !constraints.iter().all(|constraint| matching::holds(constraint, node))
-    }
-
-    /// The service's current policy, or the task's own if the service no longer exists.
-    fn policy(&self, task: &Task) -> OnNodeLoss {
-        self.service(task.service).map_or(task.spec.node_loss(), |service| service.spec.task.node_loss())
+            && self.node_loss(task) == OnNodeLoss::Wait
+            && (is_excluded || volume_use::is_outdated(self, task))
     }
 }
 
@@ -58,7 +56,7 @@ pub(super) fn explain(builder: &mut PlanBuilder, id: ServiceId) {
 
 fn why(state: &State, task: &Task) -> String {
     let host = state.home(task).map_or("", |node| node.hostname.as_str());
-    match state.policy(task) {
+    match state.node_loss(task) {
         OnNodeLoss::Fence if task.spec.is_fenced() => {
             format!("{host} is lost; another task takes its place when it has certainly stopped there")
         }
@@ -66,7 +64,7 @@ fn why(state: &State, task: &Task) -> String {
             "{host} is lost, and was not told to stop it by itself; its place is kept until {host} is back or removed"
         ),
         OnNodeLoss::Wait => {
-            let volume = if task.spec.volumes().next().is_some() { ", with an empty volume" } else { "" };
+            let volume = if volume_use::is_pinned(state, task) { ", with an empty volume" } else { "" };
             format!(
                 "{host} is lost; its place is kept until {host} is back or removed; `rswarm service update --on-node-loss \
                  replace {}` starts it elsewhere{volume}",

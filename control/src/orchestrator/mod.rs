@@ -1,5 +1,6 @@
 //! Creates, starts, stops and replaces the tasks of a service's slots.
 
+mod data;
 mod dependencies;
 mod global;
 mod job;
@@ -12,6 +13,7 @@ mod stall;
 mod turn_budget;
 mod update;
 
+pub(crate) use data::moving;
 pub(crate) use dependencies::{awaited, failure, start, start_after_jobs};
 pub(crate) use global::{holders, wanted};
 pub(crate) use job::{completed, is_done};

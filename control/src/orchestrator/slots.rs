@@ -2,14 +2,14 @@
 //! so.
 
 use super::restart::{self, Restart};
-use super::{global, job, update};
+use super::{data, global, job, update};
 use crate::ids::ServiceId;
 use crate::model::matching;
 use crate::model::{Desired, Observed, Service, Slot, Task, UpdateOrder};
 use crate::plan::{HoldReason, HoldSubject, PlanBuilder, Start};
+use crate::shutdown;
 use crate::state::State;
 use crate::time::Timestamp;
-use crate::{shutdown, writers};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -71,7 +71,7 @@ fn overlap(builder: &mut PlanBuilder, service: &Service, present: &[Arc<Task>]) 
     let (old, new): (Vec<_>, Vec<_>) = present.iter().cloned().partition(outgoing);
     let old = best(&old).filter(|task| task.observed == Observed::Running)?.clone();
     let new = best(&new)?.clone();
-    if writers::collide(&old.spec, &new.spec) {
+    if data::collides(builder.state(), &old, &new.spec) {
         if new.start_at > builder.now {
             builder.hold(HoldSubject::Slot(service.id, new.slot), new.start_at, HoldReason::Restart);
         }
@@ -151,8 +151,7 @@ pub(super) fn release(builder: &mut PlanBuilder, id: ServiceId) {
         let state = builder.state();
         let collides = |task: &Task| {
             let next = |new: &Arc<Task>| new.slot == task.slot && new.id != task.id;
-            writers::writes(&task.spec)
-                && held.iter().any(|new| next(new) && writers::collide(&task.spec, &new.spec))
+            held.iter().any(|new| next(new) && data::collides(state, task, &new.spec))
         };
         let stays = |task: &&Arc<Task>| !update::is_outgoing(state, &service, task) || collides(task);
         occupied = state.occupying(id).filter(stays).map(|task| task.slot).collect();
@@ -170,7 +169,9 @@ pub(super) fn release(builder: &mut PlanBuilder, id: ServiceId) {
 /// nodes are permitted here: their tasks move at the pace of the service's updates.
 fn may_stay(state: &State, task: &Task) -> bool {
     let Some(node) = state.home(task) else { return true };
-    matching::may_stay(&task.spec.placement, node) && !shutdown::is_evicted(node, task)
+    let is_permitted =
+        matching::may_stay(&task.spec.placement, node) || data::awaits_move(state, task, false);
+    is_permitted && !shutdown::is_evicted(node, task)
 }
 
 /// The restart counters that a successor of `last` inherits.

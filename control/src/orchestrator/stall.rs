@@ -35,7 +35,9 @@ pub(super) fn stalled(builder: &mut PlanBuilder, service: &Service, slots: &Slot
     let state = builder.state();
     // Slots that may use the same nodes share one answer. Slots bound to a node or to local data do not.
     let mut known: BTreeMap<Option<Slot>, bool> = BTreeMap::new();
-    let differ = service.spec.mode.is_global() || good.spec.task.volumes().next().is_some();
+    let differ = service.spec.mode.is_global()
+        || good.spec.task.volumes().next().is_some()
+        || !state.volume_map().is_empty();
     let has_no_place = |(slot, task): (Slot, Arc<Task>)| {
         let former = Task { spec: good.spec.task.clone(), spec_version: 0, ..Task::clone(&task) };
         let fits = known

@@ -2,22 +2,22 @@
 //! any time. The service's settings decide how many are replaced at once, whether the old or the new task
 //! comes first, and what happens on failures.
 
-use super::global;
 use super::restart::{self, Restart};
 use super::slots::{Slots, successor};
 use super::stall::stalled;
+use super::{data, global};
 use crate::allocator;
 use crate::ids::{ServiceId, TaskId};
 use crate::level;
 use crate::model::{
-    Availability, FailureAction, Node, Observed, Service, Slot, Step, Task, TaskSpec, Transition,
+    Availability, FailureAction, Node, Observed, OnNodeLoss, Service, Slot, Step, Task, TaskSpec, Transition,
 };
 use crate::model::{UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, matching};
 use crate::plan::{HoldReason, HoldSubject, Occupied, PlanBuilder, Start};
 use crate::scheduler;
 use crate::state::{Change, Rollback, State};
 use crate::time::Timestamp;
-use crate::writers;
+use crate::volume_use;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -222,6 +222,9 @@ pub(crate) fn is_settled_on(state: &State, service: &Service, task: &Task) -> bo
 /// failed in this slot before, the restart policy decides on another attempt. Returns whether other slots
 /// must wait for this one; they need not wait for one that failed.
 fn replace(builder: &mut PlanBuilder, service: &Service, leaving: &Leaving, tasks: &[Arc<Task>]) -> bool {
+    if leaving.tasks.iter().any(|task| data::awaits_move(builder.state(), task, true)) {
+        return true;
+    }
     let gone = |task: &Task| leaving.tasks.iter().any(|old| old.id == task.id);
     let tried: Vec<_> = tasks
         .iter()
@@ -242,14 +245,17 @@ fn replace(builder: &mut PlanBuilder, service: &Service, leaving: &Leaving, task
     };
     // A task that follows its data can only run on the drained node again, so it stops without waiting for
     // its successor.
-    let stays = leaving.drained && service.spec.task.follows_data();
+    let state = builder.state();
+    let is_bound =
+        |task: &Arc<Task>| state.node_loss(task) == OnNodeLoss::Wait && volume_use::is_pinned(state, task);
+    let stays = leaving.drained && leaving.tasks.iter().any(is_bound);
     let overlaps = service.pace().order == UpdateOrder::StartFirst && leaving.runs() && !stays;
     for task in &leaving.tasks {
         if !(overlaps && task.observed == Observed::Running) {
             builder.dismiss(task);
         }
     }
-    let collides = leaving.tasks.iter().any(|old| writers::collide(&old.spec, &service.spec.task));
+    let collides = leaving.tasks.iter().any(|old| data::collides(builder.state(), old, &service.spec.task));
     let occupied = match overlaps && !collides {
         true => Occupied::new(),
         false => builder.state().occupied(service.id),
@@ -389,13 +395,15 @@ fn problem(
 /// When the update fails if no task starts before; `None` without a deadline.
 fn due(state: &State, service: &Service, status: &UpdateStatus, all: &Slots) -> Option<Timestamp> {
     let pace = service.pace();
-    if pace.progress_deadline.is_zero() {
+    let firsts = || all.values().filter_map(|tasks| tasks.first());
+    if pace.progress_deadline.is_zero() || firsts().any(|task| data::moving(state, service, task).is_some()) {
         return None;
     }
     let current = all.values().flatten().filter(|task| task.spec_version == service.spec_version);
     let ran = current.filter_map(|task| task.status.running_at);
     let present = all.values().flatten().filter(|task| task.is_live() && task.is_wanted());
-    let last = ran.chain(present.filter_map(|task| there_since(state, task))).max();
+    let moved = firsts().filter_map(|task| data::placed_at(state, service, task));
+    let last = ran.chain(present.filter_map(|task| there_since(state, task))).chain(moved).max();
     let last = status.since.max(last.unwrap_or_default()).after(pace.rest().max(pace.monitor));
     Some(last.after(pace.progress_deadline))
 }

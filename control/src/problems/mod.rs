@@ -9,6 +9,7 @@ mod nodes;
 mod services;
 mod slots;
 mod updates;
+mod volumes;
 
 use crate::ids::{NodeId, ServiceId};
 use crate::model::Observed;
@@ -118,6 +119,7 @@ pub fn problems(state: &State, now: Timestamp) -> Vec<Problem> {
     found.extend(hosts::problems(state));
     found.extend(services::problems(state, now));
     found.extend(state.services().filter_map(|service| updates::problem(service, now)));
+    found.extend(volumes::problems(state));
     found.extend(certificates::ordered(state, now));
     found
 }

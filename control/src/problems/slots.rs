@@ -186,7 +186,7 @@ impl<'a> Look<'a> {
         let (name, since) = (self.called(task), Some(task.status.at));
         let (kind, words) = match self.keeper_away(task) {
             Some(node) => {
-                let volumes = task.spec.volumes().collect::<Vec<_>>().join(", ");
+                let volumes = self.data(task);
                 (
                     Kind::VolumeAway,
                     format!("{name} waits for {}, which has its volume {volumes}", node.hostname),
@@ -199,6 +199,11 @@ impl<'a> Look<'a> {
 
     /// The absent node that has the data of a slot's earlier tasks, if the task waits for it.
     fn keeper_away(&self, task: &Task) -> Option<&'a Arc<Node>> {
+        let is_away = |node: &&Arc<Node>| matches!(node.status, NodeStatus::Suspect | NodeStatus::Down);
+        let required = crate::volume_use::required(self.state, task);
+        if !required.is_empty() {
+            return required.iter().filter_map(|volume| self.state.node(volume.home?)).find(is_away);
+        }
         let its: Vec<&str> = task.spec.volumes().filter(|_| task.spec.follows_data()).collect();
         let before = self.state.tasks_of(task.service).filter(|other| {
             other.slot == task.slot
@@ -207,14 +212,22 @@ impl<'a> Look<'a> {
                 && other.spec.volumes().any(|name| its.contains(&name))
         });
         let node = self.state.home(before.max_by_key(|other| other.meta.number)?)?;
-        matches!(node.status, NodeStatus::Suspect | NodeStatus::Down).then_some(node)
+        Some(node).filter(is_away)
+    }
+
+    /// The volumes and host paths that keep a task on its node.
+    fn data(&self, task: &Task) -> String {
+        let uses = crate::volume_use::of_task(self.state, task).into_iter();
+        let others = uses.filter(|used| !task.spec.volumes().any(|source| source == used.source));
+        let others = others.map(|used| if used.source.is_empty() { used.name } else { used.source });
+        task.spec.volumes().map(str::to_owned).chain(others).collect::<Vec<_>>().join(", ")
     }
 
     /// The problem of a task on a lost node that keeps its slot.
     fn kept(&self, task: &Task) -> Option<Trouble> {
         let node = self.state.home(task)?;
         let (name, host) = (self.called(task), &node.hostname);
-        let volumes = task.spec.volumes().collect::<Vec<_>>().join(", ");
+        let volumes = self.data(task);
         let (kind, words) = match volumes.as_str() {
             "" => (Kind::PlaceKept, format!("{name} keeps its place on {host}, which is lost")),
             _ => (

@@ -1,11 +1,15 @@
 //! Tasks that are bound to nodes: those of global services to their node, and those with local volumes to the
 //! nodes that have the files.
 
+use super::filter::Refusal;
+use super::placement_group;
 use crate::ids::NodeId;
 use crate::model::matching;
-use crate::model::{Desired, Mount, Node, NodeStatus, OnNodeLoss, Placement, Task, TaskSpec};
+use crate::model::{Desired, Mount, Node, NodeStatus, OnNodeLoss, Placement, Slot, Task, TaskSpec};
+use crate::model::{Volume, VolumeOrigin, VolumeScope, VolumeState};
 use crate::state::State;
 use crate::template::{Placeholders, is_per_task};
+use crate::volume_use::{self, Use, list};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -14,8 +18,10 @@ use std::sync::Arc;
 pub(crate) struct BoundNodes {
     /// The nodes, all of which are suitable.
     pub(super) nodes: BTreeSet<NodeId>,
-    /// The volume whose files are there; `None` for a task of a global service.
-    volume: Option<String>,
+    /// The reason why other nodes cannot take the task; `None` for a task of a global service.
+    reason: Option<String>,
+    /// Advice for the user if the task waits.
+    pub(super) fix: String,
     /// Whether the task waits if none of these nodes can take it; otherwise it runs on another node then.
     pub(super) is_only: bool,
 }
@@ -25,30 +31,110 @@ pub(crate) fn may_hold(placement: &Placement, node: &Node) -> bool {
     placement.constraints.iter().all(|constraint| matching::holds(constraint, node))
 }
 
-/// The nodes to which a task is bound, if there are any. A task continues with the files of its slot's
-/// earlier tasks. The first task of a slot uses files that other tasks have left under the names of its
-/// volumes.
+/// The nodes to which a task is bound, if there are any.
 pub(crate) fn of(state: &State, task: &Task) -> Option<BoundNodes> {
-    if let Some(node) = task.slot.node() {
-        return Some(BoundNodes { nodes: BTreeSet::from([node]), volume: None, is_only: true });
+    let uses = volume_use::of_task(state, task);
+    let volumes: Vec<(&Use, &Arc<Volume>)> =
+        uses.iter().filter_map(|used| Some((used, state.volume(&used.name)?))).collect();
+    let is_stopped = |volume: &Volume| {
+        volume.is_finalizing() && task.slot.node().is_none_or(|it| volume.ends().any(|end| end == it))
+    };
+    if let Some((_, volume)) = volumes.iter().find(|(_, volume)| is_stopped(volume)) {
+        return Some(BoundNodes::only([], format!("{} is being moved", volume.describe()), String::new()));
     }
-    task.spec.volumes().next()?;
+    if let Some(node) = task.slot.node() {
+        return Some(BoundNodes { nodes: [node].into(), reason: None, fix: String::new(), is_only: true });
+    }
+    let is_single =
+        |(used, volume): &&(&Use, &Arc<Volume>)| used.needs_current() && volume.scope == VolumeScope::Single;
+    let single: Vec<_> = volumes.iter().filter(is_single).collect();
+    if let Some(bound) = at_home(state, single.iter().map(|(_, volume)| volume.as_ref())) {
+        return Some(bound);
+    }
+    let others: Vec<&str> =
+        task.spec.volumes().filter(|source| single.iter().all(|(used, _)| used.source != *source)).collect();
+    let by_name = by_name(state, task, &others, &volumes);
+    if by_name.as_ref().is_some_and(|bound| bound.is_only) {
+        return by_name;
+    }
+    let first = placement_group::first_homes(state, task);
+    let first = first.map(|(nodes, reason)| BoundNodes::only(nodes, reason, String::new()));
+    first.or_else(|| shared(state, &volumes)).or(by_name)
+}
+
+/// The home of volumes with one current copy; `None` if none of them has data yet.
+fn at_home<'a>(state: &State, volumes: impl Iterator<Item = &'a Volume>) -> Option<BoundNodes> {
+    let mut homes: BTreeMap<NodeId, (&Volume, &Arc<Node>)> = BTreeMap::new();
+    for volume in volumes.filter(|volume| volume.state != VolumeState::Unplaced) {
+        let Some(home) = volume.home.and_then(|home| state.node(home)) else {
+            return Some(BoundNodes::only([], volume.absence(state), String::new()));
+        };
+        homes.entry(home.id).or_insert((volume, home));
+    }
+    let places =
+        list(homes.values().map(|(volume, home)| format!("{} is on {}", volume.describe(), home.hostname)));
+    let (volume, home) = *homes.values().next()?;
+    let name = &volume.name;
+    let fix = match &volume.transfer {
+        Some(_) => "it is being moved".to_owned(),
+        None if !volume.failure.is_empty() => format!("its move has failed: {}", volume.failure),
+        None if home.status.is_lost() || !volume.kind.is_managed() => {
+            format!("`rswarm volume reset {name}` starts elsewhere without that data")
+        }
+        None if volume.origin == VolumeOrigin::Stored => {
+            format!("`rswarm volume move {name} --to NODE` moves it")
+        }
+        None => String::new(),
+    };
+    Some(BoundNodes::only((homes.len() == 1).then_some(home.id), places, fix))
+}
+
+/// The nodes that have a task's shared host paths.
+fn shared(state: &State, volumes: &[(&Use, &Arc<Volume>)]) -> Option<BoundNodes> {
+    let shared = volumes.iter().filter(|(_, volume)| volume.scope == VolumeScope::Shared);
+    let paths: Vec<&str> = shared.filter_map(|(_, volume)| Some(volume.name.split_once(':')?.1)).collect();
+    let reason = format!("host path {} is on shared storage", paths.first()?);
+    let nodes = state.nodes().filter(|node| paths.iter().all(|path| node.shares(path))).map(|node| node.id);
+    Some(BoundNodes::only(nodes, reason, String::new()))
+}
+
+/// The nodes for volumes of which each node has its own copy. A task continues with the files of its slot's earlier
+/// tasks. The first task of a slot uses files that other tasks have left under the same names.
+fn by_name(
+    state: &State,
+    task: &Task,
+    sources: &[&str],
+    volumes: &[(&Use, &Arc<Volume>)],
+) -> Option<BoundNodes> {
+    sources.first()?;
     // The service's current policy, since a waiting task is not replaced when it changes.
     let asked = state.service(task.service).map_or(&task.spec, |service| &service.spec.task);
     let waits = asked.node_loss() == OnNodeLoss::Wait;
-    let Some(last) = last(state, task) else { return found(state, task, waits) };
+    let on = |node: &Node, volume: &str| {
+        BoundNodes::only([node.id], format!("volume {volume} is on {}", node.hostname), cure(task))
+    };
+    let Some(last) = last(state, task, sources) else {
+        // The copy that was the only current one before other nodes got theirs.
+        let is_heir = |used: &Use| used.member || used.writes && task.slot == Slot::Replica(1);
+        let mut homes =
+            volumes.iter().filter(|(used, _)| is_heir(used) && sources.contains(&used.source.as_str()));
+        let home = homes.find_map(|(_, volume)| Some((state.node(volume.home?)?, &volume.name)));
+        return match home.filter(|(node, _)| may_hold(&task.spec.placement, node)) {
+            Some((node, name)) => Some(BoundNodes { is_only: waits, ..on(node, name) }),
+            None => found(state, task, sources, waits),
+        };
+    };
     if !waits {
         return None;
     }
     match state.home(last).filter(|node| node.status != NodeStatus::Left) {
         Some(node) => may_hold(&task.spec.placement, node).then(|| {
-            let shared = task.spec.volumes().find(|name| last.spec.volumes().any(|its| its == *name));
-            let (id, shared) = (node.id.to_string(), shared.unwrap_or_default());
-            let volume = Some(Placeholders::of(task, &id, &node.hostname).fill(shared));
-            BoundNodes { nodes: BTreeSet::from([node.id]), volume, is_only: true }
+            let shared = sources.iter().find(|name| last.spec.volumes().any(|its| its == **name));
+            let id = node.id.to_string();
+            on(node, &Placeholders::of(task, &id, &node.hostname).fill(shared.copied().unwrap_or_default()))
         }),
         // The node's disk may have returned as part of another node, as after `restore`.
-        None => found(state, task, false),
+        None => found(state, task, sources, false),
     }
 }
 
@@ -64,13 +150,13 @@ pub(super) fn under_disk_pressure(state: &State, task: &Task) -> BTreeSet<NodeId
 }
 
 /// The last task of this slot that ran with one of this task's volumes.
-fn last<'a>(state: &'a State, task: &Task) -> Option<&'a Arc<Task>> {
-    let budget = |other: &Task| other.spec.volumes().any(|name| task.spec.volumes().any(|its| its == name));
+fn last<'a>(state: &'a State, task: &Task, sources: &[&str]) -> Option<&'a Arc<Task>> {
+    let shares = |other: &Task| other.spec.volumes().any(|name| sources.contains(&name));
     let wrote = |other: &&Arc<Task>| {
         other.slot == task.slot
             && other.meta.number < task.meta.number
             && other.status.running_at.is_some()
-            && budget(other)
+            && shares(other)
     };
     state.tasks_of(task.service).filter(wrote).max_by_key(|other| other.meta.number)
 }
@@ -88,7 +174,7 @@ pub(crate) enum Claim {
 
 /// The nodes with volumes under the task's names, namely those with the most volumes of the most important
 /// kind.
-fn found(state: &State, task: &Task, waits: bool) -> Option<BoundNodes> {
+fn found(state: &State, task: &Task, sources: &[&str], waits: bool) -> Option<BoundNodes> {
     let mut best: BTreeMap<(Claim, usize), (BTreeSet<NodeId>, String)> = BTreeMap::new();
     for (node, names) in state.volumes() {
         let Some(node) = state.node(node).filter(|node| node.status != NodeStatus::Left) else { continue };
@@ -97,7 +183,8 @@ fn found(state: &State, task: &Task, waits: bool) -> Option<BoundNodes> {
         }
         let id = node.id.to_string();
         let words = Placeholders::of(task, &id, &node.hostname);
-        let there = claims(&task.spec).map(|(source, claim)| (claim, words.fill(source)));
+        let there = claims(&task.spec).filter(|(source, _)| sources.contains(source));
+        let there = there.map(|(source, claim)| (claim, words.fill(source)));
         let there: Vec<(Claim, String)> = there.filter(|(_, name)| names.contains(name)).collect();
         let Some(claim) = there.iter().map(|(claim, _)| *claim).max() else { continue };
         let mut of_most = there.into_iter().filter(|(its, _)| *its == claim).map(|(_, name)| name);
@@ -116,7 +203,10 @@ fn found(state: &State, task: &Task, waits: bool) -> Option<BoundNodes> {
             }
         }
     }
-    (!nodes.is_empty()).then_some(BoundNodes { nodes, volume: Some(volume), is_only })
+    let names: Vec<&str> =
+        nodes.iter().filter_map(|node| Some(state.node(*node)?.hostname.as_str())).collect();
+    let reason = Some(format!("volume {volume} is on {}", names.join(", ")));
+    (!nodes.is_empty()).then(|| BoundNodes { nodes, reason, fix: cure(task), is_only })
 }
 
 /// The local volumes of a task, with their names as the user wrote them.
@@ -133,17 +223,19 @@ pub(crate) fn claims(spec: &TaskSpec) -> impl Iterator<Item = (&str, Claim)> {
 }
 
 impl BoundNodes {
-    /// The volume for which a task waits, and its nodes; `None` if the task may start without it.
-    pub(super) fn files(&self, state: &State) -> Option<String> {
-        let volume = self.volume.as_ref().filter(|_| self.is_only)?;
-        let names = self.nodes.iter().filter_map(|node| state.node(*node));
-        let names: Vec<&str> = names.map(|node| node.hostname.as_str()).collect();
-        Some(format!("volume {volume} is on {}", names.join(", ")))
+    fn only(nodes: impl IntoIterator<Item = NodeId>, reason: String, fix: String) -> Self {
+        Self { nodes: nodes.into_iter().collect(), reason: Some(reason), fix, is_only: true }
+    }
+
+    /// Why a node cannot take the task because of its volumes.
+    pub(super) fn refusal(&self, node: NodeId) -> Option<Refusal> {
+        let reason = self.reason.clone().filter(|_| self.is_only && !self.nodes.contains(&node))?;
+        Some(if self.nodes.is_empty() { Refusal::NoHome(reason) } else { Refusal::Volume(reason) })
     }
 }
 
 /// The advice on how to start a task without the files for which it waits.
-pub(super) fn cure(task: &Task) -> String {
+fn cure(task: &Task) -> String {
     let by_hand = task.spec.containers.iter().any(|container| container.profile.standalone);
     match by_hand {
         true => String::new(),

@@ -30,6 +30,8 @@ pub(crate) enum Refusal {
     HostPort(u16),
     /// One of the task's volumes is on another node, worded to fit before "not on 3 nodes".
     Volume(String),
+    /// No node has what the task's volumes need, for this reason.
+    NoHome(String),
 }
 
 /// Maximum number of available devices listed when another is missing.
@@ -106,7 +108,12 @@ fn miss(refusal: &Refusal, capacity: &NodeCapacity, spec: &TaskSpec) -> Option<(
     let wanted = spec.resources.reservations;
     let share = |lacks: u64, asked: u64| lacks.saturating_mul(1_000_000) / asked.max(1);
     let (stage, share, words) = match refusal {
-        Refusal::Unseen | Refusal::Paused | Refusal::Drained | Refusal::ShuttingDown | Refusal::Volume(_) => {
+        Refusal::Unseen
+        | Refusal::Paused
+        | Refusal::Drained
+        | Refusal::ShuttingDown
+        | Refusal::Volume(_)
+        | Refusal::NoHome(_) => {
             return None;
         }
         Refusal::Outdated(level) => {
@@ -248,6 +255,7 @@ pub(super) fn refused(refusal: &Refusal, count: u32) -> String {
         Refusal::Generic(kind) => format!("insufficient {kind} on {count} {nodes}"),
         Refusal::HostPort(port) => format!("host port {port} already in use on {count} {nodes}"),
         Refusal::Volume(files) => format!("{files}, not on {count} {nodes}"),
+        Refusal::NoHome(reason) => format!("waiting for its data: {reason}"),
     }
 }
 
@@ -255,6 +263,7 @@ pub(super) fn refused(refusal: &Refusal, count: u32) -> String {
 /// place, so its reason counts.
 const LACKS: &[(&str, &str)] = &[
     (", not on ", "volume"),
+    ("waiting for its data: ", "volume"),
     (" already in use on ", "port"),
     ("insufficient memory on ", "memory"),
     ("insufficient CPUs on ", "cpus"),

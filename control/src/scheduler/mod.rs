@@ -13,6 +13,7 @@ mod group;
 mod node_capacity;
 mod node_set;
 mod outlook;
+pub(crate) mod placement_group;
 
 use crate::ids::ServiceId;
 use crate::model::{AffinityRule, NodeStatus, Observed, Task, TaskSpec};
@@ -51,7 +52,10 @@ pub(crate) fn schedule(builder: &mut PlanBuilder) {
     }
     let mut assign = |builder: &mut PlanBuilder, task: &Task| {
         let found = node_set.place(builder.state(), task);
-        found.map(|(node, claims)| builder.propose(Change::Assign { task: task.id, node, claims })).is_some()
+        let Some((node, claims)) = found else { return false };
+        builder.propose(Change::Assign { task: task.id, node, claims });
+        placement_group::claim(builder, task, node);
+        true
     };
     let mut waiting = pending;
     waiting.retain(|task| !assign(builder, task));

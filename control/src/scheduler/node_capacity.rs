@@ -62,7 +62,20 @@ impl NodeCapacity {
         without: Option<TaskId>,
         ports: &BTreeMap<ServiceId, HostPorts>,
     ) -> Self {
-        let mut this = Self {
+        let mut this = Self::empty(node);
+        if node.status.is_lost() {
+            // Tasks of a lost node are replaced on other nodes, so they do not count.
+            return this;
+        }
+        for task in state.tasks_on(node.id).filter(|task| Some(task.id) != without) {
+            this.add(task, now, ports);
+        }
+        this
+    }
+
+    /// The node without any task.
+    pub(super) fn empty(node: &Arc<Node>) -> Self {
+        Self {
             node: node.clone(),
             free: node.description.capacity,
             used: Resources::default(),
@@ -73,15 +86,7 @@ impl NodeCapacity {
             host_ports: BTreeSet::new(),
             leaving: BTreeMap::new(),
             unheard: false,
-        };
-        if node.status.is_lost() {
-            // Tasks of a lost node are replaced on other nodes, so they do not count.
-            return this;
         }
-        for task in state.tasks_on(node.id).filter(|task| Some(task.id) != without) {
-            this.add(task, now, ports);
-        }
-        this
     }
 
     pub(super) fn add(&mut self, task: &Task, now: Timestamp, ports: &BTreeMap<ServiceId, HostPorts>) {

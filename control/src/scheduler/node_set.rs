@@ -184,12 +184,12 @@ impl NodeSet {
         let group = self.groups.last()?;
         let mut refusals = Refusals::default();
         let asked = |capacity: &&NodeCapacity| task.slot.node().is_none_or(|node| node == capacity.node.id);
-        let home = kept(state, task);
+        let home = bound_nodes::of(state, task);
         for (place, capacity) in (0u32..).zip(&self.capacities).filter(|(_, capacity)| asked(capacity)) {
             let refusal = elsewhere(home.as_ref(), capacity).or_else(|| group.refusal(capacity, place))?;
             refusals.add(refusal, capacity, &group.spec);
         }
-        refusals.cure = home.map_or(String::new(), |_| bound_nodes::cure(task));
+        refusals.cure = home.filter(|home| home.is_only).map_or(String::new(), |home| home.fix);
         Some(refusals)
     }
 
@@ -207,7 +207,7 @@ impl NodeSet {
         self.prepare(state, task);
         let mut stands = Ranking::default();
         let Some(group) = self.groups.last() else { return stands };
-        let home = kept(state, task);
+        let home = bound_nodes::of(state, task);
         for (place, capacity) in (0u32..).zip(&self.capacities) {
             let refusal = elsewhere(home.as_ref(), capacity).or_else(|| group.refusal(capacity, place));
             match (group.stand(capacity, place).filter(|_| refusal.is_none()), refusal) {
@@ -277,15 +277,7 @@ impl NodeSet {
     }
 }
 
-/// The only possible nodes for a task that waits for its volume, and a description of them.
-fn kept(state: &State, task: &Task) -> Option<(BTreeSet<NodeId>, String)> {
-    let home = bound_nodes::of(state, task)?;
-    let files = home.files(state)?;
-    Some((home.nodes, files))
-}
-
 /// The refusal of a node that does not have the volume for which a task waits.
-fn elsewhere(home: Option<&(BTreeSet<NodeId>, String)>, capacity: &NodeCapacity) -> Option<Refusal> {
-    let (_, files) = home.filter(|(nodes, _)| !nodes.contains(&capacity.node.id))?;
-    Some(Refusal::Volume(files.clone()))
+fn elsewhere(home: Option<&bound_nodes::BoundNodes>, capacity: &NodeCapacity) -> Option<Refusal> {
+    home?.refusal(capacity.node.id)
 }

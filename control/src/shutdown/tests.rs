@@ -77,7 +77,14 @@ fn an_evicted_task_is_replaced_elsewhere_whatever_its_restart_policy() {
 fn a_task_with_a_local_volume_waits_until_its_node_has_booted() {
     let mut testbed = two_nodes();
     let (source, target, volume) = ("data".to_owned(), "/data".to_owned(), VolumeSpec::default());
-    let mount = Mount::Volume { source, target, read_only: false, no_copy: false, spec: volume };
+    let mount = Mount::Volume {
+        source,
+        target,
+        read_only: false,
+        no_copy: false,
+        spec: volume,
+        scope: Default::default(),
+    };
     let service = testbed.service(with_task(spec("db", 1), |task| task.containers[0].mounts = vec![mount]));
     testbed.settle();
     let old = testbed.tasks(service).remove(0);

@@ -11,7 +11,7 @@ use crate::model::{
     Content, Network, Node, NodeStatus, Observed, Payload, Release, Role, Service, ServiceSpec, Settings,
     Slot, Task,
 };
-use crate::model::{NodeCondition, Rebalance, Subnet, UpdateState, UpdateStatus};
+use crate::model::{NodeCondition, Rebalance, Subnet, UpdateState, UpdateStatus, Volume, VolumeReport};
 use crate::time::Timestamp;
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -57,6 +57,11 @@ declare! {
         /// Records the names of volumes that a node has created or removed. Never stale: ignored if it is already
         /// known, or the node no longer exists.
         NoteVolumes { node: NodeId, gained: Vec<String>, lost: Vec<String> } [level 6],
+        /// Replaces the copies of volumes that a node has reported. Never stale: ignored if the node no longer exists.
+        NoteVolumeCopies(report: Box<VolumeReport>) [level 7],
+        /// Creates, changes or removes a volume's record; the version is 0 if there was none. With `restart`, tasks
+        /// that have a node by now are replaced.
+        SetVolume { name: String, version: u64, volume: Option<Box<Volume>>, restart: bool } [level 7],
         /// Replaces the routes and conditions that a node has reported. Never stale: ignored if the node no longer
         /// exists.
         NoteHost { node: NodeId, routes: Vec<Subnet>, conditions: Vec<NodeCondition> } [level 7],

@@ -15,6 +15,7 @@ mod releases;
 mod requests;
 mod snapshot;
 mod tables;
+mod volumes;
 
 pub use answer::Answer;
 pub(crate) use apply::Turn;
@@ -194,16 +195,6 @@ impl State {
         self.removed_nodes.get(&id).copied()
     }
 
-    /// The nodes that have named volumes with local files, by id, with the volumes' names.
-    pub fn volumes(&self) -> impl Iterator<Item = (NodeId, &BTreeSet<String>)> {
-        self.volumes.iter().map(|(node, names)| (*node, names.as_ref()))
-    }
-
-    /// The named volumes of one node.
-    pub fn volumes_on(&self, node: NodeId) -> Option<&BTreeSet<String>> {
-        self.volumes.get(&node).map(AsRef::as_ref)
-    }
-
     /// One service.
     pub fn service(&self, id: ServiceId) -> Option<&Arc<Service>> {
         self.services.get(&id)
@@ -315,7 +306,8 @@ impl State {
             && self.services.ptr_eq(&other.services)
             && self.networks.ptr_eq(&other.networks)
             && self.contents.ptr_eq(&other.contents)
-            && self.certificates.ptr_eq(&other.certificates);
+            && self.certificates.ptr_eq(&other.certificates)
+            && self.cluster_volumes.ptr_eq(&other.cluster_volumes);
         !same
     }
 

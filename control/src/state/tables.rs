@@ -23,6 +23,10 @@ macro_rules! each_table {
             certificates: String => HostCertificate [record Certificate] [key host],
             /// The last releases of sets, by owner and number.
             releases: (String, u64) => Release [record Release] [put put_release],
+            /// The volumes that have a record in the cluster, by name.
+            cluster_volumes: String => Volume [record ClusterVolume] [key name],
+            /// The copies of volumes that each node has reported.
+            volume_reports: NodeId => VolumeReport [record VolumeReport] [key node],
             /// All services, by id.
             services: ServiceId => Service [record Service] [put put_service],
             /// All tasks, by id.

@@ -1,5 +1,5 @@
 use super::*;
-use crate::model::{Mount, OnNodeLoss, VolumeSpec};
+use crate::model::{Mount, NodeStatus, OnNodeLoss, ServiceSpec, VolumeSpec};
 use crate::testing::{Testbed, spec, with_task};
 
 fn told(testbed: &mut Testbed, node: NodeId, names: &[&str]) -> bool {
@@ -15,6 +15,7 @@ fn mounting(name: &str, replicas: u32, volume: &str) -> ServiceSpec {
             read_only: false,
             no_copy: false,
             spec: VolumeSpec::default(),
+            scope: Default::default(),
         });
     })
 }
@@ -56,10 +57,13 @@ fn a_node_cannot_fill_the_state() {
 }
 
 #[test]
-fn a_user_is_warned_of_files_that_a_service_will_not_find() {
+fn before_level_7_a_user_is_warned_of_files_that_a_service_will_not_find() {
     let mut testbed = Testbed::new();
     let nodes = ["n1", "n2"].map(|name| testbed.node(name, 1024));
-    testbed.upgrade();
+    for node in testbed.state.nodes().map(|node| node.id).collect::<Vec<_>>() {
+        testbed.alter(node, |node| node.description.level = level::VOLUME_PLACES);
+    }
+    testbed.tick();
     told(&mut testbed, nodes[1], &["data", "shard-2"]);
     let elsewhere = |spec| {
         with_task(spec, |task| {

@@ -21,6 +21,7 @@ pub(super) fn task(id: u64, desired: Desired) -> AssignedTask {
         unhealthy: false,
         addresses: Vec::new(),
         claims: Claims::new(),
+        storage: Default::default(),
     }
 }
 

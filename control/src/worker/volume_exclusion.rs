@@ -1,41 +1,77 @@
-//! Ensures that tasks of one slot which write to the same volume never run on a node at the same time,
-//! whatever the managers say: they may have given up a task that still runs here, or may run a version
-//! without this check.
+//! Ensures that a task does not write to a volume while a task that it replaces still does, whatever the managers
+//! say: they may have given up a task that still runs here, or may run a version without this check.
 
 use super::{Effects, Lease, LocalTask, PendingRequest, step};
 use crate::assignment::AssignedTask;
 use crate::ids::{NodeId, TaskId};
-use crate::model::{Observed, Slot, TaskSpec};
-use crate::writers;
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use crate::model::{Mount, Observed, Slot};
+use crate::template::Placeholders;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// The slot and spec of a task. A service that was removed and created again has the same slots.
+/// The slot of a task, and what it writes to. A service that was removed and created again has the same slots.
 #[derive(Clone, Debug)]
 pub(super) struct SlotSpec {
     service_name: String,
     slot: Slot,
-    spec: Arc<TaskSpec>,
+    /// Named volumes, devices and the prefix of anonymous volumes.
+    volumes: BTreeSet<String>,
+    paths: BTreeSet<String>,
 }
 
 impl SlotSpec {
     pub(super) fn of(task: &AssignedTask) -> Self {
-        let AssignedTask { service_name, slot, spec, .. } = task;
-        Self { service_name: service_name.clone(), slot: *slot, spec: spec.clone() }
+        // All tasks are on this node, so its own placeholders need no true values.
+        let placeholders = Placeholders::new(task, "{node}", "{hostname}");
+        let mut volumes = BTreeSet::new();
+        for mount in task.spec.mounts() {
+            if let (Mount::Volume { read_only: false, spec, .. }, Some(name)) = (mount, mount.local_volume())
+            {
+                volumes.extend(
+                    spec.options
+                        .get("device")
+                        .into_iter()
+                        .map(String::as_str)
+                        .chain([name])
+                        .map(|it| placeholders.fill(it)),
+                );
+            }
+        }
+        let is_anonymous = |name: &&String| {
+            !task.storage.anonymous_prefix.is_empty() && name.starts_with(&task.storage.anonymous_prefix)
+        };
+        volumes.extend(task.storage.current.iter().filter(is_anonymous).cloned());
+        let paths = task.spec.mounts().filter_map(Mount::data_path);
+        let paths = paths.map(|path| placeholders.fill(path).trim_end_matches('/').to_owned()).collect();
+        Self { service_name: task.service_name.clone(), slot: task.slot, volumes, paths }
     }
 }
 
-/// Whether another task may still write to a volume of `task`. A running task that the managers no longer
-/// know is being stopped; its volumes are unknown, so `task` waits for it.
-pub(super) fn must_wait(task: &AssignedTask, held: &BTreeMap<TaskId, LocalTask>) -> bool {
-    let in_the_way = |other: &LocalTask| {
-        let runs = matches!(other.observed, Observed::Starting | Observed::Running);
-        runs && other.place.as_ref().is_none_or(|place| {
-            (&place.service_name, place.slot) == (&task.service_name, task.slot)
-                && writers::collide(&place.spec, &task.spec)
-        })
+/// Whether another task may still write to the files of `task`: any task that is stopping, or another one of the
+/// same slot. A running task that the managers no longer know is stopping, and its files are unknown.
+pub(super) fn must_wait(
+    task: &AssignedTask,
+    assigned: &BTreeMap<TaskId, AssignedTask>,
+    held: &BTreeMap<TaskId, LocalTask>,
+) -> bool {
+    if task.spec.mounts().next().is_none() && task.storage.current.is_empty() {
+        return false;
+    }
+    let own = SlotSpec::of(task);
+    let in_the_way = |id: &TaskId, other: &LocalTask| {
+        let Some(place) = &other.place else { return true };
+        let is_stopping =
+            !assigned.get(id).is_some_and(AssignedTask::is_wanted) || other.asked == PendingRequest::Stop;
+        let is_same_slot = (&place.service_name, place.slot) == (&own.service_name, own.slot);
+        // Its anonymous volumes did not exist yet when it was assigned.
+        let shares_volume = !place.volumes.is_disjoint(&own.volumes)
+            || is_same_slot
+                && !task.storage.anonymous_prefix.is_empty()
+                && own.volumes.iter().any(|it| it.starts_with(&task.storage.anonymous_prefix));
+        shares_volume && (is_stopping || is_same_slot) || is_stopping && !place.paths.is_disjoint(&own.paths)
     };
-    writers::writes(&task.spec) && held.iter().any(|(id, other)| *id != task.id && in_the_way(other))
+    let runs = |other: &LocalTask| matches!(other.observed, Observed::Starting | Observed::Running);
+    let writes = !own.volumes.is_empty() || !own.paths.is_empty();
+    writes && held.iter().any(|(id, other)| *id != task.id && runs(other) && in_the_way(id, other))
 }
 
 /// Starts tasks that were waiting for another to end.
@@ -50,7 +86,7 @@ pub(super) fn next(
         |held: &LocalTask| held.observed == Observed::Ready && held.asked == PendingRequest::Nothing;
     let ready: Vec<TaskId> = held.iter().filter(|(_, held)| is_ready(held)).map(|(task, _)| *task).collect();
     for task in ready {
-        step(node, lease, assigned.get(&task), held, task, effects);
+        step(node, lease, assigned, held, task, effects);
     }
 }
 
@@ -61,13 +97,14 @@ mod tests {
     use crate::model::{Desired, Mount, VolumeSpec};
     use crate::worker::{Observation, Worker};
     use expect_test::expect;
+    use std::sync::Arc;
 
     fn writer(id: u64, slot: u32, desired: Desired) -> AssignedTask {
         let mut task = task(id, desired);
         task.slot = Slot::Replica(slot);
         let (source, target) = ("data".to_owned(), "/data".to_owned());
         let (read_only, no_copy, spec) = (false, false, VolumeSpec::default());
-        let mount = Mount::Volume { source, target, read_only, no_copy, spec };
+        let mount = Mount::Volume { source, target, read_only, no_copy, spec, scope: Default::default() };
         Arc::make_mut(&mut task.spec).containers[0].mounts = vec![mount];
         task
     }
@@ -92,6 +129,16 @@ mod tests {
             let effects = worker.observe(TaskId(2), code(143));
             assert!(effects.iter().any(|effect| effect.to_string().starts_with("start ")), "{effects:?}");
         }
+    }
+
+    #[test]
+    fn a_task_waits_for_a_stopping_writer_of_another_service() {
+        let renamed = AssignedTask { service_name: "postgres".into(), ..writer(1, 1, Desired::Running) };
+        let mut worker = Worker::new(NODE, BTreeMap::from([(TaskId(2), Observation::Running { pid: 7 })]));
+        worker.assign(&assigned([renamed, started(writer(2, 1, Desired::Remove))]));
+        check(worker.observe(TaskId(1), Observation::Prepared), expect!["report 1 ready"]);
+        let effects = worker.observe(TaskId(2), code(0));
+        assert!(effects.iter().any(|effect| effect.to_string().starts_with("start ")), "{effects:?}");
     }
 
     #[test]

@@ -27,13 +27,14 @@ const ALLOWED: &[(&str, &[(&str, &str)])] = &[
         "the kernel's own files, and /etc/resolv.conf",
         &[
             ("containers/src/executor/probe.rs", "output_pipe"),
+            ("containers/src/host_path/mount_table.rs", "shared_mounts"),
             ("docker-api/src/machine.rs", "cgroup_version"),
             ("node/daemon/src/agent/enter.rs", "pipes"),
             ("node/daemon/src/doctor/cgroups.rs", "missing_at"),
             ("node/daemon/src/doctor/kernel.rs", "is_initial_user_namespace"),
             ("node/daemon/src/machine_load.rs", "now memory processes"),
             ("node/daemon/src/overlay.rs", "host_servers"),
-            ("node/daemon/src/systemd.rs", "own_cgroup"),
+            ("node/daemon/src/systemd.rs", "is_populated own_cgroup"),
         ],
     ),
     (

@@ -11,12 +11,16 @@ macro_rules! say {
 mod behaviours;
 mod blocking;
 mod contents;
+mod disk;
 mod imports;
 mod plans;
 mod properties;
 mod scenarios;
 mod sets;
 mod updates;
+mod volume_histories;
+mod volume_scripts;
 mod why;
 mod words;
 mod world;
+mod world_volumes;

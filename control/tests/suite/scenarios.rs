@@ -4,10 +4,10 @@
 use crate::contents;
 use crate::world::{GIB, World, capacity, spec};
 use rswarm_control::admission::{NodeUpdate, Request};
-use rswarm_control::convergence;
 use rswarm_control::ids::TaskId;
 use rswarm_control::model::*;
 use rswarm_control::worker::Observation;
+use rswarm_control::{convergence, level};
 use std::fmt::Write;
 use std::path::Path;
 use std::sync::Arc;
@@ -35,19 +35,20 @@ fn play(script: &str) -> String {
             continue;
         }
         if let Err(why) = command(&mut world, &words, &mut out) {
-            say!(out, "  refused: {why}");
+            say!(out, "  refused: {}", why.replace('\n', "\n  "));
         }
     }
     out
 }
 
-fn command(world: &mut World, words: &[&str], out: &mut String) -> Result<(), String> {
+pub fn command(world: &mut World, words: &[&str], out: &mut String) -> Result<(), String> {
     let name = words.get(1).copied().unwrap_or_default();
     match words[0] {
         "node" => {
             let role = if words.contains(&"manager") { Role::Manager } else { Role::Worker };
             let memory = option(words, "memory").map_or(8, |text| text.parse().expect("GiB"));
-            world.join(name, role, capacity(memory)).map_err(|refused| refused.to_string())?;
+            let level = option(words, "level").map_or(level::LATEST, |text| text.parse().expect("a level"));
+            world.join_at(level, name, role, capacity(memory)).map_err(|refused| refused.to_string())?;
             let labels_add = labels(words);
             let node = name.into();
             ask(world, Request::UpdateNode(NodeUpdate { node, labels_add, ..NodeUpdate::default() }))?;
@@ -59,10 +60,9 @@ fn command(world: &mut World, words: &[&str], out: &mut String) -> Result<(), St
         "update" => {
             let old = world.state.service_named(name).ok_or("no such service")?.spec.clone();
             let spec = described(words, old);
-            ask(
-                world,
-                Request::UpdateService { service: name.into(), version: None, spec, networks: vec![] },
-            )?;
+            let update =
+                Request::UpdateService { service: name.into(), version: None, spec, networks: vec![] };
+            ask(world, update.abandoning_data(words.contains(&"abandon")))?;
         }
         "scale" => {
             let replicas = words[2].parse().expect("a number");
@@ -158,36 +158,10 @@ fn command(world: &mut World, words: &[&str], out: &mut String) -> Result<(), St
             world.settle();
         }
         "routes" => routes(world, name, out),
+        "skip" => {
+            world.step(duration(name));
+        }
         "wait" => world.run(duration(name)),
-        "volumes" => {
-            let mut told: Vec<_> = world.state.volumes().collect();
-            told.sort_by_key(|(node, _)| &world.state.node(*node).expect("a member").hostname);
-            for (node, names) in told {
-                let names: Vec<&str> = names.iter().map(String::as_str).collect();
-                let host = &world.state.node(node).expect("a member").hostname;
-                say!(out, "  {host}: {}", names.join(", "));
-            }
-        }
-        "volume" | "volume-rm" => {
-            let machine = world
-                .machines
-                .get_mut(&world.state.nodes().find(|node| node.hostname == name).expect("a node").id);
-            let held = &mut machine.expect("a machine").volumes;
-            for volume in &words[2..] {
-                if words[0] == "volume" {
-                    held.insert((*volume).to_owned())
-                } else {
-                    held.remove(*volume)
-                };
-            }
-            world.settle();
-        }
-        "missed" => {
-            let spec = described(words, spec(name, 1, "demo"));
-            for line in rswarm_control::volumes::missed(&world.state, &spec, None) {
-                say!(out, "  {line}");
-            }
-        }
         "tasks" => tasks(world, out),
         "drains" => {
             for left in rswarm_control::drain::remaining(&world.state, world.node_named(name)) {
@@ -204,7 +178,7 @@ fn command(world: &mut World, words: &[&str], out: &mut String) -> Result<(), St
         "running" => running(world, out),
         "nodes" => nodes(world, out),
         "progress" => progress(world, name, out),
-        other => panic!("no such command: {other}"),
+        _ => crate::volume_scripts::command(world, words, out)?,
     }
     Ok(())
 }
@@ -225,13 +199,13 @@ fn spare(world: &World, out: &mut String) {
     }
 }
 
-fn ask(world: &mut World, request: Request) -> Result<(), String> {
+pub fn ask(world: &mut World, request: Request) -> Result<(), String> {
     world.ask(&request).map_err(|refused| refused.to_string())?;
     world.settle();
     Ok(())
 }
 
-fn option<'a>(words: &[&'a str], key: &str) -> Option<&'a str> {
+pub fn option<'a>(words: &[&'a str], key: &str) -> Option<&'a str> {
     words.iter().find_map(|word| word.strip_prefix(key)?.strip_prefix('='))
 }
 
@@ -240,7 +214,7 @@ fn labels(words: &[&str]) -> Labels {
     labels.map(|(key, value)| (key.into(), value.into())).collect()
 }
 
-fn described(words: &[&str], mut spec: ServiceSpec) -> ServiceSpec {
+pub fn described(words: &[&str], mut spec: ServiceSpec) -> ServiceSpec {
     let task = Arc::make_mut(&mut spec.task);
     for word in words.iter().skip(2) {
         if let Some((kind, text)) = word.split_once(':').filter(|(kind, _)| !kind.contains('=')) {
@@ -278,6 +252,15 @@ fn described(words: &[&str], mut spec: ServiceSpec) -> ServiceSpec {
                 task.containers[0].readiness = Some(Readiness::new(probe));
             }
             "force" => task.force += 1,
+            "abandon" => {}
+            "after" => drop(spec.depends_on.insert(value.into(), Condition::Healthy)),
+            "bind" | "bind-ro" | "shared" => task.containers[0].mounts.push(Mount::Bind {
+                source: value.into(),
+                target: value.into(),
+                read_only: key == "bind-ro",
+                propagation: Propagation::default(),
+                scope: if key == "shared" { VolumeScope::Shared } else { VolumeScope::Auto },
+            }),
             "config" | "config-hup" => {
                 let is_read_again = key == "config-hup";
                 let on_change =
@@ -291,13 +274,17 @@ fn described(words: &[&str], mut spec: ServiceSpec) -> ServiceSpec {
                     _ => OnNodeLoss::Wait,
                 });
             }
-            "volume" | "reads" => task.containers[0].mounts.push(Mount::Volume {
-                source: value.into(),
-                target: "/data".into(),
-                read_only: key == "reads",
-                no_copy: false,
-                spec: VolumeSpec::default(),
-            }),
+            "volume" | "reads" => {
+                let mount = Mount::Volume {
+                    source: value.into(),
+                    target: format!("/data{}", task.containers[0].mounts.len()),
+                    read_only: key == "reads",
+                    no_copy: false,
+                    spec: VolumeSpec::default(),
+                    scope: VolumeScope::Auto,
+                };
+                task.containers[0].mounts.push(mount);
+            }
             "delay" => task.restart.delay = duration(value),
             "window" => task.restart.window = duration(value),
             "attempts" => task.restart.max_attempts = Some(value.parse().expect("a number")),

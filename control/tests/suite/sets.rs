@@ -78,6 +78,7 @@ fn set(form: &Form, texts: [PayloadId; 2]) -> DeclaredSet {
         contents: form.has_config.then_some(config).into_iter().collect(),
         services: services.collect(),
         prune: form.prune,
+        compose: None,
     }
 }
 

@@ -1,8 +1,11 @@
 //! A simulated cluster: the real control loop of the leader, the real worker of each node, and containers
 //! that obey at once. Time passes in steps; reports and assignments arrive within one step.
 
+use crate::disk::Disk;
+use crate::world_volumes::{Contents, Mounted};
 use rswarm_control::admission::{self, Answer, Init, Join, Refused, Request, Session};
 use rswarm_control::model::*;
+use rswarm_control::volume_copies::Access;
 use rswarm_control::worker::{Action, Observation, Worker};
 use rswarm_control::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +30,10 @@ pub struct World {
     pub now: Timestamp,
     pub machines: BTreeMap<NodeId, Machine>,
     pub log: Vec<(u64, Proposal)>,
+    pub contents: Contents,
+    /// A state that a script has saved.
+    pub backup: State,
+    addresses: usize,
     index: u64,
     steps: u64,
     /// The state that the leader and the nodes last examined, and the time of the leader's next turn.
@@ -85,8 +92,13 @@ pub struct Machine {
     pub containers: BTreeMap<TaskId, Observation>,
     pub heartbeats: bool,
     pub powered: bool,
-    /// The node's named volumes, as it reports them.
-    pub volumes: BTreeSet<String>,
+    pub disk: Disk,
+    /// The volumes of each container.
+    pub mounts: BTreeMap<TaskId, Vec<Mounted>>,
+    /// The level of the node's program.
+    pub level: u32,
+    /// The preparations and starts that wait for a volume.
+    waiting: BTreeMap<TaskId, worker::Effect>,
     reports: Vec<Report>,
 }
 
@@ -159,14 +171,26 @@ impl World {
     }
 
     pub fn join(&mut self, hostname: &str, role: Role, capacity: Resources) -> Result<NodeId, Refused> {
+        self.join_at(level::LATEST, hostname, role, capacity)
+    }
+
+    /// Adds a node whose program has this level.
+    pub fn join_at(
+        &mut self,
+        level: u32,
+        hostname: &str,
+        role: Role,
+        capacity: Resources,
+    ) -> Result<NodeId, Refused> {
         let cluster = self.state.cluster().expect("the world has a cluster");
         let secret = match role {
             Role::Worker => cluster.tokens.worker.clone(),
             Role::Manager => cluster.tokens.manager.clone(),
         };
         let (os, arch) = ("linux".into(), "x86_64".into());
-        let description = Description { capacity, os, arch, level: level::LATEST, ..Description::default() };
-        let addr = format!("10.9.0.{}:2377", self.machines.len() + 1);
+        let description = Description { capacity, os, arch, level, ..Description::default() };
+        let addr = format!("10.9.0.{}:2377", self.addresses + 2);
+        self.addresses += 1;
         let availability = Availability::Active;
         let join = Join {
             secret,
@@ -176,6 +200,11 @@ impl World {
             description: description.clone(),
         };
         let Answer::Node(id) = self.ask(&Request::Join(join))? else { panic!("join answers with a node") };
+        // A restored cluster has forgotten the machine that had this id.
+        if let Some(mut forgotten) = self.unplug(id) {
+            (forgotten.heartbeats, forgotten.powered) = (false, false);
+            self.machines.insert(NodeId(self.addresses as u64), forgotten);
+        }
         self.boot(id, hostname, &addr, description);
         Ok(id)
     }
@@ -187,19 +216,54 @@ impl World {
         self.boot(id, FOUNDER, "10.9.0.1:2377", description);
     }
 
+    /// Restarts a worker's daemon with the latest program.
+    pub fn upgrade_worker(&mut self, id: NodeId) {
+        self.machine(id).level = level::LATEST;
+        self.restart_daemon(id);
+    }
+
     fn boot(&mut self, id: NodeId, hostname: &str, addr: &str, description: Description) {
         let machine = Machine {
             worker: Worker::new(id, BTreeMap::new()),
             containers: BTreeMap::new(),
             heartbeats: true,
             powered: true,
-            volumes: BTreeSet::new(),
+            disk: Disk::default(),
+            mounts: BTreeMap::new(),
+            level: description.level,
+            waiting: BTreeMap::new(),
             reports: Vec::new(),
         };
         self.machines.insert(id, machine);
         let (hostname, addr) = (hostname.into(), addr.into());
         self.ask(&Request::OpenSession(Session { node: id, hostname, addr, description })).expect("a member");
         self.heartbeats.beat(id, self.now);
+    }
+
+    /// Takes a machine out of the world.
+    pub fn unplug(&mut self, id: NodeId) -> Option<Machine> {
+        self.slow.retain(|(_, node, _)| *node != id);
+        self.stops.retain(|(_, node, _)| *node != id);
+        self.machines.remove(&id)
+    }
+
+    pub fn machine(&mut self, id: NodeId) -> &mut Machine {
+        self.machines.get_mut(&id).expect("a machine")
+    }
+
+    /// Continues with an earlier state, as after `rswarm restore`.
+    pub fn restore(&mut self, backup: &State) {
+        let incarnation = self.state.cluster().expect("a cluster").incarnation + 1;
+        self.state = backup.clone();
+        self.followers = [1, 7, 60].map(Follower::new);
+        let (node, addr) = (self.node_named(FOUNDER), "10.9.0.1:2377".into());
+        self.commit(vec![Change::StartAnew { incarnation, node, addr }]).expect("a later incarnation");
+        self.new_leader();
+        let connected = self.machines.iter().filter(|(_, machine)| machine.heartbeats);
+        for id in connected.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.hear(id, false);
+            self.hear(id, true);
+        }
     }
 
     pub fn node_named(&self, hostname: &str) -> NodeId {
@@ -215,7 +279,7 @@ impl World {
             machine.reports = machine.worker.reports();
             if let Some(node) = node {
                 let (hostname, addr) = (node.hostname.clone(), node.addr.clone());
-                let description = node.description.clone();
+                let description = Description { level: machine.level, ..node.description.clone() };
                 let session = Session { node: id, hostname, addr, description };
                 self.ask(&Request::OpenSession(session)).expect("a member");
                 self.heartbeats.beat(id, self.now);
@@ -239,11 +303,14 @@ impl World {
             }
         }
         (machine.heartbeats, machine.powered) = (false, false);
+        machine.waiting.clear();
     }
 
     pub fn power_on(&mut self, id: NodeId) {
         let machine = self.machines.get_mut(&id).expect("a machine");
         machine.powered = true;
+        machine.disk.restart();
+        machine.waiting.clear();
         machine.worker = Worker::new(id, machine.containers.clone());
         self.hear(id, true);
     }
@@ -289,11 +356,13 @@ impl World {
         }
     }
 
-    fn step(&mut self, time: Duration) {
+    /// Lets time pass in one step.
+    pub fn step(&mut self, time: Duration) {
         self.now = self.now.after(time);
         let beats = self.steps / 5;
         self.steps += u64::try_from(time.as_millis() / STEP.as_millis()).expect("a short step");
         if self.steps / 5 > beats {
+            self.copy_volumes();
             let heartbeats = self.machines.iter().filter(|(_, machine)| machine.heartbeats);
             for id in heartbeats.map(|(id, _)| *id).collect::<Vec<_>>() {
                 self.heartbeats.beat(id, self.now);
@@ -354,6 +423,7 @@ impl World {
                 self.turn();
                 self.assign();
             }
+            self.keep_volumes();
             self.report();
             if self.index == before {
                 return;
@@ -385,17 +455,31 @@ impl World {
                 continue;
             }
             let assignment = assignment::of(&self.state, id);
-            let effects = self.machines.get_mut(&id).expect("a machine").worker.assign(&assignment);
+            let effects = self.machine(id).worker.assign(&assignment);
+            if self.machine(id).level >= level::VOLUME_OBJECTS {
+                self.machine(id).disk.assign(assignment.volumes);
+            }
             self.carry_out(id, effects);
+        }
+    }
+
+    /// Lets each node rearrange its copies, and continue the tasks that waited for that.
+    fn keep_volumes(&mut self) {
+        let now = self.now;
+        for id in self.machines.keys().copied().collect::<Vec<_>>() {
+            let machine = self.machine(id);
+            if machine.powered {
+                machine.disk.reconcile(&machine.volumes_in_use(), now.0);
+                let waiting = std::mem::take(&mut machine.waiting);
+                self.carry_out(id, waiting.into_values().collect());
+            }
         }
     }
 
     fn report(&mut self) {
         let told = self.machines.iter().filter(|(_, machine)| machine.heartbeats);
-        let told = told.filter_map(|(id, machine)| {
-            volumes::note(&self.state, *id, machine.volumes.iter().map(String::as_str))
-        });
-        let mut changes: Vec<Change> = told.collect();
+        let mut changes: Vec<Change> =
+            told.flat_map(|(id, machine)| machine.volume_reports(&self.state, *id)).collect();
         for machine in self.machines.values_mut().filter(|machine| machine.heartbeats) {
             changes.extend(machine.reports.drain(..).map(Change::Report));
         }
@@ -410,9 +494,19 @@ impl World {
     }
 
     fn see(&mut self, id: NodeId, task: TaskId, seen: Observation) {
-        let machine = self.machines.get_mut(&id).expect("a machine");
+        let (ran, runs) = (
+            self.machines[&id].runs(task),
+            matches!(seen, Observation::Running { .. } | Observation::Starting { .. }),
+        );
+        if !ran && runs {
+            self.check_rows(id, task);
+        }
+        if !ran && runs || ran && matches!(seen, Observation::Ended { .. }) {
+            self.write_row(id, task);
+        }
+        let machine = self.machine(id);
         match seen {
-            Observation::Gone => drop(machine.containers.remove(&task)),
+            Observation::Gone => drop((machine.containers.remove(&task), machine.mounts.remove(&task))),
             // The result of a probe does not change the container's state.
             Observation::Healthy
             | Observation::Unhealthy(_)
@@ -421,22 +515,16 @@ impl World {
             | Observation::Ailing(_) => {}
             _ => drop(machine.containers.insert(task, seen.clone())),
         }
-        if let Some(held) = self
-            .state
-            .task(task)
-            .filter(|_| matches!(seen, Observation::Starting { .. } | Observation::Running { .. }))
-        {
-            let words =
-                held.spec.volumes().map(|name| name.replace("{{.Task.Slot}}", &held.slot.to_string()));
-            machine.volumes.extend(words);
-        }
         let effects = machine.worker.observe(task, seen);
         self.carry_out(id, effects);
     }
 
     fn carry_out(&mut self, id: NodeId, effects: Vec<worker::Effect>) {
         for effect in effects {
-            let machine = self.machines.get_mut(&id).expect("a machine");
+            if !self.has_volumes(id, &effect) {
+                continue;
+            }
+            let machine = self.machine(id);
             let (task, seen) = match effect.action {
                 Action::Report(report) => {
                     machine.reports.push(report);
@@ -460,7 +548,9 @@ impl World {
                     self.stops.push((self.now.after(delay), id, task));
                     continue;
                 }
-                Action::Stop { task, .. } if self.image(task) == "lingers" => {
+                Action::Stop { task, .. }
+                    if self.image(task) == "lingers" && self.machines[&id].runs(task) =>
+                {
                     self.stops.push((self.now.after(LINGERS), id, task));
                     continue;
                 }
@@ -474,12 +564,37 @@ impl World {
         }
     }
 
+    /// Whether an effect can proceed. If not, it waits for a volume, or its task has failed.
+    fn has_volumes(&mut self, id: NodeId, effect: &worker::Effect) -> bool {
+        let machine = self.machine(id);
+        let task = match &effect.action {
+            Action::Prepare(task) => {
+                machine.mounts.insert(task.id, Mounted::of(task));
+                task.id
+            }
+            Action::Start(task) => *task,
+            Action::Stop { task, .. } | Action::Evict { task, .. } | Action::Remove(task) => {
+                machine.waiting.remove(task);
+                return true;
+            }
+            Action::Report(_) | Action::Retune { .. } => return true,
+        };
+        match (machine.open_volumes(task), &effect.action) {
+            (Access::Granted(_), _) => return true,
+            (Access::Wait, _) => drop(machine.waiting.insert(task, effect.clone())),
+            (Access::Denied(why), Action::Prepare(_)) => self.see(id, task, Observation::Unpreparable(why)),
+            (Access::Denied(error), _) => self.see(id, task, Observation::Ended { exit_code: None, error }),
+        }
+        false
+    }
+
     fn image(&self, task: TaskId) -> String {
         self.state.task(task).map_or(String::new(), |task| task.spec.containers[0].image.clone())
     }
 
-    /// Checks that no other task of the slot writes to the same volume on the node when a task starts.
+    /// Checks that a task that starts overlaps neither its predecessor on a volume, nor a writer that is stopping.
     fn check_writers(&self, node: NodeId, started: TaskId) {
+        let machine = &self.machines[&node];
         let Some(started) = self.state.task(started) else { return };
         let running = self.running().into_iter().filter(|(task, on)| *on == node && *task != started.id);
         for other in running.filter_map(|(task, _)| self.state.task(task)) {
@@ -487,15 +602,20 @@ impl World {
             let same_slot = (other.service, other.slot) == (started.service, started.slot);
             assert!(!(same_slot && shared), "{} starts while {} still writes", started.id, other.id);
         }
+        let written = |task: &TaskId| machine.mounts.get(task).into_iter().flatten().filter(|it| it.writes);
+        let stopping = self.stops.iter().map(|(.., task)| task).filter(|task| machine.runs(**task));
+        let stopping = stopping.filter(|task| self.state.task(**task).is_none_or(|task| !task.is_wanted()));
+        for mount in stopping.flat_map(written) {
+            let is_shared = written(&started.id).any(|own| own.name == mount.name);
+            assert!(!is_shared, "{} starts while another writer of {} stops", started.id, mount.name);
+        }
     }
 
     /// The containers that are actually running, with their nodes.
     pub fn running(&self) -> BTreeMap<TaskId, NodeId> {
         let on = |(id, machine): (&NodeId, &Machine)| {
-            let runs = |(_, seen): &(&TaskId, &Observation)| {
-                matches!(seen, Observation::Running { .. } | Observation::Starting { .. })
-            };
-            machine.containers.iter().filter(runs).map(|(task, _)| (*task, *id)).collect::<Vec<_>>()
+            let running = machine.containers.keys().filter(|task| machine.runs(**task));
+            running.map(|task| (*task, *id)).collect::<Vec<_>>()
         };
         self.machines.iter().flat_map(on).collect()
     }

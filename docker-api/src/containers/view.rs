@@ -227,6 +227,7 @@ mod tests {
             claims: Default::default(),
             credential: None,
             depends_on: Vec::new(),
+            storage: Default::default(),
         };
         let state = pb::Container {
             task: task.to_string(),

@@ -71,6 +71,7 @@ fn containers() -> Containers {
         claims: Default::default(),
         credential: None,
         depends_on: Vec::new(),
+        storage: Default::default(),
     };
     let usage = pb::TaskUsage {
         cpu_ns: 2_500_000_000,

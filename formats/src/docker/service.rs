@@ -160,8 +160,13 @@ fn preference(preference: &Preference) -> Struct {
 }
 
 fn mount(mount: &Mount) -> Struct {
+    let scope = Some(mount.scope()).filter(|scope| *scope != Default::default());
+    docker_mount(mount).maybe("Scope", scope.map(|scope| scope.word()))
+}
+
+fn docker_mount(mount: &Mount) -> Struct {
     match mount {
-        Mount::Bind { source, target, read_only, propagation } => {
+        Mount::Bind { source, target, read_only, propagation, .. } => {
             let spreads = *propagation != Propagation::default();
             let spreads = spreads.then(|| Struct::new("BindOptions").with("Propagation", propagation.name()));
             Struct::new("Mount")
@@ -171,7 +176,7 @@ fn mount(mount: &Mount) -> Struct {
                 .maybe("ReadOnly", *read_only)
                 .maybe("BindOptions", spreads)
         }
-        Mount::Volume { source, target, read_only, no_copy, spec } => {
+        Mount::Volume { source, target, read_only, no_copy, spec, .. } => {
             let driver = Struct::new("DriverConfig").with("Name", "local").with("Options", &spec.options);
             let driver = Some(driver).filter(|_| !spec.options.is_empty());
             let options = Struct::new("VolumeOptions")

@@ -16,7 +16,7 @@ pub use containers::{capability, device, host, host_address, host_address_text, 
 pub use content_files::{content_file, on_change, permission_bits};
 pub use limits::{huge_pages, permille, rate, storage, swap};
 pub use moments::{long_time, parse_moment, rfc3339};
-pub(crate) use mounts::ShortMount;
+pub(crate) use mounts::{ShortMount, scope};
 pub use mounts::{mount, tmpfs, volume};
 pub use ports::{port, port_range};
 pub(crate) use ports::{port_pairs, protocol};

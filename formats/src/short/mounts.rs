@@ -1,10 +1,10 @@
 //! Mounts in containers.
 
 use super::{fields, parse_bytes, permission_bits};
-use rswarm_control::model::{Mount, Propagation, VolumeSpec};
+use rswarm_control::model::{Mount, Propagation, VolumeScope, VolumeSpec};
 use rswarm_control::spelling::shown;
 
-const KEYS: &str = "type, source, target, readonly, bind-propagation, tmpfs-size, tmpfs-mode, tmpfs-exec, \
+const KEYS: &str = "type, source, target, readonly, scope, bind-propagation, tmpfs-size, tmpfs-mode, tmpfs-exec, \
                     volume-driver, volume-label, volume-nocopy and volume-opt";
 
 /// A mount as a line of CSV: `type=volume,source=db,target=/data`,
@@ -13,7 +13,7 @@ pub fn mount(text: &str) -> Result<Mount, String> {
     let (mut kind, mut source, mut target) = (None, None, None);
     let (mut read_only, mut no_copy, mut size_bytes, mut mode) = (false, false, None, None);
     let (mut spec, mut propagation, mut exec) = (VolumeSpec::default(), None, false);
-    let parts = fields(text)?;
+    let (parts, mut scope) = (fields(text)?, VolumeScope::Auto);
     for part in &parts {
         let (key, value) =
             part.split_once('=').map_or((part.as_str(), None), |(key, value)| (key, Some(value)));
@@ -25,6 +25,7 @@ pub fn mount(text: &str) -> Result<Mount, String> {
             ("readonly" | "ro", Some("false" | "0")) => read_only = false,
             ("volume-nocopy", None | Some("true" | "1")) => no_copy = true,
             ("volume-nocopy", Some("false" | "0")) => no_copy = false,
+            ("scope", Some(value)) => scope = self::scope(value)?,
             ("volume-driver", Some("local")) => {}
             ("volume-driver", Some(other)) => {
                 return Err(format!("there are no volumes of the driver `{other}`; there is local"));
@@ -73,19 +74,26 @@ pub fn mount(text: &str) -> Result<Mount, String> {
                 return Err(format!("`{source}` is no name of a volume; a path needs type=bind"));
             }
             spec.file_system()?;
-            Mount::Volume { source, target, read_only, no_copy, spec }
+            Mount::Volume { source, target, read_only, no_copy, spec, scope }
         }
         Some("bind") => {
             let source = source.ok_or("source= is missing: the path on the node")?;
             absolute(&source)?;
-            Mount::Bind { source, target, read_only, propagation: propagation.unwrap_or_default() }
+            Mount::Bind { source, target, read_only, propagation: propagation.unwrap_or_default(), scope }
         }
-        Some("tmpfs") if source.is_some() || read_only => {
+        Some("tmpfs") if source.is_some() || read_only || scope != VolumeScope::Auto => {
             return Err("a mount of type=tmpfs has no source and is writable".into());
         }
         Some(_) => Mount::Tmpfs { target, size_bytes, mode, exec },
     };
     Ok(mount)
+}
+
+/// A declared scope of a volume or a host path.
+pub(crate) fn scope(text: &str) -> Result<VolumeScope, String> {
+    let declared =
+        VolumeScope::of(text).filter(|scope| matches!(scope, VolumeScope::Node | VolumeScope::Shared));
+    declared.ok_or_else(|| format!("`{}` is not a scope; there are node and shared", shown(text)))
 }
 
 fn absolute(path: &str) -> Result<(), String> {
@@ -148,10 +156,17 @@ pub fn volume(text: &str) -> Result<Mount, String> {
     let ShortMount { source, target, read_only, no_copy, propagation } = short;
     absolute(&target)?;
     if !is_bind {
-        return Ok(Mount::Volume { source, target, read_only, no_copy, spec: VolumeSpec::default() });
+        return Ok(Mount::Volume {
+            source,
+            target,
+            read_only,
+            no_copy,
+            spec: VolumeSpec::default(),
+            scope: Default::default(),
+        });
     }
     absolute(&source).map_err(|why| format!("{why} of the node that runs the container"))?;
-    Ok(Mount::Bind { source, target, read_only, propagation })
+    Ok(Mount::Bind { source, target, read_only, propagation, scope: Default::default() })
 }
 
 /// The value of `docker run --tmpfs`: `/run`, `/run:size=64m,mode=1777,exec`.
@@ -188,6 +203,7 @@ mod tests {
             target: "/data".into(),
             read_only,
             propagation,
+            scope: Default::default(),
         };
         let bind = |read_only| spreading(read_only, Propagation::Private);
         let volume = |read_only, no_copy| Mount::Volume {
@@ -196,6 +212,7 @@ mod tests {
             read_only,
             no_copy,
             spec: VolumeSpec::default(),
+            scope: Default::default(),
         };
         let tmpfs = |size_bytes, mode, exec| Mount::Tmpfs { target: "/tmp".into(), size_bytes, mode, exec };
         for (text, is) in [
@@ -229,6 +246,7 @@ mod tests {
                 labels: pairs(&[("tier", "front")]),
                 options: pairs(&[("type", "nfs"), ("device", ":/www"), ("o", "addr=192.0.2.1,ro")]),
             },
+            scope: Default::default(),
         };
         let text = "src=www,dst=/srv,volume-driver=local,volume-label=tier=front,volume-opt=type=nfs,\
                     volume-opt=device=:/www,\"volume-opt=o=addr=192.0.2.1,ro\"";

@@ -108,7 +108,14 @@ fn volume(name: &str, read_only: bool) -> Mount {
     let labels = [("com.docker.stack.namespace".to_owned(), "shop".to_owned())].into();
     let spec =
         if name.is_empty() { VolumeSpec::default() } else { VolumeSpec { labels, ..VolumeSpec::default() } };
-    Mount::Volume { source: name.into(), target: "/data".into(), read_only, no_copy: false, spec }
+    Mount::Volume {
+        source: name.into(),
+        target: "/data".into(),
+        read_only,
+        no_copy: false,
+        spec,
+        scope: Default::default(),
+    }
 }
 
 type Case = (&'static str, fn(&mut ServiceSpec));
@@ -208,14 +215,16 @@ const CONTAINER: &[Case] = &[
     ("use_api_socket: true", |s| {
         let (source, target) = ("/var/run/docker.sock".to_owned(), "/var/run/docker.sock".to_owned());
         let propagation = Propagation::Private;
-        container(s).mounts = vec![Mount::Bind { source, target, read_only: false, propagation }];
+        container(s).mounts =
+            vec![Mount::Bind { source, target, read_only: false, propagation, scope: Default::default() }];
     }),
     ("user: 1000", |s| container(s).user = Some("1000".into())),
     ("userns_mode: auto", |s| container(s).profile.userns = Userns::Auto),
     ("volumes: ['data:/data:ro']", |s| container(s).mounts = vec![volume("shop_data", true)]),
     ("volumes: ['~/h:/b:ro,z']", |s| {
         let (source, target, propagation) = ("/home/ann/h".into(), "/b".into(), Propagation::Private);
-        container(s).mounts = vec![Mount::Bind { source, target, read_only: true, propagation }];
+        container(s).mounts =
+            vec![Mount::Bind { source, target, read_only: true, propagation, scope: Default::default() }];
     }),
     ("volumes: [/data]", |s| container(s).mounts = vec![volume("", false)]),
     ("volumes: [{type: volume, source: data, target: /data}]", |s| {
@@ -431,7 +440,8 @@ secrets:
     assert!(notes.contains("volumes.spare: no service mounts"), "{notes}");
     assert_eq!(declared.networks.keys().collect::<Vec<_>>(), ["edge", "shop_default"]);
     assert!(declared.networks.values().all(|network| network.prefix == Some(20)), "room for 4,000 addresses");
-    let external = [("network", "shared".to_owned()), ("secret", "key".to_owned())];
+    let external =
+        [("network", "shared".to_owned()), ("secret", "key".to_owned()), ("volume", "older".to_owned())];
     assert_eq!(declared.external, BTreeSet::from(external));
     let web = &declared.services["shop_web"];
     let joined = |service: &str| {
@@ -648,4 +658,47 @@ fn names() -> Vec<String> {
     let keys = keys();
     let names = keys.iter().filter_map(|key| key.path.strip_prefix("services.*."));
     names.filter(|name| !name.contains('.')).map(str::to_owned).collect()
+}
+
+#[test]
+fn a_relative_directory_becomes_a_volume_that_starts_empty_or_is_imported() {
+    use rswarm_formats::files::Directory::{Empty, Filled};
+    let declare = |mounts: &str| {
+        let mut files = files(&project(&format!("volumes: [{mounts}]")));
+        files.contents.insert("key.txt".into(), "key".into());
+        files.missing.insert(".env".into(), "no such file".into());
+        for (name, directory) in [("./data", Empty), ("./data/db", Empty), ("./pgdata", Filled)] {
+            files.missing.insert(name.into(), "it is not a file".into());
+            files.directories.insert(name.into(), directory);
+        }
+        let Reading::Done(declared) = read(&files, &options()) else { panic!("it needs more files") };
+        declared
+    };
+    let declared = declare("'./data:/a', './pgdata:/b'");
+    let volumes: Vec<&str> = declared.services["shop_web"].spec.task.volumes().collect();
+    assert_eq!(volumes, ["shop_path.data", "shop_path.pgdata"]);
+    assert_eq!(declared.external, [("volume", "shop_path.pgdata".to_owned())].into());
+    for (mounts, why) in
+        [("'./pgdata:/b:ro'", "read-only directory"), ("'./data:/a', './data/db:/b'", "separate")]
+    {
+        let refused = remarks(&declare(mounts), Outcome::Refused);
+        assert!(refused.len() == 1 && refused[0].contains(why), "{refused:?}");
+    }
+}
+
+#[test]
+fn a_mounted_file_stays_executable_and_a_private_one_becomes_a_secret() {
+    let mut files = files(&project("volumes: ['./tool:/tool', './key.pem:/key.pem']"));
+    files.missing.insert(".env".into(), "no such file".into());
+    for (name, mode) in [("key.txt", 0o644), ("./tool", 0o755), ("./key.pem", 0o600)] {
+        files.contents.insert(name.into(), "bytes".into());
+        files.modes.insert(name.into(), mode);
+    }
+    let Reading::Done(declared) = read(&files, &options()) else { panic!("it needs more files") };
+    let profile = &declared.services["shop_web"].spec.task.containers[0].profile;
+    let ([tool], [key]) = (&profile.configs[..], &profile.secrets[..]) else { panic!("{profile:?}") };
+    assert_eq!(
+        [(&*tool.target, tool.mode), (&*key.target, key.mode)],
+        [("/tool", 0o555), ("/key.pem", 0o444)]
+    );
 }

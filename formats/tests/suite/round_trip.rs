@@ -15,7 +15,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 /// The keys that Docker's clients do not know, and therefore drop when they change a service.
-const OURS: [&str; 24] = [
+const OURS: [&str; 25] = [
     "Affinities",
     "AntiAffinities",
     "Tolerations",
@@ -40,6 +40,7 @@ const OURS: [&str; 24] = [
     "Version",
     "OnChange",
     "Http",
+    "Scope",
 ];
 
 fn written(spec: &ServiceSpec) -> Json {
@@ -198,7 +199,12 @@ fn container(container: &mut ContainerSpec) {
     }
     container.image_digest.take_if(|digest| digest.is_empty());
     container.env.iter_mut().for_each(|variable| variable.name = word(&variable.name));
+    // Mounts of one source have one scope.
+    let declared = container.mounts.first().map(Mount::scope).filter(|scope| *scope != VolumeScope::Single);
     for mount in &mut container.mounts {
+        if let Mount::Bind { scope, .. } | Mount::Volume { scope, .. } = mount {
+            *scope = declared.unwrap_or_default();
+        }
         if let Mount::Tmpfs { size_bytes, mode, .. } = mount {
             size_bytes.iter_mut().for_each(signed);
             some(size_bytes);

@@ -59,6 +59,7 @@ struct File {
     user_ids: Option<String>,
     runtime: Option<PathBuf>,
     cdi_spec_dirs: Option<Vec<PathBuf>>,
+    shared_paths: Option<Vec<PathBuf>>,
     docker_addr: Option<SocketAddr>,
     docker_tls_ca: Option<PathBuf>,
     docker_tls_cert: Option<PathBuf>,
@@ -143,6 +144,8 @@ pub struct Config {
     pub runtime: Option<PathBuf>,
     /// The directories of CDI files, which define devices. A later directory overrides an earlier one.
     pub cdi_spec_dirs: Vec<PathBuf>,
+    /// Directories that hold the same files on other nodes, so that tasks are not pinned to this one by them.
+    pub shared_paths: Vec<PathBuf>,
     /// The port for Docker's clients on other machines; none: it is closed.
     pub docker_port: Option<DockerPort>,
     /// Registries that are used without TLS, as "host:port".
@@ -199,6 +202,7 @@ impl Config {
                 .with_context(unusable)?,
             runtime: flags.runtime.or(file.runtime),
             cdi_spec_dirs: file.cdi_spec_dirs.unwrap_or_else(|| cdi::DIRECTORIES.map(PathBuf::from).to_vec()),
+            shared_paths: absolute_paths(file.shared_paths.unwrap_or_default()).with_context(unusable)?,
             docker_port,
             insecure_registries: file.insecure_registries,
             labels: labels(&file.labels).with_context(unusable)?,
@@ -356,6 +360,13 @@ fn addresses() -> Result<Vec<(String, IpAddr)>> {
 pub fn same_address(said: &str, addr: &str) -> bool {
     let Ok(addr) = addr.parse::<SocketAddr>() else { return said == addr };
     advertise_addr(said, addr.port()).is_ok_and(|said| said == addr)
+}
+
+fn absolute_paths(paths: Vec<PathBuf>) -> Result<Vec<PathBuf>> {
+    match paths.iter().find(|path| !path.is_absolute()) {
+        Some(path) => anyhow::bail!("shared-paths: {} is not an absolute path", path.display()),
+        None => Ok(paths),
+    }
 }
 
 #[cfg(test)]

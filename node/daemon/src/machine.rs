@@ -20,6 +20,12 @@ pub fn hostname() -> String {
 pub async fn describe(host_services: &HostServices, underlay: Underlay) -> Description {
     let devices = Devices::latest(&host_services.config.cdi_spec_dirs).await;
     let kernel = nix::sys::utsname::uname().ok();
+    let shared = host_services
+        .config
+        .shared_paths
+        .iter()
+        .cloned()
+        .chain(rswarm_containers::host_path::shared_mounts());
     Description {
         capacity: said().unwrap_or(Resources { nano_cpus: nano_cpus(), memory_bytes: memory_bytes() }),
         os: std::env::consts::OS.into(),
@@ -47,6 +53,7 @@ pub async fn describe(host_services: &HostServices, underlay: Underlay) -> Descr
         shutting_down: false,
         restarting: false,
         routes: crate::doctor::routes::read().await.unwrap_or_default(),
+        shared_paths: shared.map(|path| path.to_string_lossy().into_owned()).collect(),
     }
 }
 

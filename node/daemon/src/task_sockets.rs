@@ -136,6 +136,7 @@ mod tests {
             target: target.into(),
             read_only: false,
             propagation: Propagation::default(),
+            scope: Default::default(),
         };
         let mut spec = ContainerSpec::new("traefik");
         spec.mounts = vec![bind("/srv", "/srv"), bind("/var/run/docker.sock", "/tmp/docker.sock")];

@@ -206,6 +206,7 @@ fn progress(name: &str) -> Vec<pb::ServiceProgress> {
 impl Control for Answers {
     type WatchServiceStream =
         std::pin::Pin<Box<dyn futures_util::Stream<Item = Result<pb::ServiceProgress, Status>> + Send>>;
+    type ExportVolumeStream = Stream<pb::ExportVolumeChunk>;
     type LogsStream = Stream<pb::LogLine>;
     type WatchRotationStream = Stream<pb::RotationProgress>;
 
@@ -442,6 +443,10 @@ impl Control for Answers {
         rollback_set(pb::RollbackSetRequest) -> pb::ApplySetResponse;
         remove_set(pb::RemoveSetRequest) -> pb::ApplySetResponse;
         remove_set_volumes(pb::RemoveSetVolumesRequest) -> pb::RemoveSetVolumesResponse;
+        list_cluster_volumes(pb::ListClusterVolumesRequest) -> pb::ListClusterVolumesResponse;
+        measure_volumes(pb::MeasureVolumesRequest) -> pb::MeasureVolumesResponse;
+        change_volume(pb::ChangeVolumeRequest) -> pb::ChangeVolumeResponse;
+        export_volume(pb::ExportVolumeRequest) -> Self::ExportVolumeStream;
         update_network(pb::UpdateNetworkRequest) -> pb::UpdateNetworkResponse;
         remove_network(pb::RemoveNetworkRequest) -> pb::RemoveNetworkResponse;
     }
@@ -452,6 +457,7 @@ impl Local for Answers {
     type PullImageStream = Stream<pb::ImageProgress>;
     type PushImageStream = Stream<pb::ImageProgress>;
     type SaveImagesStream = Stream<pb::ImageChunk>;
+    type ImportVolumeStream = Stream<pb::ImportVolumeProgress>;
     type BackupStream = Stream<pb::BackupChunk>;
 
     async fn init(&self, request: Request<pb::InitRequest>) -> Answer<pb::InitResponse> {
@@ -596,6 +602,7 @@ impl Local for Answers {
         list_images(pb::ListImagesRequest) -> pb::ListImagesResponse;
         pull_image(pb::PullImageRequest) -> Self::PullImageStream;
         create_volume(pb::CreateVolumeRequest) -> pb::Volume;
+        import_volume(Streaming<pb::ImportVolumeChunk>) -> Self::ImportVolumeStream;
         list_volumes(pb::ListVolumesRequest) -> pb::ListVolumesResponse;
         snapshot_volume(pb::SnapshotVolumeRequest) -> pb::SnapshotVolumeResponse;
         restore_volume(pb::SnapshotVolumeRequest) -> pb::SnapshotVolumeResponse;

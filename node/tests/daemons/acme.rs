@@ -200,7 +200,7 @@ fn write_records(room: &Room, zone: &Zone, node: &Node<'_>) {
     let mut mounts: Vec<String> =
         host.map(|path| format!("type=bind,readonly,src={path},dst={path}")).collect();
     mounts.push(format!("type=bind,readonly,src={},dst=/hook", hook.display()));
-    mounts.push(format!("type=bind,src={},dst=/zone", zone.path()));
+    mounts.push(format!("type=bind,scope=shared,src={},dst=/zone", zone.path()));
     let mounts = mounts.iter().flat_map(|mount| ["--mount", mount.as_str()]);
     let create = ["service", "create", "-q", "--name", "dns", "--label", "rswarm.dns=/bin/sh /hook"];
     let create: Vec<&str> = create.into_iter().chain(mounts).chain(["rswarm/demo"]).collect();

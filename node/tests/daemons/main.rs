@@ -1,6 +1,7 @@
 //! Real daemons in networks of the tests' own. One program for all of them: each program takes seconds to build.
 
 mod acme;
+mod cluster_volumes;
 mod contents;
 mod dependencies;
 mod devices;

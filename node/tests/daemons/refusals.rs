@@ -186,7 +186,10 @@ fn callers_without_the_right_certificate_are_turned_away() {
                 AgentClient::new(channel.clone()).task_logs(pb::TaskLogsRequest::default()).await.map(drop),
                 LocalClient::new(channel.clone()).init(local).await.map(drop),
                 JoinClient::new(channel.clone()).issue_certificate(certificate).await.map(drop),
-                DispatcherClient::new(channel.clone()).goodbye(pb::GoodbyeRequest {}).await.map(drop),
+                DispatcherClient::new(channel.clone())
+                    .goodbye(pb::GoodbyeRequest { abandons_volumes: false, protects_volumes: false })
+                    .await
+                    .map(drop),
                 BlobsClient::new(channel).fetch(blob).await.map(drop),
             ]
             .map(|answer| answer.map_or_else(|status| status.code(), |()| Code::Ok))

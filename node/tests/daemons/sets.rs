@@ -19,7 +19,7 @@ fn shop(services: Vec<DeclaredService>) -> pb::DeclaredSet {
     let networks = if services.is_empty() { Vec::new() } else { vec![NetworkSpec::new("shop_back")] };
     let (owner, origin) = ("shop".into(), "compose.yaml".into());
     let contents = Vec::new();
-    (&DeclaredSet { owner, origin, networks, contents, services, prune: true }).into()
+    (&DeclaredSet { owner, origin, networks, contents, services, prune: true, compose: None }).into()
 }
 
 fn apply(node: &Node<'_>, set: pb::DeclaredSet) -> Result<Vec<String>, String> {
@@ -107,7 +107,8 @@ fn a_set_returns_to_an_earlier_release_and_is_removed_with_its_history() {
     apply(node, shop(vec![web()])).expect("it is admitted");
     apply(node, shop(vec![web(), service("shop_db", "rswarm/demo", &[])])).expect("it is admitted");
 
-    let rollback = pb::RollbackSetRequest { owner: "shop".into(), to: 0, author: "ann".into() };
+    let rollback =
+        pb::RollbackSetRequest { owner: "shop".into(), to: 0, author: "ann".into(), abandon_data: false };
     let answer = node.ask(async |mut client| client.control.rollback_set(rollback).await);
     let objects = answer.expect("there is an earlier release").into_inner().objects;
     let removed = objects.iter().filter(|object| object.done() == pb::apply_set_response::Done::Removed);
@@ -151,7 +152,12 @@ fn a_repeated_rollback_is_answered_though_its_release_is_forgotten() {
         apply(&nodes[0], shop(vec![web])).expect("it is admitted");
     }
     let send = || {
-        let rollback = pb::RollbackSetRequest { owner: "shop".into(), to: 1, author: String::new() };
+        let rollback = pb::RollbackSetRequest {
+            owner: "shop".into(),
+            to: 1,
+            author: String::new(),
+            abandon_data: false,
+        };
         let mut request = tonic::Request::new(rollback);
         request.metadata_mut().insert(REQUEST_ID, "0".repeat(32).parse().expect("digits"));
         let answer = nodes[0].ask(async |mut client| client.control.rollback_set(request).await);

@@ -9,7 +9,7 @@ use rswarm_containers::image::Digest;
 use serde_json::json;
 
 /// Nothing listens there, so only the loaded image has this name.
-const IMAGE: &str = "127.0.0.1:9/db:1";
+pub const IMAGE: &str = "127.0.0.1:9/db:1";
 /// Writes the files that its arguments name, and waits to be stopped.
 const PROGRAM: &str = "
     #include <fcntl.h>
@@ -23,7 +23,7 @@ const PROGRAM: &str = "
 ";
 
 /// Loads an image that declares the volumes `/data`, where it has a file, and `/srv/new`.
-fn load(room: &Room, node: &Node<'_>) {
+pub fn load(room: &Room, node: &Node<'_>) {
     let (source, program) = (room.path("program.c"), room.path("program"));
     fs::write(&source, PROGRAM).expect("a file");
     let compiler = Command::new("cc").arg("-static").arg("-o").arg(&program).arg(&source).status();

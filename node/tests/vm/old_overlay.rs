@@ -29,7 +29,8 @@ pub fn inside() -> Result<(), Box<dyn Error>> {
         fs::write(layer.join("srv").join(number.to_string()), "")?;
     }
     let volumes = Arc::new(Volumes::open("/tmp/volumes".into(), "/tmp/mounts".into())?);
-    let (path, _hold) = volumes.ready("data", &VolumeSpec::default(), ("c1", "/srv"), Some(&layers), 0)?;
+    let (path, _hold) =
+        volumes.ready("data", &VolumeSpec::default(), ("c1", "/srv"), Some(&layers), (0, 0))?;
     match fs::read_dir(path)?.count() {
         LAYERS => Ok(()),
         files => Err(format!("the volume has {files} files of {LAYERS} layers").into()),

@@ -29,6 +29,7 @@ pub fn brief_service(service: &Service, previous_max: usize, without_tasks: bool
         rebalance,
         declaration,
         held,
+        pins_host_paths,
     } = service;
     let (spec, previous_max): (pb::ServiceSpec, usize) = match without_tasks {
         true => ((&ServiceSpec { task: Arc::default(), ..spec.clone() }).into(), 0),
@@ -51,6 +52,7 @@ pub fn brief_service(service: &Service, previous_max: usize, without_tasks: bool
         rebalance: rebalance.to_wire(),
         declaration: declaration.to_wire(),
         held: *held,
+        pins_host_paths: *pins_host_paths,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::{Invalid, OnWire, Problem, nested};
 use crate::v1 as pb;
-use rswarm_control::model::{Propagation, Resources, Swap, VolumeSpec};
+use rswarm_control::model::{Propagation, Resources, Swap, VolumeScope, VolumeSpec};
 use std::collections::BTreeMap;
 
 /// Docker's name; empty for the default.
@@ -18,6 +18,19 @@ impl OnWire<String> for Propagation {
         let unknown =
             || Problem::Malformed(format!("`{wire}` is unknown; is the sender of a newer version?"));
         Ok(Self::named(&wire).ok_or_else(unknown)?)
+    }
+}
+
+/// Empty unless a scope is declared.
+impl OnWire<String> for VolumeScope {
+    fn to_wire(&self) -> String {
+        if *self == Self::Auto { String::new() } else { self.word().into() }
+    }
+
+    fn from_wire(wire: String) -> Result<Self, Invalid> {
+        let unknown =
+            || Problem::Malformed(format!("`{wire}` is unknown; is the sender of a newer version?"));
+        Ok(if wire.is_empty() { Self::Auto } else { Self::of(&wire).ok_or_else(unknown)? })
     }
 }
 

@@ -198,7 +198,10 @@ fn from_node() -> BTreeMap<String, Vec<u8>> {
             routes: vec![pb::Subnet { base: 10 << 24, prefix: 16 }],
             conditions: node.conditions,
         }),
-        What::Volumes(pb::VolumeNames { names: vec!["data".into(), "shard-1".into()] }),
+        What::Volumes(pb::VolumeNames {
+            names: vec!["data".into(), "shard-1".into()],
+            copies: Default::default(),
+        }),
     ];
     let encoded = all.map(|what| pb::FromNode { what: Some(what) }.encode_to_vec());
     encoded.map(|bytes| (kind("FromNode", &bytes).to_owned(), bytes)).into()

@@ -3,30 +3,35 @@
 use super::model::claims;
 use super::sample::{Sample, keyed, wrapped};
 use proptest::prelude::*;
-use rswarm_control::assignment::{AssignedTask, Assignment, Difference};
+use rswarm_control::assignment::{AssignedTask, Assignment, Difference, TaskStorage};
 use rswarm_control::events::{Action, Event, Subject};
 use rswarm_control::model::Network;
 use rswarm_control::state::Object;
+use rswarm_control::volume_copies::{AssignedMove, AssignedVolume, MoveImage, VolumeRole};
 use rswarm_control::{Proposal, RequestId};
 use std::sync::Arc;
 
-choices! { Action { Create, Update, Healthy, Orphan } }
+choices! { Action { Create, Update, Healthy, Orphan } VolumeRole { Home, Away, Unknown, Independent } }
 
 structs! {
     Proposal { changes, at }
     Event { index, at, subject, action, name, attributes }
     AssignedTask {
         id, service, service_name, slot, spec, desired, ended, started, unhealthy, addresses,
-        claims: claims(), credential, depends_on
+        claims: claims(), credential, depends_on, storage
     }
     Assignment {
         tasks: keyed(|task: &AssignedTask| task.id), networks: keyed(|network: &Arc<Network>| network.id),
-        payloads, certificates, gateway
+        payloads, certificates, gateway, volumes: keyed(|volume: &AssignedVolume| volume.name.clone())
     }
     Difference {
         tasks, removed_tasks, networks, removed_networks, payloads, removed_payloads, certificates,
-        removed_certificates, gateway
+        removed_certificates, gateway, volumes, removed_volumes
     }
+    TaskStorage { current, create_paths, anonymous_prefix }
+    AssignedVolume { name, role, generation, origin, source_generation, aborted, discard, transfer }
+    AssignedMove { generation, peer, peer_addr, finalizing, base, images }
+    MoveImage { image, digest, credential }
 }
 
 samples! {

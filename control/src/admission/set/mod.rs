@@ -33,7 +33,13 @@ const ORIGIN_BYTES_MAX: usize = 512;
 
 pub(super) fn apply(state: &State, set: &DeclaredSet, now: Timestamp) -> Admitted {
     check(state, set)?;
-    recorded(state, set, None, now)
+    match &set.compose {
+        // Until all managers are upgraded, a project is deployed as they would deploy it.
+        Some(_) if state.level() < crate::level::VOLUME_OBJECTS => {
+            recorded(state, &DeclaredSet { compose: None, ..set.clone() }, None, now)
+        }
+        _ => recorded(state, set, None, now),
+    }
 }
 
 /// Applies the set of an earlier release again. Fields that it does not declare stay as they are.

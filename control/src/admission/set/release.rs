@@ -36,6 +36,8 @@ pub(super) fn record(
     now: Timestamp,
 ) -> Release {
     let mut set = set.clone();
+    // A return to this release keeps the anonymous volumes.
+    set.compose.iter_mut().for_each(|compose| compose.anonymous_generation = 0);
     let last = before.releases_of(&set.owner).pop();
     if let Some(last) = last.filter(|_| !set.prune) {
         add_unnamed(&mut set, &last.set, after);

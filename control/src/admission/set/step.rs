@@ -6,6 +6,7 @@ use super::fields::merged;
 use super::owned::owner;
 use crate::host_network;
 use crate::ids::{ContentId, NetworkId, ServiceId};
+use crate::model::{ComposeProject, Mount, Service, ServiceSpec};
 use crate::model::{ContentSpec, Declaration, DeclaredService, DeclaredSet, Joined, Network, NetworkSpec};
 use crate::state::{Change, Object, State};
 use crate::time::Timestamp;
@@ -173,7 +174,9 @@ fn declare_service(
     now: Timestamp,
 ) -> Result<Vec<Change>, Refused> {
     let DeclaredService { spec, fields, networks } = declared;
-    let declaration = of(set, fields);
+    let former = state.service_named(&spec.name);
+    let declaration =
+        Declaration { compose: compose(set, spec, former.map(AsRef::as_ref)), ..of(set, fields) };
     let (mut spec, mut joined) = (spec.clone(), Vec::new());
     let Some(service) = state.service_named(&spec.name) else {
         join(state, networks, &mut spec, &mut joined)?;
@@ -185,7 +188,10 @@ fn declare_service(
     };
     free(owner(service.declaration.as_ref(), &service.spec.labels), set)?;
     join(state, networks, &mut spec, &mut joined)?;
-    let spec = merged(&spec, fields, service, &set.owner);
+    let mut spec = merged(&spec, fields, service, &set.owner);
+    if renews_anonymous_volumes(set) {
+        Arc::make_mut(&mut spec.task).force += 1;
+    }
     if !spec.task.networks.is_empty() {
         // The networks are not declared, so the service keeps its own.
         joined.clear();
@@ -195,11 +201,29 @@ fn declare_service(
     Ok(changes)
 }
 
+/// A service's part of the settings of a Compose project.
+fn compose(set: &DeclaredSet, spec: &ServiceSpec, former: Option<&Service>) -> Option<ComposeProject> {
+    let project = set.compose.as_ref()?;
+    let former = former.and_then(|service| service.declaration.as_ref()?.compose.as_ref());
+    let paths =
+        spec.task.mounts().filter_map(Mount::data_path).filter(|path| project.create_paths.contains(*path));
+    let generation = former.map_or(0, |former| former.anonymous_generation);
+    Some(ComposeProject {
+        node: former.map_or(project.node, |former| former.node),
+        create_paths: paths.map(str::to_owned).collect(),
+        anonymous_generation: generation.wrapping_add(renews_anonymous_volumes(set).into()),
+    })
+}
+
+fn renews_anonymous_volumes(set: &DeclaredSet) -> bool {
+    set.compose.as_ref().is_some_and(|project| project.anonymous_generation != 0)
+}
+
 /// Looks the networks up that a service joins, and adds its aliases on them.
 fn join(
     state: &State,
     networks: &[Joined],
-    spec: &mut crate::model::ServiceSpec,
+    spec: &mut ServiceSpec,
     joined: &mut Vec<String>,
 ) -> Result<(), Refused> {
     for Joined { network, aliases } in networks {
@@ -233,7 +257,7 @@ fn remove_network(state: &State, id: NetworkId) -> Vec<Change> {
 
 fn of(set: &DeclaredSet, fields: &BTreeSet<String>) -> Declaration {
     let (owner, origin) = (set.owner.clone(), set.origin.clone());
-    Declaration { owner, origin, fields: fields.clone(), abandoned: false }
+    Declaration { owner, origin, fields: fields.clone(), abandoned: false, compose: None }
 }
 
 /// Checks that an object does not belong to another owner.

@@ -24,6 +24,7 @@ fn shop(networks: &[&str], services: Vec<DeclaredService>) -> DeclaredSet {
         services,
         contents: Vec::new(),
         prune: true,
+        compose: None,
     }
 }
 

@@ -10,6 +10,7 @@ mod reason;
 mod releases;
 mod services;
 mod tasks;
+mod volumes;
 
 use super::{Applied, Change, Event, EventKind, Object, Proposal, Stale, State, stale};
 use crate::ids::ClusterId;
@@ -76,6 +77,13 @@ impl Turn {
             Change::NoteVolumes { node, gained, lost } => {
                 self.note_volumes(*node, gained, lost);
                 Ok(())
+            }
+            Change::NoteVolumeCopies(report) => {
+                self.note_volume_copies(report);
+                Ok(())
+            }
+            Change::SetVolume { name, version, volume, restart } => {
+                self.set_volume(name, *version, volume.as_deref(), *restart)
             }
             Change::NoteHost { node, routes, conditions } => {
                 self.note_host(*node, routes, conditions);

@@ -103,6 +103,7 @@ impl Turn {
         self.state.nodes.remove(&id);
         self.state.removed_nodes.insert(id, self.at);
         self.state.volumes.remove(&id);
+        self.state.volume_reports.remove(&id);
         self.state.remove_gateways(|node, _| node == id);
         self.event(Object::Node(id), EventKind::Removed);
         Ok(())
@@ -145,6 +146,7 @@ impl Turn {
         }
         self.update_cluster(cluster.meta.version, |cluster| cluster.incarnation = incarnation)?;
         self.change_node(id, |node| node.addr = addr.into())?;
+        self.forget_moves();
         let others: Vec<NodeId> = self
             .state
             .nodes()

@@ -84,6 +84,7 @@ fn service() -> Service {
         rebalance: None,
         declaration: None,
         held: false,
+        pins_host_paths: false,
     }
 }
 

@@ -11,7 +11,13 @@ pub(super) fn mount(from: &Cursor<'_>, into: &mut Draft) {
     if from.flag() {
         let (source, target) = (SOCKET.to_owned(), SOCKET.to_owned());
         let propagation = Propagation::default();
-        into.container.mounts.push(Mount::Bind { source, target, read_only: false, propagation });
+        into.container.mounts.push(Mount::Bind {
+            source,
+            target,
+            read_only: false,
+            propagation,
+            scope: Default::default(),
+        });
     }
 }
 

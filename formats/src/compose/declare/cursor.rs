@@ -21,6 +21,8 @@ pub(super) struct Scope<'a> {
     stack: Option<String>,
     /// The variables in `.env`, if that file is known.
     defaults: BTreeMap<String, String>,
+    /// The relative directories that have become volumes, as their components.
+    pub(super) directories: RefCell<BTreeSet<Vec<String>>>,
     remarks: RefCell<Vec<Remark>>,
     needs: RefCell<BTreeSet<String>>,
 }
@@ -40,7 +42,7 @@ impl<'a> Scope<'a> {
         let defaults =
             files.contents.get(".env").and_then(|text| load::variables(text).ok()).unwrap_or_default();
         let (remarks, needs) = (RefCell::default(), RefCell::default());
-        Self { files, project, stack, defaults, remarks, needs }
+        Self { files, project, stack, defaults, directories: RefCell::default(), remarks, needs }
     }
 
     pub(super) fn root(&'a self) -> Cursor<'a> {
@@ -69,6 +71,14 @@ impl<'a> Scope<'a> {
         let mut all = self.defaults.clone();
         all.extend(self.files.variables.clone());
         all
+    }
+
+    pub(super) fn mode(&self, path: &str) -> Option<u32> {
+        self.files.modes.get(path).copied()
+    }
+
+    pub(super) fn directory(&self, path: &str) -> Option<crate::files::Directory> {
+        self.files.directories.get(path).copied()
     }
 
     pub(super) fn find(&self, path: &str) -> Found<'a> {

@@ -18,6 +18,7 @@ mod names;
 mod numbers;
 mod objects;
 mod ports;
+mod project_volumes;
 mod rights;
 mod service;
 mod table;
@@ -101,6 +102,7 @@ fn declare(scope: &Scope<'_>) -> Declared {
         joined.extend(draft.networks.keys().cloned());
         mounted.extend(draft.container.mounts.iter().filter_map(volume).map(str::to_owned));
         declared.external.append(&mut draft.external);
+        declared.create_paths.append(&mut draft.create_paths);
         add(from, draft.contents.drain(..), &mut contents);
         let before = scope.refusals();
         let service = draft.finish(from, key);

@@ -1,14 +1,14 @@
 //! Volumes, paths of the nodes, and file systems in memory.
 
 use super::container::text;
-use super::contents;
 use super::cursor::{Cursor, Found};
 use super::names::{CONTENT_MAX, shown};
 use super::objects::{find, labels};
 use super::{Applied, Draft, Key, Noted, Only, Refused, object};
+use super::{contents, project_volumes};
 use crate::draft::ContentDraft;
 use crate::short::{self, ShortMount};
-use rswarm_control::model::{ContentFile, ContentKind, Labels, Mount, Propagation, VolumeSpec};
+use rswarm_control::model::{ContentFile, ContentKind, Labels, Mount, Propagation, VolumeScope, VolumeSpec};
 use std::rc::Rc;
 
 pub(super) const KEYS: &[Key<Draft>] = &[
@@ -16,7 +16,7 @@ pub(super) const KEYS: &[Key<Draft>] = &[
     (
         "volumes",
         Applied(volumes),
-        "volumes, absolute paths of the nodes, and single files, which become configs",
+        "volumes and absolute paths of the nodes; relative files become configs, and relative directories volumes",
     ),
     ("volumes_from", Refused, "name the volumes themselves under `volumes`"),
 ];
@@ -33,6 +33,8 @@ pub(super) struct Entry {
     propagation: Propagation,
     size_bytes: Option<u64>,
     mode: Option<u32>,
+    scope: VolumeScope,
+    creates: bool,
 }
 
 pub(super) const ENTRY: &[Key<Entry>] = &[
@@ -48,7 +50,11 @@ pub(super) const ENTRY: &[Key<Entry>] = &[
 ];
 
 pub(super) const BIND: &[Key<Entry>] = &[
-    ("create_host_path", Noted, "the path has to exist on each node that runs the service"),
+    (
+        "create_host_path",
+        Applied(|from, into| into.creates = from.flag()),
+        "under `rswarm up`, at the first placement",
+    ),
     (
         "propagation",
         Applied(|from, into| into.propagation = from.parsed(propagation).unwrap_or_default()),
@@ -73,6 +79,11 @@ pub(super) const VOLUME: &[Key<Entry>] = &[
     ("subpath", Refused, "a volume is mounted as a whole; make another volume for the directory"),
 ];
 
+/// `x-scope` of a volume or a mount.
+pub(super) fn scope(from: &Cursor<'_>) -> VolumeScope {
+    from.get("x-scope").and_then(|scope| scope.parsed(short::scope)).unwrap_or_default()
+}
+
 fn propagation(text: &str) -> Result<Propagation, String> {
     Propagation::named(text).ok_or_else(|| format!("`{}` is not rprivate, rslave or rshared", shown(text)))
 }
@@ -82,7 +93,7 @@ fn volumes(from: &Cursor<'_>, into: &mut Draft) {
         let entry = if item.is_map() {
             let mut entry = Entry::default();
             object(&item, &[ENTRY], &mut entry);
-            Some(entry)
+            Some(Entry { scope: scope(&item), ..entry })
         } else {
             item.parsed(short_form)
         };
@@ -116,37 +127,55 @@ fn short_form(text: &str) -> Result<Entry, String> {
     let short = ShortMount::read(text)?;
     let kind = if short.is_bind() { "bind" } else { "volume" }.to_owned();
     let ShortMount { source, target, read_only, no_copy, propagation } = short;
-    Ok(Entry { kind, source, target, read_only, no_copy, propagation, ..Entry::default() })
+    Ok(Entry { kind, source, target, read_only, no_copy, propagation, creates: true, ..Entry::default() })
 }
 
 fn volume(from: &Cursor<'_>, entry: Entry, into: &mut Draft) {
-    let Entry { source, target, read_only, no_copy, labels: own, .. } = entry;
+    let Entry { source, target, read_only, no_copy, labels: own, mut scope, .. } = entry;
     let (mut name, mut spec) = (String::new(), VolumeSpec::default());
     if !source.is_empty() {
         let objects = Rc::clone(&into.objects);
         let Some(volume) = find(&objects.volumes, "volumes", from, &source) else { return };
         name.clone_from(&volume.name);
-        spec.clone_from(&volume.value);
+        spec.clone_from(&volume.value.0);
+        scope = if scope == VolumeScope::Auto { volume.value.1 } else { scope };
+        into.external.extend(volume.is_external.then(|| ("volume", name.clone())));
     }
     spec.labels.extend(own);
-    into.container.mounts.push(Mount::Volume { source: name, target, read_only, no_copy, spec });
+    into.container.mounts.push(Mount::Volume { source: name, target, read_only, no_copy, spec, scope });
 }
 
 fn bind(from: &Cursor<'_>, entry: Entry, into: &mut Draft) {
-    let Entry { source, target, read_only, propagation, .. } = entry;
+    let Entry { source, target, read_only, propagation, scope, creates, .. } = entry;
     let source = from.path(&source);
     if source.starts_with('/') {
-        into.container.mounts.push(Mount::Bind { source, target, read_only, propagation });
+        into.create_paths.extend(creates.then(|| source.clone()));
+        into.container.mounts.push(Mount::Bind { source, target, read_only, propagation, scope });
         return;
     }
-    let why = if source.is_empty() || source.ends_with(['/', '.']) {
-        "it is a directory"
-    } else {
-        match from.scope.find(&source) {
-            Found::Bytes(bytes) => return config(from, &source, &target, bytes, into),
-            Found::Wanted => return,
-            Found::Missing(why) => why,
+    let found =
+        if source.is_empty() { Found::Missing("it is a directory") } else { from.scope.find(&source) };
+    let why = match (found, from.scope.directory(&source)) {
+        (Found::Bytes(bytes), _) => return config(from, &source, &target, bytes, into),
+        (Found::Wanted, _) => return,
+        (Found::Missing(_), Some(directory)) => {
+            let Some((source, must_exist)) = project_volumes::volume(from, &source, directory, read_only)
+            else {
+                return;
+            };
+            into.external.extend(must_exist.then(|| ("volume", source.clone())));
+            // Without the stack's label, `down --volumes` keeps it, as Compose keeps the directory.
+            let spec = VolumeSpec::default();
+            return into.container.mounts.push(Mount::Volume {
+                source,
+                target,
+                read_only,
+                no_copy: true,
+                spec,
+                scope,
+            });
         }
+        (Found::Missing(why), None) => why,
     };
     from.refuse(format!(
         "`{}` is on the machine that deploys, and tasks run on any node ({why}); make single files configs, keep data in \
@@ -155,22 +184,30 @@ fn bind(from: &Cursor<'_>, entry: Entry, into: &mut Draft) {
     ));
 }
 
-/// A file of the machine that deploys travels as a config.
+/// A file of the machine that deploys travels as a config, or as a secret if only its owner can read it.
 fn config(from: &Cursor<'_>, source: &str, target: &str, bytes: &[u8], into: &mut Draft) {
-    let name = config_name(&from.scope.scoped(""), source);
-    let (kind, bytes) = (ContentKind::Config, contents::opaque(bytes));
+    let (name, local_mode) = (config_name(&from.scope.scoped(""), source), from.scope.mode(source));
+    let is_private =
+        local_mode.is_some_and(|mode| mode & 0o044 == 0) && bytes.len() <= ContentKind::Secret.bytes_max();
+    let (kind, bytes) =
+        (if is_private { ContentKind::Secret } else { ContentKind::Config }, contents::opaque(bytes));
     let draft = ContentDraft { kind, name: name.clone(), labels: labels(from), template: false, bytes };
     if let Err(why) = contents::check(&draft) {
         return from.refuse(why);
     }
     from.note(format!(
-        "the file is copied into the cluster as config {name}; another deployment brings its changes"
+        "the file is copied into the cluster as {kind} {name}, and is read-only; another deployment brings its changes"
     ));
-    // Nodes do not know whether the file was a program.
-    let mode = if draft.bytes.0.starts_with(b"#!") { 0o555 } else { ContentFile::MODE };
+    let is_program = draft.bytes.0.starts_with(b"#!") || local_mode.is_some_and(|mode| mode & 0o100 != 0);
+    let mode = if is_program { 0o555 } else { ContentFile::MODE };
     let file = ContentFile { name, target: target.to_owned(), mode, ..ContentFile::default() };
-    into.container.profile.configs.push(file);
+    let profile = &mut into.container.profile;
+    let (files, field) =
+        if is_private { (&mut profile.secrets, "secrets") } else { (&mut profile.configs, "configs") };
+    files.push(file);
     into.contents.push(draft);
+    into.fields.insert(field);
+    // An earlier deployment may have made the same file a config.
     into.fields.insert("configs");
 }
 

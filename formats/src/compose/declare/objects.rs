@@ -5,7 +5,7 @@ use super::names::{check_label, shown};
 use super::{Applied, Cursor, Key, Only, Refused, object, read_before};
 use crate::draft::ContentDraft;
 use rswarm_control::admission::NetworkSpec;
-use rswarm_control::model::{ContentKind, HOST_NETWORK, Labels, STACK_LABEL, VolumeSpec};
+use rswarm_control::model::{ContentKind, HOST_NETWORK, Labels, STACK_LABEL, VolumeScope, VolumeSpec};
 use rswarm_control::spelling::hint;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +25,7 @@ pub(super) struct Object<T> {
 /// All objects that services can refer to, by their keys in the file.
 pub(super) struct Objects {
     pub(super) networks: BTreeMap<String, Object<NetworkSpec>>,
-    pub(super) volumes: BTreeMap<String, Object<VolumeSpec>>,
+    pub(super) volumes: BTreeMap<String, Object<(VolumeSpec, VolumeScope)>>,
     /// Contents without bytes exist already, or were refused.
     pub(super) secrets: BTreeMap<String, Object<Option<ContentDraft>>>,
     pub(super) configs: BTreeMap<String, Object<Option<ContentDraft>>>,
@@ -195,7 +195,7 @@ pub(super) const VOLUME: &[Key<VolumeSpec>] = &[
     ("name", Applied(read_before), "instead of `STACK_KEY`"),
 ];
 
-fn volume(from: &Cursor<'_>, key: &str) -> Object<VolumeSpec> {
+fn volume(from: &Cursor<'_>, key: &str) -> Object<(VolumeSpec, VolumeScope)> {
     let (name, is_external) = identity(from, key);
     let mut value = VolumeSpec::default();
     if !is_external {
@@ -205,7 +205,7 @@ fn volume(from: &Cursor<'_>, key: &str) -> Object<VolumeSpec> {
             from.refuse(why);
         }
     }
-    Object { name, is_external, value }
+    Object { name, is_external, value: (value, super::mounts::scope(from)) }
 }
 
 fn content(from: &Cursor<'_>, key: &str, kind: ContentKind) -> Object<Option<ContentDraft>> {

@@ -10,8 +10,8 @@ use super::{
 };
 use crate::draft::{ContentDraft, ServiceDraft};
 use rswarm_control::model::{
-    Condition, ContainerSpec, EndpointSpec, EnvVar, Labels, Placement, RestartCondition, RestartPolicy,
-    ServiceSpec, TaskResources, TaskSpec, UpdateConfig,
+    Condition, ContainerSpec, EndpointSpec, EnvVar, Labels, OnNodeLoss, Placement, RestartCondition,
+    RestartPolicy, ServiceSpec, TaskResources, TaskSpec, UpdateConfig,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -71,6 +71,8 @@ pub(super) struct Draft {
     /// Files that became configs.
     pub(super) contents: Vec<ContentDraft>,
     pub(super) external: BTreeSet<(&'static str, String)>,
+    pub(super) create_paths: BTreeSet<String>,
+    on_node_loss: Option<OnNodeLoss>,
     /// The declared fields.
     pub(super) fields: BTreeSet<&'static str>,
 }
@@ -99,6 +101,7 @@ const FIELDS: &[(&str, &str)] = &[
     ("limits", "cpus cpu_quota mem_limit deploy.resources.limits.cpus deploy.resources.limits.memory"),
     ("max-per-node", "deploy.placement.max_replicas_per_node"),
     ("mounts", "volumes tmpfs use_api_socket"),
+    ("on-node-loss", "x-on-node-loss"),
     ("ports", "ports"),
     ("preferences", "deploy.placement.preferences"),
     (
@@ -123,6 +126,9 @@ const FIELDS: &[(&str, &str)] = &[
     ("user", "user"),
     ("workdir", "working_dir"),
 ];
+
+const NODE_LOSS_POLICIES: [(&str, OnNodeLoss); 3] =
+    [("replace", OnNodeLoss::Replace), ("fence", OnNodeLoss::Fence), ("wait", OnNodeLoss::Wait)];
 
 /// The names of all fields that keys declare.
 #[cfg(test)]
@@ -165,6 +171,8 @@ pub(super) fn read(from: &Cursor<'_>, objects: &Rc<Objects>) -> Draft {
         is_awaited: false,
         contents: Vec::new(),
         external: BTreeSet::new(),
+        create_paths: BTreeSet::new(),
+        on_node_loss: from.get("x-on-node-loss").and_then(|policy| policy.named(&NODE_LOSS_POLICIES)),
         fields: given.map(|(field, _)| *field).chain(ALWAYS).collect(),
     };
     object(from, SERVICE, &mut draft);
@@ -203,6 +211,7 @@ impl Draft {
             resources: self.resources,
             restart,
             placement: self.placement,
+            on_node_loss: self.on_node_loss,
             ..TaskSpec::default()
         };
         let waits = self.waits.into_iter();

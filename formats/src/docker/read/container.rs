@@ -27,7 +27,7 @@ pub(super) fn spec(from: &mut Fields, before: &ContainerSpec) -> ContainerSpec {
         hostname: from.text("Hostname"),
         user: from.text("User"),
         workdir: from.text("Dir"),
-        mounts: from.objects("Mounts", |from, _| mount(from)),
+        mounts: from.objects("Mounts", |from, _| mount(from, &before.mounts)),
         stop_signal: from.text("StopSignal"),
         stop_grace: from.duration("StopGracePeriod").unwrap_or(ContainerSpec::new("").stop_grace),
         read_only: from.flag("ReadOnly"),
@@ -51,21 +51,33 @@ fn env(from: &mut Fields) -> Vec<EnvVar> {
     texts.into_iter().filter_map(variable).collect()
 }
 
-fn mount(from: &mut Fields) -> Option<Mount> {
+fn mount(from: &mut Fields, before: &[Mount]) -> Option<Mount> {
     // It is about machines that are not Linux.
     from.skip(&["Consistency"]);
     let source = from.text("Source").unwrap_or_default();
     let target = from.text("Target").unwrap_or_default();
     let read_only = from.flag("ReadOnly");
+    // Docker's clients drop keys that they do not know.
+    let former = before.iter().find(|former| match former {
+        Mount::Bind { source: known, .. } | Mount::Volume { source: known, .. } => *known == source,
+        Mount::Tmpfs { .. } => false,
+    });
+    let scope = from.parsed("Scope", crate::short::scope).or(former.map(Mount::scope)).unwrap_or_default();
     match from.text("Type").as_deref() {
         Some("bind") => {
             let named = |text: &str| Propagation::named(text).ok_or("it is rprivate, rslave or rshared");
             let propagation = from.object("BindOptions", |from| from.parsed("Propagation", named));
-            Some(Mount::Bind { source, target, read_only, propagation: propagation.unwrap_or_default() })
+            Some(Mount::Bind {
+                source,
+                target,
+                read_only,
+                propagation: propagation.unwrap_or_default(),
+                scope,
+            })
         }
         Some("volume") => {
             let (no_copy, spec) = from.object("VolumeOptions", volume);
-            Some(Mount::Volume { source, target, read_only, no_copy, spec })
+            Some(Mount::Volume { source, target, read_only, no_copy, spec, scope })
         }
         Some("tmpfs") => {
             if !source.is_empty() || read_only {

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, bail};
 use rswarm_containers::executor::MemoryFile;
 use rswarm_containers::image::{Reference, Registries};
 use rswarm_control::assignment::AssignedTask;
+use rswarm_control::ids::PayloadId;
 use rswarm_control::model::{ContainerSpec, ContentFile, ContentKind, OnChange, Opaque, signal_number};
 use rswarm_control::template::Placeholders;
 use std::sync::Arc;
@@ -48,17 +49,17 @@ impl TaskRunner {
         Ok(self.executor.change_files(&container_id(task.id), files).await?)
     }
 
-    /// The settings of registries, with the cluster's credentials for the task's image.
-    pub(super) fn registries_for(&self, task: &AssignedTask, image: &Reference) -> Arc<Registries> {
+    /// The settings of registries, with the cluster's credentials for an image.
+    pub(super) fn registries_for(&self, credential: Option<PayloadId>, image: &Reference) -> Arc<Registries> {
         let read = |payload| {
             let opened = self.payloads.open(std::iter::once((payload, "the credentials".to_owned())))?;
             opened.read(payload)
         };
-        match task.credential.map(read) {
+        match credential.map(read) {
             Some(Ok(bytes)) => registry_credentials::with_bytes(&self.registries, image.registry(), &bytes),
             Some(Err(error)) => {
                 // The image may be public.
-                tracing::warn!(task = %task.id, error = format!("{error:#}"), "cannot log in as the cluster");
+                tracing::warn!(%image, error = format!("{error:#}"), "cannot log in as the cluster");
                 self.registries.clone()
             }
             None => self.registries.clone(),

@@ -19,6 +19,13 @@ pub async fn await_paths(paths: Vec<PathBuf>, progress: Progress<'_>) {
     }
 }
 
+/// Creates a directory for a bind mount, unless something is there.
+pub async fn create(path: String) -> Result<()> {
+    let missing = path.clone();
+    let create = move || if std::fs::exists(&missing)? { Ok(()) } else { std::fs::create_dir_all(&missing) };
+    host_path::run(&path, create).await.flatten().with_context(|| format!("cannot create {path}"))
+}
+
 async fn watch<T>(path: &str, access: impl Future<Output = T>, progress: Progress<'_>) -> T {
     let mut has_stalled = false;
     let on_stall = || {

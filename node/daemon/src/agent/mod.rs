@@ -26,6 +26,7 @@ mod task_runner;
 mod template;
 mod usage;
 mod volume_reports;
+mod volumes;
 
 use crate::gateway::{self, Keeper};
 use crate::host::HostServices;
@@ -69,6 +70,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use usage::Measured;
 use usage::history::History;
+use volumes::{NodeVolumes, Transfers};
 
 /// The pause before a failed step that must succeed is tried again.
 const AGAIN: Duration = Duration::from_secs(1);
@@ -144,6 +146,7 @@ pub struct Agent {
     executor: Arc<Executor>,
     images: Arc<Store>,
     volumes: Arc<Volumes>,
+    copies: NodeVolumes,
     history: Arc<History>,
     overlay: Overlay,
     session: CancellationToken,
@@ -190,8 +193,9 @@ impl Agent {
             Arc::new(Mutex::new(Managers { known: identity.managers.clone(), ..Managers::default() }));
         let (outbox, elsewhere) = (Outbox::default(), Arc::new(Notify::new()));
         let described = host_services.clone();
+        let copies = NodeVolumes::new(host_services.volumes.clone(), executor.clone(), assignment.clone());
         let session = Session {
-            dialer,
+            dialer: dialer.clone(),
             outbox: outbox.clone(),
             heard: heard_sender,
             managers: managers.clone(),
@@ -220,6 +224,7 @@ impl Agent {
             images: host_services.images.clone(),
             registries: host_services.registries.clone(),
             volumes: host_services.volumes.clone(),
+            copies: copies.clone(),
             overlay: overlay.clone(),
             node: node.to_string(),
             address: my_addr.ip(),
@@ -280,7 +285,8 @@ impl Agent {
         let session_stop = stop.child_token();
         let (images, volumes) = (host_services.images.clone(), host_services.volumes.clone());
         tracker.spawn(session.keep(session_stop.clone()));
-        tracker.spawn(volume_reports::tell(executor.clone(), volumes.clone(), said.clone(), stop.clone()));
+        let maintained = copies.clone().maintain(agent.runner.clone(), dialer, said.clone());
+        tracker.spawn(stop.clone().run_until_cancelled_owned(maintained));
         tracker
             .spawn(stop.clone().run_until_cancelled_owned(pid_limits::watch(executor.clone(), found_sender)));
         tracker.spawn(usage::history::keep(executor.clone(), history.clone(), stop.clone()));
@@ -299,6 +305,7 @@ impl Agent {
             executor,
             images,
             volumes,
+            copies,
             history,
             overlay,
             session: session_stop,
@@ -429,7 +436,18 @@ impl Agent {
         let (executor, history) = (self.executor.clone(), self.history.clone());
         let (images, volumes) = (self.images.clone(), self.volumes.clone());
         let things = Measured::new(executor, images, volumes, history, self.run_dir.clone());
-        NodeApi::new(self.executor.clone(), self.images.clone(), self.overlay.clone(), things)
+        NodeApi::new(
+            self.executor.clone(),
+            self.images.clone(),
+            self.overlay.clone(),
+            things,
+            self.copies.clone(),
+        )
+    }
+
+    /// The gRPC service `VolumeTransfer`.
+    pub fn transfers(&self) -> Transfers {
+        Transfers(self.copies.clone())
     }
 
     /// Shuts the overlay down. Returns its sockets for the next daemon, with the history of the use of resources.

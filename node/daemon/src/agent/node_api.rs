@@ -2,6 +2,7 @@
 //! and measurements.
 
 use super::usage::Measured;
+use super::volumes::{self, NodeVolumes};
 use super::{copy, enter, set_volumes, task_runner};
 use crate::rpc::{Reply, Stream, streamed};
 use rswarm_containers::executor::{Error as ExecutorError, Executor, LogQuery, LogStream, Traffic, Usage};
@@ -27,6 +28,7 @@ pub struct NodeApi {
     images: Arc<Store>,
     overlay: Overlay,
     things: Measured,
+    copies: NodeVolumes,
 }
 
 /// Probes of each overlay peer: how many in a round, how many rounds, and how long to wait for an answer. One
@@ -43,8 +45,14 @@ const AHEAD: usize = 16;
 
 impl NodeApi {
     /// Serves the containers of this executor, this overlay and these images, and measures `things`.
-    pub fn new(executor: Arc<Executor>, images: Arc<Store>, overlay: Overlay, things: Measured) -> Self {
-        Self { executor, images, overlay, things }
+    pub fn new(
+        executor: Arc<Executor>,
+        images: Arc<Store>,
+        overlay: Overlay,
+        things: Measured,
+        copies: NodeVolumes,
+    ) -> Self {
+        Self { executor, images, overlay, things, copies }
     }
 }
 
@@ -220,14 +228,32 @@ impl pb::agent_server::Agent for NodeApi {
         Ok(Response::new(answer.unwrap_or_default()))
     }
 
+    async fn measure_volumes(
+        &self,
+        request: Request<pb::MeasureVolumesRequest>,
+    ) -> Reply<pb::MeasureVolumesResponse> {
+        let copies = volumes::measure(&self.copies, request.into_inner().moves_only).await?;
+        Ok(Response::new(pb::MeasureVolumesResponse { copies }))
+    }
+
+    type ExportVolumeStream = Stream<pb::ExportVolumeChunk>;
+
+    async fn export_volume(
+        &self,
+        request: Request<pb::ExportVolumeRequest>,
+    ) -> Reply<Self::ExportVolumeStream> {
+        volumes::export(&self.copies, &request.into_inner().name).await.map(Response::new)
+    }
+
     async fn remove_volumes(
         &self,
         request: Request<pb::RemoveVolumesRequest>,
     ) -> Reply<pb::RemoveVolumesAnswer> {
         let (executor, volumes) = (self.executor.clone(), self.things.volumes());
-        let owner = request.into_inner().owner;
+        let request = request.into_inner();
         let removed =
-            crate::background::spawn_blocking(move || set_volumes::remove(&executor, &volumes, &owner)).await;
+            crate::background::spawn_blocking(move || set_volumes::remove(&executor, &volumes, &request))
+                .await;
         let removed = removed.map_err(|_| Status::internal("the volume store has panicked"))?;
         removed.map(Response::new).map_err(|error| Status::failed_precondition(error.to_string()))
     }

@@ -115,8 +115,11 @@ impl Outbox {
 
     /// Queues the names of the node's volumes.
     pub fn volumes(&self, names: pb::VolumeNames) {
-        self.reports.lock().unwrap_or_else(PoisonError::into_inner).volumes = Some((names, false));
-        self.news.notify_one();
+        let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
+        if reports.volumes.as_ref().is_none_or(|(known, _)| *known != names) {
+            reports.volumes = Some((names, false));
+            self.news.notify_one();
+        }
     }
 
     /// Queues the routes and conditions of the machine.

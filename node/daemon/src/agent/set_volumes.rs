@@ -3,20 +3,26 @@
 use super::volume_reports;
 use rswarm_containers::executor::Executor;
 use rswarm_containers::volume::{Error, Volumes};
+use rswarm_control::model::CopyLocation;
+use rswarm_control::volume_copies::CopyStep;
 use rswarm_proto::v1 as pb;
 
 /// The label with the owner's name that the volumes of a set have.
 const OWNER: &str = "com.docker.stack.namespace";
 
-/// Removes the volumes of an owner, as far as no container has them.
+/// Removes the volumes of an owner with their stale copies, as far as no container has them.
 pub(super) fn remove(
     executor: &Executor,
     volumes: &Volumes,
-    owner: &str,
+    pb::RemoveVolumesRequest { owner, needed, external }: &pb::RemoveVolumesRequest,
 ) -> Result<pb::RemoveVolumesAnswer, Error> {
     let mut answer = pb::RemoveVolumesAnswer::default();
     for volume in volumes.list()? {
-        if volume.spec.labels.get(OWNER).is_none_or(|of| of != owner) {
+        if volume.spec.labels.get(OWNER).is_none_or(|of| of != owner) || external.contains(&volume.name) {
+            continue;
+        }
+        if needed.contains(&volume.name) {
+            answer.kept.push(format!("a service of another stack names volume {}", volume.name));
             continue;
         }
         match volumes.remove(&volume.name, || users(executor, &volume.name)) {
@@ -25,6 +31,20 @@ pub(super) fn remove(
             Err(error) => answer.kept.push(error.to_string()),
         }
     }
+    for copy in volumes.copies(&Default::default())?.into_values().flatten() {
+        let is_own =
+            || volumes.stale_labels(&copy.name, copy.generation).get(OWNER).is_some_and(|of| of == owner);
+        if copy.location == CopyLocation::Stale
+            && !needed.contains(&copy.name)
+            && !external.contains(&copy.name)
+            && is_own()
+        {
+            volumes.apply(&copy.name, CopyStep::Delete(copy.location, copy.generation), 0, Vec::new)?;
+            answer.removed.push(copy.name);
+        }
+    }
+    answer.removed.sort();
+    answer.removed.dedup();
     Ok(answer)
 }
 

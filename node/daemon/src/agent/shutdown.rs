@@ -29,7 +29,7 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The service, dependencies and grace period of each task.
 type StoredPlan = BTreeMap<String, (String, Vec<String>, Duration)>;
 
-/// What new sessions announce to the leader.
+/// The notice that new sessions give to the leader.
 #[derive(Default)]
 pub(super) struct Announcements {
     /// The machine is shutting down.

@@ -3,6 +3,7 @@
 
 use super::host_paths::{self, Mounted, Progress, await_paths};
 use super::payloads::Payloads;
+use super::volumes::NodeVolumes;
 use super::{accept_queue, volume_reports};
 use crate::task_sockets::{self, TaskSockets};
 use anyhow::{Context, Result, anyhow, bail};
@@ -11,9 +12,9 @@ use rswarm_containers::executor::{self, ContainerRequest, Executor};
 use rswarm_containers::image::{self, ImageConfig, Reference, Registries, Store};
 use rswarm_containers::volume::{self, Hold, Volumes};
 use rswarm_control::assignment::AssignedTask;
-use rswarm_control::ids::TaskId;
+use rswarm_control::ids::{PayloadId, TaskId};
 use rswarm_control::liveness::LEASE_GRACE;
-use rswarm_control::model::{ContainerSpec, Mount, Propagation, signal_number};
+use rswarm_control::model::{ContainerSpec, Mount, Propagation, STACK_LABEL, signal_number};
 use rswarm_control::template::Placeholders;
 use rswarm_control::worker::Observation;
 use rswarm_netoverlay::table::NetworkId;
@@ -35,6 +36,7 @@ pub struct TaskRunner {
     pub images: Arc<Store>,
     pub registries: Arc<Registries>,
     pub volumes: Arc<Volumes>,
+    pub copies: NodeVolumes,
     /// The overlay, which connects containers to networks.
     pub overlay: Overlay,
     /// This node's id, which is passed on to containers.
@@ -89,7 +91,7 @@ impl TaskRunner {
         };
         // An update may take them from the assignment while the image is fetched.
         let payloads = self.payloads_of(task)?;
-        let image = self.image(task, spec).await?;
+        let image = self.pull(&spec.image, spec.image_digest.as_deref(), task.credential).await?;
         let (store, holder, held) = (self.images.clone(), format!("{LEASE}{id}"), image.clone());
         let (config, lower) = blocking(move || {
             store.lease(&holder, &held)?;
@@ -109,6 +111,10 @@ impl TaskRunner {
         request.limits = limits(task, progress).await?;
         self.devices(task, spec, &mut request, progress).await?;
         await_paths(request.host_paths(), progress).await;
+        let machine = crate::machine::hostname();
+        for path in &task.storage.create_paths {
+            host_paths::create(Placeholders::new(task, &self.node, &machine).fill(path)).await?;
+        }
         let joined = match spec.profile.host_network {
             true => None,
             false => {
@@ -161,15 +167,22 @@ impl TaskRunner {
             self.executor.start(&id).await?;
             return Ok(());
         }
+        // A volume may have moved, or got another copy, since the container was prepared.
+        let mut permits = Vec::new();
+        for name in &names {
+            let needs_current = assigned.is_some_and(|task| task.storage.current.contains(name));
+            permits.push(self.copies.permit(name, needs_current, progress).await?);
+        }
         // Volumes on other file systems are mounted on the node only until the container has its own mounts.
-        let mounted = Mounted::mount(&self.volumes, &id, names.clone(), progress).await?;
+        let mounted = Mounted::mount(&self.volumes, &id, names, progress).await?;
         let (executor, volumes) = (self.executor.clone(), self.volumes.clone());
         // In a task of its own: an unmount in the middle of the start would give the container an empty directory.
         let started = crate::background::spawn(async move {
             let started = executor.start(&id).await;
+            drop(permits);
             host_paths::unmount(mounted).await;
             started?;
-            volume_reports::begun(&volumes, names).await;
+            volume_reports::begun(&volumes, volume_reports::written(&container)).await;
             anyhow::Ok(())
         });
         started.await.context("the start has panicked")?
@@ -238,9 +251,14 @@ impl TaskRunner {
     }
 
     /// The image, pulled if this machine does not have it yet.
-    async fn image(&self, task: &AssignedTask, spec: &ContainerSpec) -> Result<image::Image> {
-        let reference: Reference = spec.image.parse().map_err(|error| anyhow!("{error}"))?;
-        let reference = match &spec.image_digest {
+    pub async fn pull(
+        &self,
+        image: &str,
+        digest: Option<&str>,
+        credential: Option<PayloadId>,
+    ) -> Result<image::Image> {
+        let reference: Reference = image.parse().map_err(|error| anyhow!("{error}"))?;
+        let reference = match digest {
             Some(digest) => reference.pinned(digest.parse().map_err(|error| anyhow!("{error}"))?),
             None => reference,
         };
@@ -248,7 +266,7 @@ impl TaskRunner {
         if let Ok(image) = blocking(move || store.resolve(&name)).await {
             return Ok(image);
         }
-        let registries = self.registries_for(task, &reference);
+        let registries = self.registries_for(credential, &reference);
         Ok(self.images.pull(&reference, &registries, |_| {}).await?)
     }
 
@@ -332,16 +350,29 @@ impl TaskRunner {
         let declared = declared_volumes(config, spec, request)?;
         let mut holds = Vec::new();
         for mount in spec.mounts.iter().chain(&declared) {
-            let Mount::Volume { source, target, read_only, no_copy, spec } = mount else { continue };
+            let Mount::Volume { source, target, read_only, no_copy, spec, .. } = mount else { continue };
             let (volumes, at) = (self.volumes.clone(), target.clone());
+            let prefix = &task.storage.anonymous_prefix;
+            let is_kept = source.is_empty() && !prefix.is_empty() && spec.options.is_empty() && !read_only;
             let name = (!source.is_empty()).then(|| words.fill(source));
+            let name = name.or_else(|| is_kept.then(|| volume::slot_name(prefix, target)));
+            let mut permit = None;
             if let Some(name) = &name {
                 // An administrator may have mounted something there, and the store's lock must not wait for it.
                 await_paths(vec![volumes.data_path(name)?], progress).await;
+                permit = Some(self.copies.permit(name, task.storage.current.contains(name), progress).await?);
+                if *read_only && self.copies.is_elsewhere(name) {
+                    request
+                        .labels
+                        .insert(format!("{}{name}", volume_reports::PLACEHOLDER_LABEL), String::new());
+                }
             }
             let (layers, no_copy, mut spec) = (request.lower.clone(), *no_copy, spec.clone());
             for value in spec.labels.values_mut().chain(spec.options.values_mut()) {
                 *value = words.fill(value);
+            }
+            if let Some(stack) = request.annotations.get(STACK_LABEL).filter(|_| is_kept) {
+                spec.labels.insert(STACK_LABEL.to_owned(), stack.clone());
             }
             let container = request.id.clone();
             let now = crate::clock::now().0;
@@ -350,7 +381,8 @@ impl TaskRunner {
                 match name {
                     None => volumes.ready_anonymous(&spec, at, image, now),
                     Some(name) => {
-                        volumes.ready(&name, &spec, at, image, now).map(|(path, hold)| (name, path, hold))
+                        let new = (now, permit.as_ref().map_or(0, |permit| permit.generation));
+                        volumes.ready(&name, &spec, at, image, new).map(|(path, hold)| (name, path, hold))
                     }
                 }
             });
@@ -481,7 +513,7 @@ fn declared_volumes(
 fn mount(mount: &Mount, words: &Placeholders<'_>) -> Option<executor::Mount> {
     Some(match mount {
         Mount::Volume { .. } => return None,
-        Mount::Bind { source, target, read_only, propagation: _ } => executor::Mount::Bind {
+        Mount::Bind { source, target, read_only, propagation: _, .. } => executor::Mount::Bind {
             source: words.fill(source).into(),
             target: target.clone(),
             readonly: *read_only,

@@ -20,8 +20,8 @@ use crate::rpc::dial::Dialer;
 use crate::rpc::stale::{self, Seen};
 use crate::rpc::{Reply, Stream, streamed};
 use rswarm_control::admission::{
-    Answer, AskedTasks, NetworkSpec, NodeUpdate, Refused, Request as Ask, find_network, find_node,
-    find_running_task, find_service,
+    Answer, AskedTasks, DataPolicy, NetworkSpec, NodeUpdate, Refused, Request as Ask, find_network,
+    find_node, find_running_task, find_service,
 };
 use rswarm_control::model::{Availability, Filling, NodeStatus, Role, Secret, Service, ServiceSpec, Task};
 use rswarm_control::state::{NotARequestId, RequestId, State};
@@ -201,6 +201,10 @@ fn by(author: String, ask: Ask) -> Ask {
     Ask::By { author, request: Box::new(ask) }
 }
 
+fn keeping_volumes(keeps: bool, ask: Ask) -> Ask {
+    if keeps { Ask::WithData { policy: DataPolicy::Keep, request: Box::new(ask) } } else { ask }
+}
+
 fn updated(
     state: &State,
     before: &Service,
@@ -365,14 +369,18 @@ impl pb::control_server::Control for Control {
 
     async fn remove_node(&self, request: Request<pb::RemoveNodeRequest>) -> Reply<pb::RemoveNodeResponse> {
         let once = once(&request)?;
-        let pb::RemoveNodeRequest { node, force } = request.into_inner();
+        let pb::RemoveNodeRequest { node, force, keep_volumes } = request.into_inner();
         let state = self.fresh().await?;
         if is_repeated(&state, once) {
-            return Ok(Response::new(pb::RemoveNodeResponse { id: node }));
+            return Ok(Response::new(pb::RemoveNodeResponse { id: node, warnings: Vec::new() }));
         }
-        let id = find_node(&state, &node).map_err(refused)?.id.to_string();
-        self.admit(once, Ask::RemoveNode { node: id.clone(), force }).await?;
-        Ok(Response::new(pb::RemoveNodeResponse { id }))
+        let id = find_node(&state, &node).map_err(refused)?.id;
+        let ask = keeping_volumes(keep_volumes, Ask::RemoveNode { node: id.to_string(), force });
+        let (_, after) = self.admit(once, ask).await?;
+        Ok(Response::new(pb::RemoveNodeResponse {
+            id: id.to_string(),
+            warnings: volumes::left_behind(&state, &after, id),
+        }))
     }
 
     async fn create_service(
@@ -419,7 +427,8 @@ impl pb::control_server::Control for Control {
             spec,
             networks: request.networks,
         };
-        let (_, state) = self.admit(once, by(request.author, ask)).await?;
+        let (_, state) =
+            self.admit(once, by(request.author, ask.abandoning_data(request.abandon_data))).await?;
         let warnings = [warnings, service_warnings(&state, before.id)].concat();
         let updated = updated(&state, &before, repeated, warnings);
         Ok(Response::new(pb::UpdateServiceResponse { images, ..updated }))
@@ -430,13 +439,13 @@ impl pb::control_server::Control for Control {
         request: Request<pb::RollbackServiceRequest>,
     ) -> Reply<pb::UpdateServiceResponse> {
         let once = once(&request)?;
-        let pb::RollbackServiceRequest { service, to, author } = request.into_inner();
+        let pb::RollbackServiceRequest { service, to, author, abandon_data } = request.into_inner();
         let state = self.fresh().await?;
         let repeated = is_repeated(&state, once);
         let before = find_service(&state, &service).map_err(refused)?;
         let ask = Ask::RollbackService { service: before.id.to_string(), to: version(to) };
-        let (_, state) = self.admit(once, by(author, ask)).await?;
-        Ok(Response::new(updated(&state, &before, repeated, Vec::new())))
+        let (_, state) = self.admit(once, by(author, ask.abandoning_data(abandon_data))).await?;
+        Ok(Response::new(updated(&state, &before, repeated, service_warnings(&state, before.id))))
     }
 
     async fn pause_update(
@@ -741,10 +750,43 @@ impl pb::control_server::Control for Control {
 
     async fn leave(&self, request: Request<pb::LeaveClusterRequest>) -> Reply<pb::LeaveClusterResponse> {
         let once = once(&request)?;
-        let pb::LeaveClusterRequest { node, force } = request.into_inner();
+        let pb::LeaveClusterRequest { node, force, keep_volumes } = request.into_inner();
         let node =
             node.parse().map_err(|error| Status::invalid_argument(format!("node `{node}`: {error}")))?;
-        self.admit(once, Ask::Leave { node, force }).await?;
-        Ok(Response::new(pb::LeaveClusterResponse {}))
+        let before = self.cluster()?.state();
+        let (_, after) = self.admit(once, keeping_volumes(keep_volumes, Ask::Leave { node, force })).await?;
+        Ok(Response::new(pb::LeaveClusterResponse { warnings: volumes::left_behind(&before, &after, node) }))
+    }
+
+    async fn list_cluster_volumes(
+        &self,
+        request: Request<pb::ListClusterVolumesRequest>,
+    ) -> Reply<pb::ListClusterVolumesResponse> {
+        let seen = self.look(&request).await?;
+        let listed = super::cluster_volumes::list(&seen.state)?;
+        seen.answer(listed)
+    }
+
+    async fn measure_volumes(
+        &self,
+        request: Request<pb::MeasureVolumesRequest>,
+    ) -> Reply<pb::MeasureVolumesResponse> {
+        self.measure_copies(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn change_volume(
+        &self,
+        request: Request<pb::ChangeVolumeRequest>,
+    ) -> Reply<pb::ChangeVolumeResponse> {
+        self.act_on_volume(request).await.map(Response::new)
+    }
+
+    type ExportVolumeStream = Stream<pb::ExportVolumeChunk>;
+
+    async fn export_volume(
+        &self,
+        request: Request<pb::ExportVolumeRequest>,
+    ) -> Reply<Self::ExportVolumeStream> {
+        self.export_copy(request.into_inner()).await.map(Response::new)
     }
 }

@@ -138,11 +138,16 @@ impl Control {
             }
             Some(What::ApplySet(wire)) => {
                 let mut set = set::read(wire.clone())?;
+                set.compose.iter_mut().for_each(|project| project.node = typed_on.parse().ok());
                 let warnings = match set_images::keep(&state, &mut set, wire.resolve_image()) {
                     true => self.pin_set(typed_on, &state, &mut set).await?.warnings,
                     false => Vec::new(),
                 };
-                *wire = pb::DeclaredSet { author: std::mem::take(&mut wire.author), ..(&set).into() };
+                *wire = pb::DeclaredSet {
+                    author: std::mem::take(&mut wire.author),
+                    abandon_data: wire.abandon_data,
+                    ..(&set).into()
+                };
                 Ok(warnings)
             }
             Some(What::RollbackSet(rollback)) => {
@@ -176,18 +181,27 @@ impl Control {
             Some(What::UpdateService(update)) => {
                 let (service, networks) = (update.service, update.networks);
                 let spec = control::spec(update.spec)?;
-                Ok(by(update.author, Ask::UpdateService { service, version: None, spec, networks }))
+                Ok(by(
+                    update.author,
+                    Ask::UpdateService { service, version: None, spec, networks }
+                        .abandoning_data(update.abandon_data),
+                ))
             }
-            Some(What::RollbackService(pb::RollbackServiceRequest { service, to, author })) => {
-                Ok(by(author, Ask::RollbackService { service, to: Some(to).filter(|to| *to != 0) }))
+            Some(What::RollbackService(pb::RollbackServiceRequest { service, to, author, abandon_data })) => {
+                Ok(by(
+                    author,
+                    Ask::RollbackService { service, to: Some(to).filter(|to| *to != 0) }
+                        .abandoning_data(abandon_data),
+                ))
             }
             Some(What::ApplySet(mut set)) => {
-                let author = std::mem::take(&mut set.author);
-                Ok(by(author, Ask::ApplySet(set::read(set)?)))
+                let (author, abandons) = (std::mem::take(&mut set.author), set.abandon_data);
+                Ok(by(author, Ask::ApplySet(set::read(set)?).abandoning_data(abandons)))
             }
-            Some(What::RollbackSet(pb::RollbackSetRequest { owner, to, author })) => {
-                Ok(by(author, Ask::RollbackSet { owner, to: Some(to).filter(|to| *to != 0) }))
-            }
+            Some(What::RollbackSet(pb::RollbackSetRequest { owner, to, author, abandon_data })) => Ok(by(
+                author,
+                Ask::RollbackSet { owner, to: Some(to).filter(|to| *to != 0) }.abandoning_data(abandon_data),
+            )),
             Some(What::RemoveSet(pb::RemoveSetRequest { owner })) => Ok(Ask::RemoveSet { owner }),
             Some(What::UpdateContent(mut update)) => {
                 let author = std::mem::take(&mut update.author);
@@ -205,7 +219,7 @@ impl Control {
 /// The set that a request declares, if it declares one.
 fn declared(ask: &Ask, state: &State) -> Option<DeclaredSet> {
     match ask {
-        Ask::By { request, .. } => declared(request, state),
+        Ask::By { request, .. } | Ask::WithData { request, .. } => declared(request, state),
         Ask::ApplySet(set) => Some(set.clone()),
         Ask::RollbackSet { owner, to } => Some(find_release(state, owner, *to).ok()?.set.clone()),
         Ask::RemoveSet { owner } => Some(DeclaredSet { owner: owner.clone(), ..DeclaredSet::default() }),
@@ -228,7 +242,7 @@ fn has_bytes(state: &State, ask: &Ask) -> Result<(), Status> {
 /// The bytes that a request names, with the objects to which they belong.
 fn bytes(ask: &Ask, state: &State) -> Vec<(String, PayloadId)> {
     match ask {
-        Ask::By { request, .. } => bytes(request, state),
+        Ask::By { request, .. } | Ask::WithData { request, .. } => bytes(request, state),
         Ask::UpdateContent { kind, content, payload, .. } => {
             let known = find_content(state, *kind, content);
             let name = known.map_or_else(|_| content.clone(), |known| known.name.clone());

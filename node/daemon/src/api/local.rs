@@ -273,7 +273,9 @@ impl Local {
         Ok(pb::JoinResponse { node_id, cluster_id, role: role.into(), warnings })
     }
 
-    async fn leave_cluster(&self, force: bool) -> Result<()> {
+    /// Returns warnings about the data that leaves with this node.
+    async fn leave_cluster(&self, request: pb::LeaveRequest) -> Result<Vec<String>> {
+        let (force, mut warnings) = (request.force, Vec::new());
         let _changing = self.daemon.changing.lock().await;
         let state_dir = self.daemon.host_services.config.state_dir.clone();
         match self.daemon.membership() {
@@ -291,12 +293,22 @@ impl Local {
                         let _ = tokio::time::timeout(CATCH_UP, manager.cluster().log().read_index()).await;
                         bail!("{}", leaving_manager(&manager, &member));
                     }
-                    if let Err(error) = goodbye(&member, force).await {
-                        ensure!(
-                            force,
-                            "cannot say goodbye to the cluster: {error:#}; leave anyway with --force"
-                        );
-                        tracing::warn!(error = format!("{error:#}"), "leaving without telling the managers");
+                    match goodbye(&member, request).await {
+                        Ok(said) => warnings = said,
+                        Err(error) if force => {
+                            tracing::warn!(
+                                error = format!("{error:#}"),
+                                "leaving without telling the managers"
+                            );
+                        }
+                        Err(error) => match error.downcast_ref::<tonic::Status>() {
+                            Some(status) if status.code() == tonic::Code::FailedPrecondition => {
+                                bail!("{}", status.message())
+                            }
+                            _ => bail!(
+                                "cannot say goodbye to the cluster: {error:#}; leave anyway with --force"
+                            ),
+                        },
                     }
                 }
                 member.agent().clear().await.context("cannot stop this node's containers")?;
@@ -308,7 +320,7 @@ impl Local {
         agent::forget_payloads(&config.run_dir);
         unwritten(&state_dir)?;
         self.daemon.set_membership(Membership::Inactive);
-        Ok(())
+        Ok(warnings)
     }
 }
 
@@ -504,13 +516,16 @@ async fn found_leader(member: &Member) -> Result<ManagerAddr> {
 }
 
 /// Tells the leader that this node leaves.
-async fn goodbye(member: &Member, force: bool) -> Result<()> {
+async fn goodbye(
+    member: &Member,
+    pb::LeaveRequest { force, keep_volumes }: pb::LeaveRequest,
+) -> Result<Vec<String>> {
     use crate::rpc::forward::FindLeader;
-    let request = pb::LeaveClusterRequest { node: member.node.to_string(), force };
+    let request = pb::LeaveClusterRequest { node: member.node.to_string(), force, keep_volumes };
     if let Some(manager) = member.manager() {
         let managers = manager.cluster().state().nodes().filter(|node| node.role == Role::Manager).count();
         if managers <= 1 {
-            return Ok(());
+            return Ok(Vec::new());
         }
         if manager.leadership().is_some() {
             manager.cluster().log().transfer(None).await.context("cannot hand leadership over")?;
@@ -518,13 +533,16 @@ async fn goodbye(member: &Member, force: bool) -> Result<()> {
         let crate::rpc::forward::Leader::Other { channel, .. } = member.leader().await? else {
             bail!("leadership did not move");
         };
-        pb::control_client::ControlClient::new(channel).leave(request).await?;
-        return Ok(());
+        return Ok(pb::control_client::ControlClient::new(channel)
+            .leave(request)
+            .await?
+            .into_inner()
+            .warnings);
     }
     let leader = found_leader(member).await?;
     let channel = member.dialer().channel(&leader.node, &leader.addr, Purpose::Calls)?;
-    pb::dispatcher_client::DispatcherClient::new(channel).goodbye(pb::GoodbyeRequest {}).await?;
-    Ok(())
+    let request = pb::GoodbyeRequest { protects_volumes: !force, abandons_volumes: force && !keep_volumes };
+    Ok(pb::dispatcher_client::DispatcherClient::new(channel).goodbye(request).await?.into_inner().warnings)
 }
 
 #[tonic::async_trait]
@@ -557,8 +575,8 @@ impl pb::local_server::Local for Local {
     }
 
     async fn leave(&self, request: Request<pb::LeaveRequest>) -> Reply<pb::LeaveResponse> {
-        self.leave_cluster(request.into_inner().force).await.map_err(failed)?;
-        Ok(Response::new(pb::LeaveResponse {}))
+        let warnings = self.leave_cluster(request.into_inner()).await.map_err(failed)?;
+        Ok(Response::new(pb::LeaveResponse { warnings }))
     }
 
     async fn prepare_shutdown(
@@ -658,6 +676,16 @@ impl pb::local_server::Local for Local {
     ) -> Reply<pb::RemoveVolumeResponse> {
         volumes::remove(self.host(), request.into_inner()).await.map_err(failed)?;
         Ok(Response::new(pb::RemoveVolumeResponse {}))
+    }
+
+    type ImportVolumeStream = super::volume_import::Steps;
+
+    async fn import_volume(
+        &self,
+        request: Request<Streaming<pb::ImportVolumeChunk>>,
+    ) -> Reply<Self::ImportVolumeStream> {
+        let imported = super::volume_import::import(self.host().volumes.clone(), request.into_inner()).await;
+        imported.map(Response::new).map_err(failed)
     }
 
     async fn snapshot_volume(

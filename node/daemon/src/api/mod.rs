@@ -3,6 +3,7 @@
 
 mod backup;
 mod certificates;
+mod cluster_volumes;
 pub mod containers;
 mod contents;
 pub mod control;
@@ -32,5 +33,6 @@ mod set_volumes;
 mod status;
 mod tasks;
 mod usage;
+mod volume_import;
 pub mod volumes;
 mod watch;

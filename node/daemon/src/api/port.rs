@@ -47,6 +47,7 @@ pub fn serve(member: &Arc<Member>, listener: TcpListener) -> Result<()> {
             .max_encoding_message_size(MESSAGE_MAX),
         )
         .add_service(pb::agent_server::AgentServer::new(member.agent().node_api()))
+        .add_service(pb::volume_transfer_server::VolumeTransferServer::new(member.agent().transfers()))
         .add_service(pb::blobs_server::BlobsServer::new(Blobs::new(
             member.host_services().images.clone(),
             manager.clone(),

@@ -24,7 +24,9 @@ impl Control {
         let (once, typed_on) = (once(&request)?, self.typed_on(&request));
         let request = request.into_inner();
         let (author, resolve) = (request.author.clone(), request.resolve_image());
+        let abandons = request.abandon_data;
         let mut set = read(request)?;
+        set.compose.iter_mut().for_each(|project| project.node = typed_on.parse().ok());
         let before = self.fresh().await?;
         let looks_up = set_images::keep(&before, &mut set, resolve);
         let repeated = once.is_some_and(|id| before.answered(id).is_some());
@@ -32,7 +34,7 @@ impl Control {
             true => Meaning::default(),
             false => self.pin_set(&typed_on, &before, &mut set).await?,
         };
-        let ask = Ask::By { author, request: Box::new(Ask::ApplySet(set.clone())) };
+        let ask = Ask::By { author, request: Box::new(Ask::ApplySet(set.clone()).abandoning_data(abandons)) };
         let (_, after) = self.admit(once, ask).await?;
         let told = answer(&before, &after, &set);
         Ok(pb::ApplySetResponse { warnings: [warnings, told.warnings].concat(), images, repeated, ..told })
@@ -43,7 +45,7 @@ impl Control {
         request: Request<pb::RollbackSetRequest>,
     ) -> Result<pb::ApplySetResponse, Status> {
         let once = once(&request)?;
-        let pb::RollbackSetRequest { owner, to, author } = request.into_inner();
+        let pb::RollbackSetRequest { owner, to, author, abandon_data } = request.into_inner();
         let before = self.fresh().await?;
         let repeated = is_repeated(&before, once);
         // The first attempt has made a release, and the one to which it returned may be forgotten since.
@@ -51,7 +53,7 @@ impl Control {
             Some(current) => current,
             None => find_release(&before, &owner, Some(to).filter(|to| *to != 0)).map_err(refused)?,
         };
-        let ask = Ask::RollbackSet { owner, to: Some(former.number) };
+        let ask = Ask::RollbackSet { owner, to: Some(former.number) }.abandoning_data(abandon_data);
         let (_, after) = self.admit(once, Ask::By { author, request: Box::new(ask) }).await?;
         Ok(pb::ApplySetResponse { repeated, ..answer(&before, &after, &former.set) })
     }

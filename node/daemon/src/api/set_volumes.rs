@@ -14,7 +14,7 @@ impl Control {
         &self,
         request: pb::RemoveSetVolumesRequest,
     ) -> Result<pb::RemoveSetVolumesResponse, Status> {
-        let pb::RemoveSetVolumesRequest { owner, names } = request;
+        let pb::RemoveSetVolumesRequest { owner, names, external } = request;
         if owner.is_empty() {
             return Err(Status::invalid_argument("owner: is missing"));
         }
@@ -23,7 +23,8 @@ impl Control {
             state.nodes().filter(|node| node.status != NodeStatus::Left).cloned().collect();
         let (down, nodes): (Vec<_>, Vec<_>) =
             nodes.into_iter().partition(|node| node.status == NodeStatus::Down);
-        let ask = pb::RemoveVolumesRequest { owner: owner.clone() };
+        let needed = rswarm_control::volumes::needed_beside(&state, &owner);
+        let ask = pb::RemoveVolumesRequest { owner: owner.clone(), needed, external: external.clone() };
         let dialer = self.dialer()?;
         let answers = fan_out::each(&dialer, nodes, move |mut agent| {
             let ask = ask.clone();
@@ -55,7 +56,8 @@ impl Control {
         }));
         // The managers know only the names of the volumes there.
         let prefix = format!("{owner}_");
-        let is_own = |name: &String| name.starts_with(&prefix) || known.contains(name);
+        let is_own =
+            |name: &String| (name.starts_with(&prefix) || known.contains(name)) && !external.contains(name);
         silent.retain(|(node, _)| state.volumes_on(node.id).is_some_and(|names| names.iter().any(is_own)));
         told.kept.extend(silent.into_iter().map(|(_, kept)| kept));
         Ok(told)

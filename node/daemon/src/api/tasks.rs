@@ -5,7 +5,7 @@ use super::control::{Control, refused};
 use crate::rpc::dial::Purpose;
 use crate::rpc::{Reply, Stream};
 use futures_util::{StreamExt, stream};
-use rswarm_control::admission::find_running_task;
+use rswarm_control::admission::{find_running_task, find_started_task};
 use rswarm_control::model::{Observed, Task};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::agent_client::AgentClient;
@@ -27,7 +27,8 @@ impl Control {
     /// Finds the task that `text` names. It must be running, or with `remains` may also have ended.
     async fn task_on_node(&self, text: &str, remains: bool) -> Result<Found, Status> {
         let state = self.fresh().await?;
-        let task = find_running_task(&state, text).map_err(refused)?;
+        let find = if remains { find_started_task } else { find_running_task };
+        let task = find(&state, text).map_err(refused)?;
         let node = task.node.and_then(|node| state.node(node));
         let runs = matches!(task.observed, Observed::Starting | Observed::Running);
         let Some(node) = node.filter(|_| runs || remains && task.observed.is_terminal()) else {

@@ -226,8 +226,15 @@ impl pb::dispatcher_server::Dispatcher for Dispatcher {
     async fn goodbye(&self, request: Request<pb::GoodbyeRequest>) -> Reply<pb::GoodbyeResponse> {
         let node = access::node(&request)?;
         let manager = (self.manager)().ok_or_else(|| Status::unavailable("this node is not a manager"))?;
-        manager.cluster().admit(&admission::Request::Leave { node, force: false }).await?;
-        Ok(Response::new(pb::GoodbyeResponse {}))
+        let policy = match request.into_inner() {
+            pb::GoodbyeRequest { protects_volumes: true, .. } => admission::DataPolicy::Protect,
+            pb::GoodbyeRequest { abandons_volumes: true, .. } => admission::DataPolicy::Abandon,
+            pb::GoodbyeRequest { .. } => admission::DataPolicy::Keep,
+        };
+        let (before, request) = (manager.cluster().state(), admission::Request::Leave { node, force: false });
+        manager.cluster().admit(&admission::Request::WithData { policy, request: Box::new(request) }).await?;
+        let warnings = rswarm_control::volumes::left_behind(&before, &manager.cluster().state(), node);
+        Ok(Response::new(pb::GoodbyeResponse { warnings }))
     }
 }
 

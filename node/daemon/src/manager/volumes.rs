@@ -20,9 +20,17 @@ pub async fn note(cluster: &Cluster, node: NodeId, mut said: watch::Receiver<pb:
                 tokio::time::sleep(AGAIN).await;
                 continue;
             }
-            let names = said.borrow_and_update().names.clone();
-            let Some(change) = volumes::note(&state, node, names.iter().map(String::as_str)) else { break };
-            if let Err(error) = cluster.commit(vec![change], clock::after(state.clock())).await {
+            let pb::VolumeNames { names, copies } = said.borrow_and_update().clone();
+            let is_too_early = state.level() < level::VOLUME_OBJECTS && !copies.is_empty();
+            let copies = copies.into_iter().filter_map(|copy| copy.try_into().ok()).collect();
+            let names = volumes::note(&state, node, names.iter().map(String::as_str));
+            let changes: Vec<_> =
+                names.into_iter().chain(volumes::note_copies(&state, node, copies)).collect();
+            if changes.is_empty() && is_too_early {
+                let _ = tokio::time::timeout(AGAIN, said.changed()).await;
+            } else if changes.is_empty() {
+                break;
+            } else if let Err(error) = cluster.commit(changes, clock::after(state.clock())).await {
                 tracing::warn!(%node, %error, "cannot record the node's volumes, trying again");
                 tokio::time::sleep(AGAIN).await;
             }

@@ -35,6 +35,8 @@ pub enum Purpose {
     Bulk,
     /// Blobs of images.
     Blobs,
+    /// Volumes that move to this node.
+    Volumes,
     /// New certificates.
     Certificates,
 }

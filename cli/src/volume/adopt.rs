@@ -1,0 +1,33 @@
+//! `rswarm volume adopt data --node n1`
+
+use crate::{Context, pb};
+use anyhow::{Context as _, Result};
+use pb::change_volume_request::{self as request, Action};
+
+/// Make a node's copy of a volume the current one, and restart its tasks on it
+#[derive(Debug, clap::Args)]
+pub struct Adopt {
+    /// Name of the volume
+    #[arg(value_name = "VOLUME")]
+    volume: String,
+    /// The node that has the copy
+    #[arg(long, value_name = "NODE")]
+    node: String,
+    /// The copy's generation, if the node has several
+    #[arg(long, value_name = "NUMBER")]
+    generation: Option<u64>,
+}
+
+impl Adopt {
+    pub async fn run(self, cx: &mut Context) -> Result<()> {
+        let (mut client, name) = (cx.client().await?, &self.volume);
+        let action = Action::Adopt(request::Adopt {
+            node: client.node(&self.node).await?,
+            generation: self.generation,
+        });
+        super::cluster::change(&mut client, name, action)
+            .await
+            .with_context(|| format!("cannot adopt `{name}`"))?;
+        Ok(writeln!(cx.out, "{name}")?)
+    }
+}

@@ -1,0 +1,25 @@
+//! `rswarm volume dismiss data`
+
+use crate::{Context, pb};
+use anyhow::{Context as _, Result};
+use pb::change_volume_request::{Action, Plain};
+
+/// Clear what `status` reports about volumes, and keep their stale copies
+#[derive(Debug, clap::Args)]
+pub struct Dismiss {
+    /// Names
+    #[arg(required = true, value_name = "VOLUME")]
+    volumes: Vec<String>,
+}
+
+impl Dismiss {
+    pub async fn run(self, cx: &mut Context) -> Result<()> {
+        let mut client = cx.client().await?;
+        cx.each(&self.volumes, async |cx, name| {
+            let changed = super::cluster::change(&mut client, name, Action::Dismiss(Plain {})).await;
+            changed.with_context(|| format!("cannot dismiss `{name}`"))?;
+            Ok(writeln!(cx.out, "{name}")?)
+        })
+        .await
+    }
+}

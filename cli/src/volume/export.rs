@@ -1,0 +1,77 @@
+//! `rswarm volume export data -o data.tar`
+
+use crate::failure::refused;
+use crate::{Answered, Context, Failure, pb};
+use anyhow::{Context as _, Result};
+use std::io::{IsTerminal as _, Write};
+use std::path::PathBuf;
+
+/// Write the files of a volume, from any node, as a tar archive
+#[derive(Debug, clap::Args)]
+pub struct Export {
+    /// Name of the volume
+    #[arg(value_name = "VOLUME")]
+    volume: String,
+    /// Write to this file instead of standard output
+    #[arg(short, long, value_name = "FILE")]
+    output: Option<PathBuf>,
+    /// Export this node's copy instead of the current one
+    #[arg(long, value_name = "NODE")]
+    node: Option<String>,
+}
+
+impl Export {
+    pub async fn run(self, cx: &mut Context) -> Result<()> {
+        let output = self.output.filter(|path| path.as_os_str() != "-");
+        if output.is_none() && std::io::stdout().is_terminal() {
+            return Err(Failure::usage("standard output is a terminal")
+                .help("name a file with --output")
+                .into());
+        }
+        let (mut client, name) = (cx.client().await?, self.volume);
+        let node = match &self.node {
+            Some(node) => client.node(node).await?,
+            None => String::new(),
+        };
+        let what = || format!("cannot export `{name}`");
+        let request = pb::ExportVolumeRequest { name: name.clone(), node };
+        let mut chunks = client.control.export_volume(request).await.answered().with_context(what)?;
+        // An archive gets its name only when it is complete.
+        let create = |path: &PathBuf| {
+            let directory =
+                path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(".".as_ref());
+            tempfile::NamedTempFile::new_in(directory)
+                .with_context(|| format!("cannot write {}", path.display()))
+        };
+        if output.as_ref().is_some_and(|path| path.exists() && !path.is_file()) {
+            return Err(Failure::usage("--output is not a regular file")
+                .help("redirect standard output instead")
+                .into());
+        }
+        let mut file = output.as_ref().map(create).transpose()?;
+        let (mut progress, mut bytes) = (cx.progress(), 0);
+        while let Some(chunk) =
+            chunks.message().await.map_err(|status| refused(&status)).with_context(what)?
+        {
+            if chunk.is_in_use {
+                cx.warn(&[format!(
+                    "a running task has {name}, so the archive may be inconsistent; stop a database first"
+                )])?;
+            }
+            match &mut file {
+                Some(file) => file.write_all(&chunk.data).with_context(what)?,
+                None => cx.out.write_all(&chunk.data)?,
+            }
+            bytes += chunk.data.len() as u64;
+            if cx.live {
+                progress
+                    .show(&mut *cx.err, vec![format!("{name}: {}", crate::output::units::size(bytes))])?;
+            }
+        }
+        if let Some((file, path)) = file.zip(output) {
+            file.as_file().sync_all().with_context(what)?;
+            file.persist(path).with_context(what)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,192 @@
+//! `rswarm volume import data ./pgdata`
+
+use super::{cluster, relocate};
+use crate::failure::refused;
+use crate::output::units;
+use crate::{Answered, Client, Context, Failure, pb};
+use anyhow::{Context as _, Result};
+use pb::change_volume_request::{Action, Adopt};
+use std::io::IsTerminal as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncRead, AsyncReadExt as _};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+const CHUNK_BYTES: usize = 256 << 10;
+/// How long the managers may take to learn of the imported copy.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Create a volume from a directory, a tar archive or a Docker volume of this machine
+#[derive(Debug, clap::Args)]
+pub struct Import {
+    /// Name of the volume
+    #[arg(value_name = "VOLUME")]
+    volume: String,
+    /// A directory, an archive (also with gzip or zstd), or `-` for an archive on standard input
+    #[arg(value_name = "SOURCE")]
+    source: PathBuf,
+    /// SOURCE is the name of a Docker volume
+    #[arg(long)]
+    from_docker: bool,
+    /// Move the volume to this node afterwards
+    #[arg(long, value_name = "NODE")]
+    to: Option<String>,
+    /// If the volume exists, restart its tasks on the imported files, and keep the present copy as stale
+    #[arg(long)]
+    replace: bool,
+}
+
+impl Import {
+    pub async fn run(self, cx: &mut Context) -> Result<()> {
+        let (mut client, name) = (cx.client().await?, &self.volume);
+        let source = if self.from_docker { docker_volume(&self.source).await? } else { self.source.clone() };
+        let to = match &self.to {
+            Some(node) => Some(client.node(node).await?),
+            None => None,
+        };
+        let listed = cluster::list_if_known(cx).await?;
+        let known = listed.iter().flat_map(|listed| &listed.volumes).find(|listed| listed.name == *name);
+        let exists = known.is_some_and(|known| !known.copies.is_empty());
+        if exists && !self.replace {
+            return Err(Failure::failed(format!("volume `{name}` exists already"))
+                .help("--replace uses the imported files instead")
+                .into());
+        }
+        let what = || format!("cannot import `{name}`");
+        if known.is_some() {
+            // Only a manager can put the imported files to use.
+            client.nodes().await.with_context(what)?;
+        }
+        let head = pb::ImportVolumeChunk { name: name.clone(), as_stale: exists, ..Default::default() };
+        let generation = upload(cx, &mut client, head, &source).await.with_context(what)?;
+        if listed.is_some() {
+            let here = client.brief_status().await?;
+            await_report(cx, name, &here.node_id, generation).await?;
+            if known.is_some() {
+                let generation = Some(generation).filter(|_| exists);
+                let adopted = cluster::change(
+                    &mut client,
+                    name,
+                    Action::Adopt(Adopt { node: here.node_id, generation }),
+                )
+                .await;
+                adopted.with_context(|| {
+                    format!("the files are on {0}, but not in use until `rswarm volume adopt {name} --node {0}` succeeds", here.hostname)
+                })?;
+            }
+        }
+        if let Some(to) = to {
+            relocate::move_to(cx, &mut client, name, to).await?;
+        }
+        Ok(writeln!(cx.out, "{name}")?)
+    }
+}
+
+/// Has the daemon store the files, and returns the generation of their copy.
+async fn upload(
+    cx: &mut Context,
+    client: &mut Client,
+    mut head: pb::ImportVolumeChunk,
+    source: &Path,
+) -> Result<u64> {
+    let unreadable = || format!("cannot read {}", source.display());
+    let input: Option<Box<dyn AsyncRead + Send + Unpin>> = if source.as_os_str() == "-" {
+        anyhow::ensure!(!std::io::stdin().is_terminal(), "standard input is a terminal; pipe an archive in");
+        Some(Box::new(tokio::io::stdin()))
+    } else if tokio::fs::metadata(source).await.with_context(unreadable)?.is_dir() {
+        head.directory = std::path::absolute(source)?.to_str().context("the path is not UTF-8")?.to_owned();
+        None
+    } else {
+        Some(Box::new(tokio::fs::File::open(source).await.with_context(unreadable)?))
+    };
+    let (name, (sender, chunks)) = (head.name.clone(), mpsc::channel(4));
+    let feeder = tokio::spawn(feed(head, input, sender));
+    let mut responses = client.local.import_volume(ReceiverStream::new(chunks)).await.answered()?;
+    let mut progress = cx.progress();
+    loop {
+        let response = match responses.message().await {
+            Ok(response) => response.context("the daemon has stopped")?,
+            // An error while reading comes first, because the daemon only saw the archive end early.
+            Err(status) if feeder.is_finished() => {
+                feeder.await?.with_context(unreadable)?;
+                return Err(refused(&status).into());
+            }
+            Err(status) => return Err(refused(&status).into()),
+        };
+        if response.done {
+            progress.clear(&mut *cx.err)?;
+            return Ok(response.generation);
+        }
+        let line = match (response.total_bytes, cx.live) {
+            (0, true) => units::size(response.bytes),
+            (0, false) => "unpacking".to_owned(),
+            (total, _) => format!(
+                "{}% of {}",
+                (response.bytes.saturating_mul(100) / total).min(100),
+                units::size(total)
+            ),
+        };
+        progress.show(&mut *cx.err, vec![format!("{name}: {line}")])?;
+    }
+}
+
+async fn feed(
+    head: pb::ImportVolumeChunk,
+    input: Option<Box<dyn AsyncRead + Send + Unpin>>,
+    chunks: mpsc::Sender<pb::ImportVolumeChunk>,
+) -> std::io::Result<()> {
+    let mut is_over = chunks.send(head).await.is_err();
+    let Some(mut input) = input else { return Ok(()) };
+    while !is_over {
+        let mut data = Vec::with_capacity(CHUNK_BYTES);
+        while data.len() < CHUNK_BYTES && input.read_buf(&mut data).await? > 0 {}
+        let is_last = data.len() < CHUNK_BYTES;
+        is_over = chunks
+            .send(pb::ImportVolumeChunk { data: data.into(), is_last, ..Default::default() })
+            .await
+            .is_err()
+            || is_last;
+    }
+    Ok(())
+}
+
+/// Waits until the managers know of the copy, so that the next deployment finds it.
+async fn await_report(cx: &Context, name: &str, node: &str, generation: u64) -> Result<()> {
+    let deadline = Instant::now() + REPORT_TIMEOUT;
+    loop {
+        let listed = cluster::list_if_known(cx).await?.unwrap_or_default();
+        let mut copies = listed.volumes.iter().filter(|it| it.name == name).flat_map(|it| &it.copies);
+        if copies.any(|it| {
+            it.node == node
+                && it.copy.as_ref().is_some_and(|it| generation == 0 || it.generation == generation)
+        }) {
+            return Ok(());
+        }
+        anyhow::ensure!(
+            Instant::now() < deadline,
+            "the files are imported, but the managers do not know that yet"
+        );
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The directory of a Docker volume. Docker itself may be stopped or removed already.
+async fn docker_volume(name: &Path) -> Result<PathBuf> {
+    let name = name.to_str().filter(|name| rswarm_control::model::is_volume_name(name));
+    let name = name.ok_or_else(|| Failure::usage("with --from-docker, SOURCE is the name of a volume"))?;
+    let format = "{{.Driver}} {{len .Options}} {{.Mountpoint}}";
+    let asked = tokio::process::Command::new("docker")
+        .args(["volume", "inspect", "--format", format, name])
+        .output()
+        .await;
+    let Some(output) = asked.ok().filter(|output| output.status.success()) else {
+        return Ok(Path::new("/var/lib/docker/volumes").join(name).join("_data"));
+    };
+    let output = String::from_utf8_lossy(&output.stdout);
+    let path = output.trim_end().strip_prefix("local 0 ").map(PathBuf::from);
+    path.ok_or_else(|| {
+        Failure::failed(format!("Docker's volume `{name}` has no files of its own on this machine")).into()
+    })
+}

@@ -1,0 +1,202 @@
+//! `rswarm volume move data --to n2`
+
+use super::cluster;
+use crate::output::units;
+use crate::service::wait;
+use crate::{Client, Context, Failure, pb};
+use anyhow::{Context as _, Result};
+use pb::change_volume_request::{self as request, Action, Plain};
+use rswarm_client::checked;
+use rswarm_control::model::Service;
+use rswarm_formats::short;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long the cluster may have no leader before the command stops waiting.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Without a terminal, progress is printed in steps of this many percent.
+const PERCENT_STEP: u64 = 10;
+
+/// Move a volume to another node, with the services that use it
+#[derive(Debug, clap::Args)]
+pub struct Move {
+    /// Name of the volume
+    #[arg(value_name = "VOLUME")]
+    volume: String,
+    /// The node to move it to [default: the one with the fewest tasks that can run its services]
+    #[arg(long, value_name = "NODE")]
+    to: Option<String>,
+    /// Abort before anything stops if the last round of copying is expected to take longer
+    #[arg(long, value_name = "DURATION", value_parser = short::parse_duration)]
+    max_downtime: Option<Duration>,
+    /// Return once the move has begun
+    #[arg(short, long)]
+    detach: bool,
+    /// Abort the volume's move
+    #[arg(long, conflicts_with_all = ["to", "max_downtime", "detach"])]
+    cancel: bool,
+}
+
+impl Move {
+    pub async fn run(self, cx: &mut Context) -> Result<()> {
+        let (mut client, name) = (cx.client().await?, &self.volume);
+        if self.cancel {
+            cluster::change(&mut client, name, Action::CancelMove(Plain {})).await?;
+        } else {
+            let to = match &self.to {
+                Some(node) => client.node(node).await?,
+                None => String::new(),
+            };
+            let limit =
+                self.max_downtime.map_or(0, |time| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX).max(1));
+            let action = Action::Move(request::Move { to, downtime_max_ns: limit });
+            let moving = cluster::change(&mut client, name, action)
+                .await
+                .with_context(|| format!("cannot move `{name}`"))?;
+            if !self.detach {
+                follow(cx, &mut client, name, &moving).await?;
+            }
+        }
+        Ok(writeln!(cx.out, "{name}")?)
+    }
+}
+
+/// Moves a volume to a node, or to any other if `to` is empty, and waits for that.
+pub async fn move_to(cx: &mut Context, client: &mut Client, name: &str, to: String) -> Result<()> {
+    let moving = cluster::change(client, name, Action::Move(request::Move { to, downtime_max_ns: 0 })).await;
+    let moving = moving.with_context(|| format!("cannot move `{name}`"))?;
+    follow(cx, client, name, &moving).await
+}
+
+/// Moves all volumes that can be moved off a node, one placement group at a time.
+pub async fn empty_node(cx: &mut Context, client: &mut Client, node: &str) -> Result<()> {
+    let (mut tried, mut failures) = (std::collections::BTreeSet::new(), Vec::new());
+    loop {
+        let listed = cluster::list(client).await?;
+        let is_next = |volume: &&pb::ClusterVolume| {
+            matches!(volume.kind(), pb::VolumeKind::Named | pb::VolumeKind::Anonymous)
+                && !tried.contains(&volume.name)
+        };
+        let Some(volume) = cluster::homed_on(&listed, node).map(|(volume, _)| volume).find(is_next) else {
+            break;
+        };
+        tried.insert(volume.name.clone());
+        let moved = match volume.transfer {
+            Some(_) => follow(cx, client, &volume.name, std::slice::from_ref(volume)).await,
+            None => move_to(cx, client, &volume.name, String::new()).await,
+        };
+        match moved {
+            Err(error) if crate::failure::exit_code(&error) == 1 => failures.push(format!("{error:#}")),
+            moved => moved?,
+        }
+    }
+    anyhow::ensure!(failures.is_empty(), "{}", failures.join("; "));
+    Ok(())
+}
+
+/// Waits for a move, and then for those of its services that were running.
+async fn follow(
+    cx: &mut Context,
+    client: &mut Client,
+    name: &str,
+    moving: &[pb::ClusterVolume],
+) -> Result<()> {
+    let before = client.services(&[]).await.unwrap_or_default();
+    let services =
+        await_arrival(cx, client, moving).await.with_context(|| format!("`{name}` was not moved"))?;
+    for (service, status) in checked::<_, Service>(before.services)?.iter().zip(before.statuses) {
+        let is_standalone = service.spec.task.containers.iter().any(|container| container.profile.standalone);
+        let was_running = status.desired > 0 && status.running >= status.desired;
+        if services.contains(&service.spec.name)
+            && was_running
+            && !service.spec.mode.is_job()
+            && !is_standalone
+        {
+            let settled = wait::settled(
+                cx,
+                client,
+                &service.spec.name,
+                service.meta.version,
+                &wait::Options::default(),
+            )
+            .await;
+            settled
+                .with_context(|| format!("`{name}` was moved, but {} does not run yet", service.spec.name))?;
+        }
+    }
+    Ok(())
+}
+
+/// Shows the progress of a move until its volumes are on the target. Returns the services that use them.
+async fn await_arrival(
+    cx: &mut Context,
+    client: &mut Client,
+    moving: &[pb::ClusterVolume],
+) -> Result<BTreeSet<String>> {
+    let Some(transfer) = moving.first().and_then(|volume| volume.transfer.as_ref()) else {
+        return Ok(BTreeSet::new());
+    };
+    let (mut progress, mut heard_at) = (cx.progress(), Instant::now());
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let listed = match cluster::list(client).await {
+            Ok(listed) => listed,
+            Err(_) if heard_at.elapsed() < LEADER_TIMEOUT => continue,
+            Err(error) => {
+                return Err(error.context("the move may still complete; see `rswarm volume ls --cluster`"));
+            }
+        };
+        heard_at = Instant::now();
+        let sizes = client.control.measure_volumes(pb::MeasureVolumesRequest { moves_only: true }).await;
+        let sizes = sizes.map(tonic::Response::into_inner).unwrap_or_default().copies;
+        let target = listed.node_names.get(&transfer.target).unwrap_or(&transfer.target);
+        let (mut lines, mut services, mut is_done) = (Vec::new(), BTreeSet::new(), true);
+        for begun in moving {
+            let now =
+                listed.volumes.iter().find(|listed| listed.name == begun.name).context("it was removed")?;
+            let volume = now.volume.as_ref().context("it was removed")?;
+            let incoming = now
+                .copies
+                .iter()
+                .filter_map(|it| it.copy.as_ref())
+                .find(|it| it.generation == transfer.generation);
+            let size = sizes.iter().find(|it| it.name == begun.name && it.generation == transfer.generation);
+            let current = volume.transfer.as_ref().filter(|it| it.generation == transfer.generation);
+            let has_arrived =
+                volume.aborted != transfer.generation && volume.generation >= transfer.generation;
+            let state = match current {
+                Some(current) if current.finalizing => {
+                    let estimate = Duration::from_nanos(incoming.map_or(0, |copy| copy.last_round_ns));
+                    format!("stopping its tasks for the last round, about {:.1} s", estimate.as_secs_f64())
+                }
+                Some(_) => copied(size, cx.live),
+                None if has_arrived => "moved".to_owned(),
+                None if volume.failure.is_empty() => {
+                    return Err(Failure::failed("the move was canceled").into());
+                }
+                None => {
+                    return Err(Failure::failed(&volume.failure)
+                        .help("its tasks keep running on the old copy")
+                        .into());
+                }
+            };
+            let is_stored =
+                volume.origin() == pb::VolumeOrigin::Stored || volume.generation > transfer.generation;
+            is_done &= current.is_none() && is_stored;
+            lines.push(format!("{} to {target}: {state}", begun.name));
+            services.extend(now.services.iter().cloned());
+        }
+        progress.show(&mut *cx.err, lines)?;
+        if is_done {
+            return Ok(services);
+        }
+    }
+}
+
+fn copied(size: Option<&pb::measure_volumes_response::Copy>, is_live: bool) -> String {
+    let Some(size) = size.filter(|size| size.total_bytes > 0) else { return "preparing".to_owned() };
+    let percent = (size.bytes.saturating_mul(100) / size.total_bytes).min(100);
+    let percent = if is_live { percent } else { percent / PERCENT_STEP * PERCENT_STEP };
+    format!("copying, {percent}% of {}", units::size(size.total_bytes))
+}

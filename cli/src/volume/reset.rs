@@ -1,0 +1,25 @@
+//! `rswarm volume reset data`
+
+use crate::{Context, pb};
+use anyhow::{Context as _, Result};
+use pb::change_volume_request::{Action, Plain};
+
+/// Restart the tasks of volumes with empty ones, and keep the present copies as stale
+#[derive(Debug, clap::Args)]
+pub struct Reset {
+    /// Names
+    #[arg(required = true, value_name = "VOLUME")]
+    volumes: Vec<String>,
+}
+
+impl Reset {
+    pub async fn run(self, cx: &mut Context) -> Result<()> {
+        let mut client = cx.client().await?;
+        cx.each(&self.volumes, async |cx, name| {
+            let changed = super::cluster::change(&mut client, name, Action::Reset(Plain {})).await;
+            changed.with_context(|| format!("cannot reset `{name}`"))?;
+            Ok(writeln!(cx.out, "{name}")?)
+        })
+        .await
+    }
+}

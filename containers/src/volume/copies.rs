@@ -1,0 +1,307 @@
+//! The copies of a volume on this machine: the active one, stale ones, and those that a move or an import is writing.
+//! Each is a whole volume directory, so that one rename changes its role.
+
+use super::{DATA, Error, RECORD, Record, Result, Volumes, check, doing, names};
+use crate::disk::write_atomically;
+use crate::host_path::MountTable;
+use rswarm_control::model::{CopyLocation, Labels, MoveStage, VolumeCopy};
+use rswarm_control::volume_copies::CopyStep;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+const STALE: &str = ".stale";
+const INCOMING: &str = ".incoming";
+const IMPORTS: &str = ".import";
+const REMOVED: &str = ".removed";
+
+impl Volumes {
+    /// All copies by the name of their volume. Containers have those that are `in_use`.
+    pub fn copies(&self, in_use: &BTreeSet<String>) -> Result<BTreeMap<String, Vec<VolumeCopy>>> {
+        let _changing = self.changing();
+        let mut all = BTreeSet::new();
+        for directory in ["", STALE, INCOMING, REMOVED] {
+            all.extend(doing("*", "list the volumes", names(&self.directory.join(directory)))?);
+        }
+        let (mut found, mounts) = (BTreeMap::new(), MountTable::read());
+        for name in all.into_iter().filter(|name| check(name).is_ok()) {
+            let mut copies = self.read_copies(&name, false)?;
+            let data = self.path(&name).join(DATA);
+            for copy in
+                copies.iter_mut().filter(|copy| copy.location == CopyLocation::Active && copy.generation == 0)
+            {
+                // What an administrator has mounted there may hang.
+                let is_readable =
+                    !copy.has_options && !in_use.contains(&name) && mounts.below(&data).is_none();
+                copy.empty = is_readable && fs::read_dir(&data).is_ok_and(|mut files| files.next().is_none());
+            }
+            found.extend((!copies.is_empty()).then_some((name, copies)));
+        }
+        Ok(found)
+    }
+
+    /// The copies of one volume, including one that was made for a container that never started.
+    pub fn copies_of(&self, name: &str) -> Result<Vec<VolumeCopy>> {
+        check(name)?;
+        let _changing = self.changing();
+        self.read_copies(name, true)
+    }
+
+    /// The directory of a copy, with its files, snapshots and record.
+    pub fn copy_path(&self, name: &str, location: CopyLocation, generation: u64) -> PathBuf {
+        match location {
+            CopyLocation::Active => self.path(name),
+            CopyLocation::Stale => self.directory.join(STALE).join(name).join(generation.to_string()),
+            CopyLocation::Incoming => self.directory.join(INCOMING).join(name).join(generation.to_string()),
+            CopyLocation::Removed => self.directory.join(REMOVED).join(name).join(generation.to_string()),
+        }
+    }
+
+    /// The directory of the active copy, if all of it can be read as one tree.
+    pub fn movable_path(&self, name: &str) -> Result<PathBuf> {
+        let path = doing(name, "find it", self.path(name).canonicalize())?;
+        match MountTable::read().below(&path) {
+            Some(mount) => doing(
+                name,
+                "move it",
+                Err(io::Error::other(format!("a file system is mounted on {}", mount.display()))),
+            ),
+            None => Ok(path),
+        }
+    }
+
+    /// Carries out a step. Returns false if it must wait for the containers that `users` returns.
+    pub fn apply(
+        &self,
+        name: &str,
+        step: CopyStep,
+        now_ms: u64,
+        users: impl FnOnce() -> Vec<String>,
+    ) -> Result<bool> {
+        check(name)?;
+        let changing = self.changing();
+        if step.needs_idle() && self.unused(name, users).is_err() {
+            return Ok(false);
+        }
+        let record = || self.record(name)?.ok_or_else(|| Error::NotFound(name.into()));
+        let mut garbage = None;
+        match step {
+            CopyStep::Stamp(generation) => {
+                self.write(name, &Record { generation, sealed_for: 0, ..record()? })?
+            }
+            CopyStep::Seal(sealed_for) => self.write(name, &Record { sealed_for, ..record()? })?,
+            CopyStep::Displace => self.displace(name, now_ms)?,
+            CopyStep::Promote(location, generation) => {
+                let from = self.copy_path(name, location, generation);
+                let record = doing(name, "read the record of its copy", read_record(&from))?;
+                if location == CopyLocation::Incoming && record.generation != generation {
+                    return doing(name, "use its new copy", Err(io::Error::other("it is incomplete")));
+                }
+                // A record without files, or a directory without a record, is not an active copy, but in the way.
+                if self.path(name).exists() {
+                    self.displace(name, now_ms)?;
+                }
+                doing(name, "update its record", write_record(&from, &Record { generation, ..record }))?;
+                doing(name, "use another copy", rename_durably(&from, &self.path(name)))?;
+            }
+            CopyStep::Delete(location, generation) => {
+                if location == CopyLocation::Active {
+                    self.movable_path(name)?;
+                }
+                let going = garbage.insert(self.tmp());
+                doing(
+                    name,
+                    "delete a copy",
+                    rename_durably(&self.copy_path(name, location, generation), going),
+                )?;
+            }
+        }
+        for directory in [STALE, INCOMING, REMOVED] {
+            // This fails while there are other copies.
+            let _ = fs::remove_dir(self.directory.join(directory).join(name));
+        }
+        self.changes.send_replace(());
+        drop(changing);
+        // Deleting many files takes long, and the next start finishes it.
+        garbage
+            .into_iter()
+            .for_each(|going| drop(std::thread::Builder::new().spawn(move || fs::remove_dir_all(going))));
+        Ok(true)
+    }
+
+    /// The directory for an incoming copy. A new one begins as the stale copy `base`, if that exists.
+    pub fn begin_incoming(&self, name: &str, generation: u64, base: u64) -> Result<PathBuf> {
+        check(name)?;
+        let _changing = self.changing();
+        let (path, base) = (
+            self.copy_path(name, CopyLocation::Incoming, generation),
+            self.copy_path(name, CopyLocation::Stale, base),
+        );
+        let begun = if !path.exists() && base.exists() {
+            rename_durably(&base, &path)
+        } else {
+            fs::create_dir_all(&path)
+        };
+        self.changes.send_replace(());
+        doing(name, "make a directory for its copy", begun).map(|()| path)
+    }
+
+    /// Marks an incoming copy, which is on disk, as complete.
+    pub fn complete_incoming(&self, name: &str, generation: u64) -> Result<()> {
+        let path = self.copy_path(name, CopyLocation::Incoming, generation);
+        let is_real = |file: &str, is: fn(&fs::Metadata) -> bool| {
+            path.join(file).symlink_metadata().is_ok_and(|it| is(&it))
+        };
+        let completed = match is_real(DATA, fs::Metadata::is_dir) && is_real(RECORD, fs::Metadata::is_file) {
+            // Nothing that another node has sent may point to this machine's own files.
+            true => read_record(&path).and_then(|record| {
+                let _ = fs::remove_file(path.join(RECORD).with_extension("tmp"));
+                if !is_real(super::SNAPSHOTS, fs::Metadata::is_dir) {
+                    let _ = fs::remove_file(path.join(super::SNAPSHOTS));
+                }
+                write_record(
+                    &path,
+                    &Record {
+                        generation,
+                        sealed_for: 0,
+                        options: BTreeMap::new(),
+                        anonymous: false,
+                        ..record
+                    },
+                )
+            }),
+            false => Err(io::Error::other("the source has sent no volume")),
+        };
+        self.changes.send_replace(());
+        doing(name, "complete its copy", completed)
+    }
+
+    /// The directory that receives an import. With `resumes`, it keeps the files of an interrupted one.
+    pub fn begin_import(&self, name: &str, resumes: bool) -> Result<PathBuf> {
+        check(name)?;
+        let path = self.directory.join(IMPORTS).join(name).join(DATA);
+        if !resumes && path.exists() {
+            doing(name, "remove an earlier import", fs::remove_dir_all(&path))?;
+        }
+        doing(name, "make a directory for the import", fs::create_dir_all(&path)).map(|()| path)
+    }
+
+    /// Makes an import the active copy, or a stale one. Returns its generation.
+    pub fn finish_import(&self, name: &str, as_stale: bool, now_ms: u64) -> Result<u64> {
+        let _changing = self.changing();
+        let (from, existing) = (self.directory.join(IMPORTS).join(name), self.record(name)?);
+        if !as_stale && self.path(name).exists() {
+            return Err(Error::Exists(name.into()));
+        }
+        let generation = if as_stale { self.free_generation(name, now_ms) } else { 0 };
+        let labels = existing.map(|record| record.labels).unwrap_or_default();
+        let to = self.copy_path(
+            name,
+            if as_stale { CopyLocation::Stale } else { CopyLocation::Active },
+            generation,
+        );
+        let record = Record { created_at_ms: now_ms, labels, generation, ..Record::default() };
+        doing(
+            name,
+            "store the import",
+            write_record(&from, &record).and_then(|()| rename_durably(&from, &to)),
+        )?;
+        self.changes.send_replace(());
+        Ok(generation)
+    }
+
+    /// The labels of a stale copy.
+    pub fn stale_labels(&self, name: &str, generation: u64) -> Labels {
+        read_record(&self.copy_path(name, CopyLocation::Stale, generation))
+            .map(|it| it.labels)
+            .unwrap_or_default()
+    }
+
+    /// Records that a user has removed the copy of this generation, as opposed to its being lost.
+    pub(super) fn note_removal(&self, name: &str, generation: u64) -> io::Result<()> {
+        let marker = self.copy_path(name, CopyLocation::Removed, generation);
+        fs::create_dir_all(&marker)?;
+        fs::File::open(marker)?.sync_all()
+    }
+
+    fn displace(&self, name: &str, now_ms: u64) -> Result<()> {
+        let own = self.record(name).ok().flatten().map_or(0, |record| record.generation);
+        let generation = self.free_generation(name, if own == 0 { now_ms } else { own });
+        doing(
+            name,
+            "set its copy aside",
+            rename_durably(&self.path(name), &self.copy_path(name, CopyLocation::Stale, generation)),
+        )
+    }
+
+    fn free_generation(&self, name: &str, first: u64) -> u64 {
+        (first..u64::MAX).find(|it| !self.copy_path(name, CopyLocation::Stale, *it).exists()).unwrap_or(first)
+    }
+
+    fn read_copies(&self, name: &str, with_untried: bool) -> Result<Vec<VolumeCopy>> {
+        let copy = |location, generation| VolumeCopy {
+            name: name.into(),
+            location,
+            generation,
+            ..VolumeCopy::default()
+        };
+        let mut copies = Vec::new();
+        // The directory's own entries are read, because a mount on `_data` may hang.
+        let has_data =
+            || names(&self.path(name)).is_ok_and(|entries| entries.iter().any(|entry| entry == DATA));
+        match self.record(name) {
+            Ok(None) => {}
+            Ok(Some(record)) if record.anonymous || !has_data() => {}
+            Ok(Some(record)) if record.untried && record.generation == 0 && !with_untried => {}
+            Ok(Some(Record { generation, sealed_for, options, .. })) => {
+                copies.push(VolumeCopy {
+                    sealed_for,
+                    has_options: !options.is_empty(),
+                    ..copy(CopyLocation::Active, generation)
+                });
+            }
+            // The volume has files, even if its record is damaged.
+            Err(_) => copies.push(copy(CopyLocation::Active, 0)),
+        }
+        for (location, directory) in [
+            (CopyLocation::Stale, STALE),
+            (CopyLocation::Incoming, INCOMING),
+            (CopyLocation::Removed, REMOVED),
+        ] {
+            let entries = doing(name, "list its copies", names(&self.directory.join(directory).join(name)))?;
+            for generation in entries.iter().filter_map(|entry| entry.parse().ok()) {
+                let record = || read_record(&self.copy_path(name, location, generation));
+                let is_complete = location == CopyLocation::Incoming
+                    && record().is_ok_and(|it| it.generation == generation);
+                let stage = if is_complete { MoveStage::Complete } else { MoveStage::Copying };
+                copies.push(VolumeCopy { stage, ..copy(location, generation) });
+            }
+        }
+        Ok(copies)
+    }
+}
+
+fn read_record(directory: &Path) -> io::Result<Record> {
+    const RECORD_BYTES_MAX: u64 = 4 << 20;
+    let path = directory.join(RECORD);
+    match path.symlink_metadata()? {
+        metadata if metadata.is_file() && metadata.len() <= RECORD_BYTES_MAX => {
+            Ok(serde_json::from_slice(&fs::read(path)?)?)
+        }
+        _ => Err(io::ErrorKind::InvalidData.into()),
+    }
+}
+
+fn write_record(directory: &Path, record: &Record) -> io::Result<()> {
+    write_atomically(&directory.join(RECORD), &serde_json::to_vec(record)?).map_err(io::Error::other)
+}
+
+fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
+    to.parent().map_or(Ok(()), fs::create_dir_all)?;
+    fs::rename(from, to)?;
+    [to.parent(), from.parent()]
+        .into_iter()
+        .flatten()
+        .try_for_each(|parent| fs::File::open(parent)?.sync_all())
+}

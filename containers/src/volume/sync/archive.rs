@@ -1,0 +1,157 @@
+//! Trees as tar archives, with extended attributes in the PAX records that GNU tar reads.
+
+use super::{BLOCK_BYTES, Change, Entry, Scanner, Writer, at};
+use rustix::fs::{FileType, major, makedev, minor};
+use std::ffi::OsStr;
+use std::io::{self, BufRead as _, BufReader, Read, Write};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+use tar::{EntryType, Header};
+
+const XATTR_PREFIX: &str = "SCHILY.xattr.";
+const RECORD_BYTES: u64 = 512;
+
+/// Writes the tree at `root` as an archive.
+pub fn pack(root: &Path, out: impl Write) -> io::Result<()> {
+    let mut archive = tar::Builder::new(out);
+    // The bytes of the current file that are written, and all that its entry takes.
+    let (mut written, mut length) = (0, 0);
+    let pad = |out: &mut dyn Write, count: u64| io::copy(&mut io::repeat(0).take(count), out).map(drop);
+    let packed = Scanner::open(root)?.round(false, &mut |change| match change {
+        Change::Entry(entry) => {
+            pad(archive.get_mut(), length - written)?;
+            (written, length) =
+                (0, if entry.is_link { 0 } else { entry.size.next_multiple_of(RECORD_BYTES) });
+            append_header(&mut archive, &entry).map_err(|error| at(&entry.path, error))
+        }
+        Change::Data { offset, bytes } => {
+            pad(archive.get_mut(), offset - written)?;
+            written = offset + bytes.len() as u64;
+            archive.get_mut().write_all(&bytes)
+        }
+        // A first round has neither.
+        Change::Hole { .. } | Change::Remove(_) => Ok(()),
+    });
+    packed?;
+    pad(archive.get_mut(), length - written)?;
+    archive.into_inner()?.flush()
+}
+
+/// Unpacks an archive, which may be compressed with gzip or zstd, into the directory `root`.
+pub fn unpack(input: impl Read, root: &Path) -> io::Result<()> {
+    let mut input = BufReader::with_capacity(BLOCK_BYTES, input);
+    let input: Box<dyn Read> = match input.fill_buf()? {
+        [] => return Err(io::Error::other("the archive is empty")),
+        [0x1f, 0x8b, ..] => Box::new(flate2::bufread::MultiGzDecoder::new(input)),
+        [0x28, 0xb5, 0x2f, 0xfd, ..] => Box::new(zstd::Decoder::with_buffer(input)?),
+        _ => Box::new(input),
+    };
+    let (mut writer, mut archive) = (Writer::open(root)?, tar::Archive::new(input));
+    for file in archive.entries()? {
+        let mut file = file?;
+        let Some(entry) = read_header(&mut file)? else { continue };
+        let (path, size) = (entry.path.clone(), entry.size);
+        if !entry.is_link && entry.file_type() == FileType::RegularFile {
+            // The archive may name a file twice.
+            writer.apply(Change::Remove(path.clone()))?;
+        }
+        writer.apply(Change::Entry(entry))?;
+        for offset in (0..size).step_by(BLOCK_BYTES) {
+            let mut block = vec![0; (size - offset).min(BLOCK_BYTES as u64) as usize];
+            file.read_exact(&mut block).map_err(|error| at(&path, error))?;
+            if block.iter().any(|byte| *byte != 0) {
+                writer.apply(Change::Data { offset, bytes: block.into() })?;
+            }
+        }
+    }
+    // An archive ends with two records of zeros, of which the reader has taken one.
+    let rest = io::copy(&mut archive.into_inner(), &mut io::sink())?;
+    if rest == 0 {
+        return Err(io::Error::other("the archive is truncated"));
+    }
+    writer.finish_round()
+}
+
+fn append_header(archive: &mut tar::Builder<impl Write>, entry: &Entry) -> io::Result<()> {
+    let records: Vec<(String, &[u8])> = entry
+        .attributes
+        .iter()
+        .map(|(name, value)| (format!("{XATTR_PREFIX}{}", String::from_utf8_lossy(name)), &value[..]))
+        .collect();
+    archive.append_pax_extensions(records.iter().map(|(key, value)| (key.as_str(), *value)))?;
+    let kind = match entry.file_type() {
+        _ if entry.is_link => EntryType::Link,
+        FileType::Directory => EntryType::Directory,
+        FileType::Symlink => EntryType::Symlink,
+        FileType::Fifo => EntryType::Fifo,
+        FileType::CharacterDevice => EntryType::Char,
+        FileType::BlockDevice => EntryType::Block,
+        _ => EntryType::Regular,
+    };
+    let mut header = Header::new_gnu();
+    header.set_entry_type(kind);
+    header.set_mode(entry.mode & 0o7777);
+    header.set_uid(entry.uid.into());
+    header.set_gid(entry.gid.into());
+    header.set_mtime(u64::try_from(entry.mtime.0).unwrap_or(0));
+    header.set_size(if kind == EntryType::Regular { entry.size } else { 0 });
+    header.set_device_major(major(entry.device))?;
+    header.set_device_minor(minor(entry.device))?;
+    let path = if entry.path.is_empty() { OsStr::new(".") } else { OsStr::from_bytes(&entry.path) };
+    match kind {
+        EntryType::Link | EntryType::Symlink => {
+            archive.append_link(&mut header, path, OsStr::from_bytes(&entry.target))
+        }
+        // The caller writes the contents.
+        _ => archive.append_data(&mut header, path, io::empty()),
+    }
+}
+
+fn read_header(file: &mut tar::Entry<'_, impl Read>) -> io::Result<Option<Entry>> {
+    let (kind, path) = (file.header().entry_type(), normalize(&file.path_bytes()));
+    let file_type = match kind {
+        EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse | EntryType::Link => {
+            FileType::RegularFile
+        }
+        EntryType::Directory => FileType::Directory,
+        EntryType::Symlink => FileType::Symlink,
+        EntryType::Fifo => FileType::Fifo,
+        EntryType::Char => FileType::CharacterDevice,
+        EntryType::Block => FileType::BlockDevice,
+        EntryType::XGlobalHeader => return Ok(None),
+        _ => return Err(at(&path, io::Error::other("its type is not supported"))),
+    };
+    let mut attributes = Vec::new();
+    for record in file.pax_extensions()?.into_iter().flatten() {
+        let record = record?;
+        if record.key_bytes().starts_with(b"GNU.sparse.") {
+            return Err(at(&path, io::Error::other("sparse files in the PAX format are not supported")));
+        }
+        let name = record.key_bytes().strip_prefix(XATTR_PREFIX.as_bytes());
+        attributes.extend(name.map(|name| (name.to_vec(), record.value_bytes().to_vec())));
+    }
+    let (header, is_link) = (file.header(), kind == EntryType::Link);
+    let target = file.link_name_bytes().unwrap_or_default();
+    let id = |id: u64| u32::try_from(id).map_err(|_| at(&path, io::Error::other("its owner is invalid")));
+    let number = |number: io::Result<Option<u32>>| number.ok().flatten().unwrap_or(0);
+    Ok(Some(Entry {
+        mode: file_type.as_raw_mode() | header.mode()? & 0o7777,
+        uid: id(header.uid()?)?,
+        gid: id(header.gid()?)?,
+        mtime: (i64::try_from(header.mtime()?).unwrap_or(0), 0),
+        size: if file_type == FileType::RegularFile && !is_link { file.size() } else { 0 },
+        device: makedev(number(header.device_major()), number(header.device_minor())),
+        target: if is_link { normalize(&target) } else { target.into_owned() },
+        is_link,
+        attributes,
+        path,
+    }))
+}
+
+/// A path without `./`, and without leading or trailing slashes.
+fn normalize(path: &[u8]) -> Vec<u8> {
+    path.split(|byte| *byte == b'/')
+        .filter(|name| !matches!(*name, b"" | b"."))
+        .collect::<Vec<_>>()
+        .join(&b'/')
+}

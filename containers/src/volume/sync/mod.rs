@@ -1,0 +1,79 @@
+//! Makes one directory tree equal to another, in rounds that send only what has changed. It keeps owners, modes,
+//! modification times, extended attributes, hard links, holes and device files; sockets are left out.
+//!
+//! A [`Scanner`] reads the source and remembers what the target has. A [`Writer`] applies its changes. Neither follows
+//! a symbolic link, so neither a container that changes the source nor a peer that sends the changes can lead them
+//! out of their trees.
+
+pub mod archive;
+mod scanner;
+mod usage;
+mod writer;
+
+pub use scanner::{KnownFile, Scanner};
+pub use usage::{Usage, open_for_writing, usage};
+pub use writer::Writer;
+
+use bytes::Bytes;
+use rustix::fs::FileType;
+
+/// The unit in which files are compared and sent, in bytes.
+pub const BLOCK_BYTES: usize = 256 << 10;
+/// The deepest tree that is read.
+const DEPTH_MAX: usize = 400;
+/// The largest extended attribute, and the longest list of their names, in bytes.
+const XATTR_MAX: usize = 64 << 10;
+
+/// One change of a tree. Paths are relative to its root, whose own path is empty.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names and types say it")]
+pub enum Change {
+    /// Create or update a file of any type. A regular file keeps its contents up to its new size.
+    Entry(Entry),
+    /// Write to the last entry.
+    Data { offset: u64, bytes: Bytes },
+    /// Deallocate a part of the last entry.
+    Hole { offset: u64, length: u64 },
+    /// Remove a file, or a directory with its contents.
+    Remove(Vec<u8>),
+}
+
+/// A file without its contents.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names and types say it")]
+pub struct Entry {
+    pub path: Vec<u8>,
+    /// The type and the permissions.
+    pub mode: u32,
+    pub uid: u32,
+    pub gid: u32,
+    /// Seconds and nanoseconds.
+    pub mtime: (i64, u32),
+    pub size: u64,
+    pub device: u64,
+    /// The target of a symbolic link, or the path of an earlier entry if this is a hard link.
+    pub target: Vec<u8>,
+    pub is_link: bool,
+    pub attributes: Vec<(Vec<u8>, Vec<u8>)>,
+}
+
+impl Entry {
+    fn file_type(&self) -> FileType {
+        FileType::from_raw_mode(self.mode)
+    }
+}
+
+/// Whether an extended attribute is copied. A security label belongs to the policy of its machine.
+fn is_portable(name: &[u8]) -> bool {
+    !name.is_empty() && (!name.starts_with(b"security.") || name == b"security.capability")
+}
+
+/// An error with the path at which it occurred.
+fn at(path: &[u8], error: impl Into<std::io::Error>) -> std::io::Error {
+    let error = error.into();
+    let path = if path.is_empty() { ".".into() } else { String::from_utf8_lossy(path) };
+    std::io::Error::new(error.kind(), format!("{}: {error}", path.escape_debug()))
+}
+
+#[cfg(test)]
+mod tests;

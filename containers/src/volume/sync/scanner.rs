@@ -1,0 +1,299 @@
+//! Finds the differences between a tree and what the target has received.
+
+use super::{BLOCK_BYTES, Change, DEPTH_MAX, Entry, XATTR_MAX, at, is_portable};
+use crate::volume::copy::{directory, directory_flags};
+use bytes::Bytes;
+use rustix::fs::{
+    AtFlags, Dir, FileType, Mode, OFlags, SeekFrom, Stat, fgetxattr, flistxattr, fstat, fstatfs, openat,
+    readlinkat, seek, statat, syncfs,
+};
+use rustix::io::Errno;
+use std::collections::{BTreeMap, HashMap};
+use std::ffi::CString;
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use twox_hash::XxHash3_128;
+
+const BLOCK: u64 = BLOCK_BYTES as u64;
+/// A file that has changed this shortly before a round may change again without a newer timestamp.
+const TIMESTAMP_SLACK: Duration = Duration::from_secs(2);
+const TMPFS_MAGIC: u32 = 0x0102_1994;
+
+/// Receives the changes of a round.
+pub type Sink<'a> = &'a mut dyn FnMut(Change) -> io::Result<()>;
+
+/// The target's entry at one path.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KnownFile {
+    /// Whether it is a further name of another file.
+    pub is_link: bool,
+    /// The hashes of the blocks that have data, by index.
+    pub blocks: BTreeMap<u64, u128>,
+}
+
+#[derive(Default)]
+struct Known {
+    file: KnownFile,
+    /// The inode, size and ctime at which the file was sent, if an unchanged one proves unchanged contents.
+    sent: Option<(u64, i64, i64, u64)>,
+    round: u32,
+}
+
+/// Reads a tree in rounds. After an error it no longer knows what the target has, and must not be used again.
+pub struct Scanner {
+    root: OwnedFd,
+    known: HashMap<Vec<u8>, Known>,
+    round: u32,
+    /// Files with a ctime from this second on are read again in the next round.
+    trusted_before: i64,
+    /// The first path of each inode with several names, in this round.
+    links: HashMap<(u64, u64), Vec<u8>>,
+    buffer: Vec<u8>,
+}
+
+impl Scanner {
+    /// Opens the tree at `root`, for a target that has nothing.
+    pub fn open(root: &Path) -> io::Result<Self> {
+        let (known, links, buffer) = (HashMap::new(), HashMap::new(), vec![0; BLOCK_BYTES]);
+        Ok(Self { root: directory(root)?, known, round: 0, trusted_before: 0, links, buffer })
+    }
+
+    /// Lists the files of a tree with the hashes of their blocks, so that a source can skip them.
+    pub fn manifest(root: &Path) -> io::Result<impl Iterator<Item = (Vec<u8>, KnownFile)> + use<>> {
+        let mut scanner = Self::open(root)?;
+        scanner.round(false, &mut |_| Ok(()))?;
+        Ok(scanner.known.into_iter().map(|(path, known)| (path, known.file)))
+    }
+
+    /// Notes that the target has this file, or these further blocks of it.
+    pub fn assume(&mut self, path: Vec<u8>, mut file: KnownFile) {
+        let known = &mut self.known.entry(path).or_default().file;
+        known.is_link = file.is_link;
+        known.blocks.extend(std::mem::take(&mut file.blocks));
+    }
+
+    /// Sends what has changed since the last round. If `is_live`, the files may still be written to.
+    pub fn round(&mut self, is_live: bool, sink: Sink<'_>) -> io::Result<()> {
+        self.round += 1;
+        self.links.clear();
+        self.trusted_before = 0;
+        // A write through a mapping updates timestamps only if its page is clean. On tmpfs, no page ever is.
+        if is_live && fstatfs(&self.root)?.f_type as u32 != TMPFS_MAGIC {
+            let before = SystemTime::now()
+                .checked_sub(TIMESTAMP_SLACK)
+                .and_then(|it| it.duration_since(UNIX_EPOCH).ok());
+            syncfs(&self.root)?;
+            self.trusted_before = before.map_or(0, |time| time.as_secs().cast_signed());
+        }
+        let root = self.root.try_clone()?;
+        self.directory(&root, &mut Vec::new(), 0, sink)?;
+        let round = self.round;
+        let gone = self.known.extract_if(|_, known| known.round != round).map(|(path, _)| path);
+        gone.collect::<Vec<_>>().into_iter().try_for_each(|path| sink(Change::Remove(path)))
+    }
+
+    fn directory(
+        &mut self,
+        directory: &OwnedFd,
+        path: &mut Vec<u8>,
+        depth: usize,
+        sink: Sink<'_>,
+    ) -> io::Result<()> {
+        if depth > DEPTH_MAX {
+            return Err(at(path, io::Error::other(format!("it is deeper than {DEPTH_MAX} directories"))));
+        }
+        let attributes = self.attributes(directory).map_err(|error| at(path, error))?;
+        sink(Change::Entry(Entry { attributes, ..entry(path, &fstat(directory)?) }))?;
+        self.known.insert(path.clone(), Known { round: self.round, ..Known::default() });
+        let listed = Dir::read_from(directory)?.map(|entry| Ok(entry?.file_name().to_owned()));
+        let mut names = listed.collect::<Result<Vec<CString>, Errno>>().map_err(|error| at(path, error))?;
+        names.retain(|name| !matches!(name.to_bytes(), b"." | b".."));
+        names.sort();
+        let length = path.len();
+        for name in names {
+            path.extend((length > 0).then_some(b'/'));
+            path.extend(name.to_bytes());
+            self.child(directory, &name, path, depth, sink)?;
+            path.truncate(length);
+        }
+        Ok(())
+    }
+
+    /// A file that disappears or changes its type meanwhile is left to the next round.
+    fn child(
+        &mut self,
+        parent: &OwnedFd,
+        name: &CString,
+        path: &mut Vec<u8>,
+        depth: usize,
+        sink: Sink<'_>,
+    ) -> io::Result<()> {
+        let Some(stat) = unless_gone(path, statat(parent, name, AtFlags::SYMLINK_NOFOLLOW))? else {
+            return Ok(());
+        };
+        let mut entry = entry(path, &stat);
+        match entry.file_type() {
+            FileType::Socket | FileType::Unknown => return Ok(()),
+            FileType::Directory => {
+                let opened = unless_gone(path, openat(parent, name, directory_flags(), Mode::empty()))?;
+                return opened.map_or(Ok(()), |inner| self.directory(&inner, path, depth + 1, sink));
+            }
+            _ => {}
+        }
+        if let Some(first) = self.links.get(&(stat.st_dev, stat.st_ino)).filter(|_| stat.st_nlink > 1) {
+            (entry.is_link, entry.target) = (true, first.clone());
+        } else if entry.file_type() == FileType::RegularFile {
+            return self.file(parent, name, path, &stat, sink);
+        } else if entry.file_type() == FileType::Symlink {
+            let Some(target) = unless_gone(path, readlinkat(parent, name, Vec::new()))? else {
+                return Ok(());
+            };
+            entry.target = target.into_bytes();
+        }
+        self.note_inode(path, &stat);
+        let file = KnownFile { is_link: entry.is_link, ..KnownFile::default() };
+        self.known.insert(path.clone(), Known { file, sent: None, round: self.round });
+        sink(Change::Entry(entry))
+    }
+
+    fn file(
+        &mut self,
+        parent: &OwnedFd,
+        name: &CString,
+        path: &[u8],
+        listed: &Stat,
+        sink: Sink<'_>,
+    ) -> io::Result<()> {
+        if let Some(known) = self.known.get_mut(path).filter(|known| known.sent == Some(signature(listed))) {
+            known.round = self.round;
+            self.note_inode(path, listed);
+            return Ok(());
+        }
+        // Non-blocking, in case a pipe has taken the file's place.
+        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let Some(file) = unless_gone(path, openat(parent, name, flags, Mode::empty()))? else {
+            return Ok(());
+        };
+        let stat = fstat(&file)?;
+        if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
+            return Ok(());
+        }
+        self.note_inode(path, &stat);
+        let before = self.known.remove(path).unwrap_or_default().file;
+        if before.is_link {
+            sink(Change::Remove(path.to_vec()))?;
+        }
+        let attributes = self.attributes(&file).map_err(|error| at(path, error))?;
+        sink(Change::Entry(Entry { attributes, ..entry(path, &stat) }))?;
+        let blocks = self.blocks(&File::from(file), path, &stat, before.blocks, sink)?;
+        let sent = (stat.st_ctime < self.trusted_before).then(|| signature(&stat));
+        self.known.insert(
+            path.to_vec(),
+            Known { file: KnownFile { is_link: false, blocks }, sent, round: self.round },
+        );
+        Ok(())
+    }
+
+    /// Sends the blocks that differ from those `before`, and returns the hashes of all.
+    fn blocks(
+        &mut self,
+        file: &File,
+        path: &[u8],
+        stat: &Stat,
+        mut before: BTreeMap<u64, u128>,
+        sink: Sink<'_>,
+    ) -> io::Result<BTreeMap<u64, u128>> {
+        let size = stat.st_size.cast_unsigned();
+        let is_sparse = stat.st_blocks.cast_unsigned().saturating_mul(512) < size;
+        let (mut hashes, mut offset) = (BTreeMap::new(), 0);
+        while offset < size {
+            if is_sparse {
+                offset = match seek(file, SeekFrom::Data(offset)) {
+                    Ok(data) if data < size => data / BLOCK * BLOCK,
+                    Ok(_) | Err(Errno::NXIO) => break,
+                    Err(_) => offset,
+                };
+            }
+            let block = &mut self.buffer[..(size - offset).min(BLOCK) as usize];
+            read_padded(file, block, offset).map_err(|error| at(path, error))?;
+            let hash = XxHash3_128::oneshot(block);
+            if before.remove(&(offset / BLOCK)) != Some(hash) {
+                sink(Change::Data { offset, bytes: Bytes::copy_from_slice(block) })?;
+            }
+            hashes.insert(offset / BLOCK, hash);
+            offset += BLOCK;
+        }
+        for offset in
+            before.into_keys().map(|index| index.saturating_mul(BLOCK)).filter(|offset| *offset < size)
+        {
+            sink(Change::Hole { offset, length: (size - offset).min(BLOCK) })?;
+        }
+        Ok(hashes)
+    }
+
+    fn note_inode(&mut self, path: &[u8], stat: &Stat) {
+        if stat.st_nlink > 1 {
+            self.links.entry((stat.st_dev, stat.st_ino)).or_insert_with(|| path.to_vec());
+        }
+    }
+
+    fn attributes(&mut self, file: &impl AsFd) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
+        let (names, value) = self.buffer.split_at_mut(XATTR_MAX);
+        let length = match flistxattr(file, &mut *names) {
+            Err(Errno::OPNOTSUPP) => 0,
+            listed => listed?,
+        };
+        let mut attributes = Vec::new();
+        for name in names[..length].split(|byte| *byte == 0).filter(|name| is_portable(name)) {
+            match fgetxattr(file, name, &mut value[..XATTR_MAX]) {
+                Err(Errno::NODATA) => {}
+                read => attributes.push((name.to_vec(), value[..read?].to_vec())),
+            }
+        }
+        Ok(attributes)
+    }
+}
+
+fn entry(path: &[u8], stat: &Stat) -> Entry {
+    let is_regular = FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile;
+    Entry {
+        path: path.to_vec(),
+        mode: stat.st_mode,
+        uid: stat.st_uid,
+        gid: stat.st_gid,
+        mtime: (stat.st_mtime, stat.st_mtime_nsec as u32),
+        size: if is_regular { stat.st_size.cast_unsigned() } else { 0 },
+        device: stat.st_rdev,
+        ..Entry::default()
+    }
+}
+
+fn signature(stat: &Stat) -> (u64, i64, i64, u64) {
+    (stat.st_ino, stat.st_size, stat.st_ctime, stat.st_ctime_nsec)
+}
+
+fn unless_gone<T>(path: &[u8], result: Result<T, Errno>) -> io::Result<Option<T>> {
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => Ok(None),
+        Err(error) => Err(at(path, error)),
+    }
+}
+
+/// Fills the buffer from a file, and with zeros if the file has shrunk.
+fn read_padded(file: &File, mut buffer: &mut [u8], mut offset: u64) -> io::Result<()> {
+    while !buffer.is_empty() {
+        match file.read_at(buffer, offset) {
+            Ok(0) => break,
+            Ok(length) => (buffer, offset) = (&mut buffer[length..], offset + length as u64),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    buffer.fill(0);
+    Ok(())
+}

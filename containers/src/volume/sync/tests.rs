@@ -1,0 +1,161 @@
+use super::*;
+use proptest::prelude::*;
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, symlink};
+use std::path::{Path, PathBuf};
+
+/// Each path with its mode, its time, its contents or target, and the first path of its inode.
+fn describe(root: &Path) -> BTreeMap<PathBuf, (u32, i64, Vec<u8>, PathBuf)> {
+    let (mut open, mut paths) = (vec![root.to_owned()], Vec::new());
+    while let Some(path) = open.pop() {
+        if path.symlink_metadata().unwrap().is_dir() {
+            open.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
+        }
+        paths.push(path);
+    }
+    paths.sort();
+    let mut inodes = BTreeMap::new();
+    let described = paths.into_iter().map(|path| {
+        let (metadata, name) =
+            (path.symlink_metadata().unwrap(), path.strip_prefix(root).unwrap().to_owned());
+        let contents = match fs::read_link(&path) {
+            Ok(target) => target.into_os_string().into_encoded_bytes(),
+            Err(_) => fs::read(&path).unwrap_or_default(),
+        };
+        let first = inodes.entry(metadata.ino()).or_insert(name.clone()).clone();
+        (name, (metadata.mode(), metadata.mtime(), contents, first))
+    });
+    described.collect()
+}
+
+/// Runs a round, and returns the bytes of data that it has sent.
+fn round(scanner: &mut Scanner, target: &Path) -> usize {
+    let (mut writer, mut sent) = (Writer::open(target).unwrap(), 0);
+    let mut apply = |change: Change| {
+        sent += if let Change::Data { bytes, .. } = &change { bytes.len() } else { 0 };
+        writer.apply(change)
+    };
+    scanner.round(false, &mut apply).unwrap();
+    writer.finish_round().unwrap();
+    sent
+}
+
+fn sample() -> tempfile::TempDir {
+    let tree = tempfile::tempdir().unwrap();
+    let path = |name: &str| tree.path().join(name);
+    fs::create_dir_all(path("base/empty")).unwrap();
+    fs::write(path("base/table"), vec![7; 3 * BLOCK_BYTES + 5]).unwrap();
+    fs::set_permissions(path("base/table"), fs::Permissions::from_mode(0o4750)).unwrap();
+    fs::hard_link(path("base/table"), path("same")).unwrap();
+    symlink("/etc/passwd", path("link")).unwrap();
+    File::create(path("sparse")).unwrap().write_all_at(b"end", 32 << 20).unwrap();
+    fs::write(path(&"long".repeat(50)), "").unwrap();
+    tree
+}
+
+#[test]
+fn a_later_round_sends_only_the_blocks_that_have_changed() {
+    let (source, target) = (sample(), tempfile::tempdir().unwrap());
+    let mut scanner = Scanner::open(source.path()).unwrap();
+    assert_eq!(round(&mut scanner, target.path()), 3 * BLOCK_BYTES + 5 + 3);
+    assert!(target.path().join("sparse").metadata().unwrap().blocks() < 1024, "holes stay holes");
+    let table = File::options().write(true).open(source.path().join("same")).unwrap();
+    table.write_all_at(b"row", BLOCK_BYTES as u64).unwrap();
+    assert_eq!(round(&mut scanner, target.path()), BLOCK_BYTES);
+    assert!(describe(source.path()) == describe(target.path()));
+}
+
+#[test]
+fn a_target_that_has_the_files_receives_no_data() {
+    let (source, target) = (sample(), tempfile::tempdir().unwrap());
+    round(&mut Scanner::open(source.path()).unwrap(), target.path());
+    fs::write(target.path().join("extra"), "left").unwrap();
+    let mut scanner = Scanner::open(source.path()).unwrap();
+    Scanner::manifest(target.path()).unwrap().for_each(|(path, file)| scanner.assume(path, file));
+    assert_eq!(round(&mut scanner, target.path()), 0);
+    assert!(describe(source.path()) == describe(target.path()));
+}
+
+#[test]
+fn an_archive_restores_the_tree_and_a_truncated_one_is_an_error() {
+    let (source, target) = (sample(), tempfile::tempdir().unwrap());
+    let mut bytes = Vec::new();
+    archive::pack(source.path(), &mut bytes).unwrap();
+    archive::unpack(&bytes[..], target.path()).unwrap();
+    assert!(describe(source.path()) == describe(target.path()));
+    for length in [0, 512, 2000, bytes.len() - 1024] {
+        assert!(archive::unpack(&bytes[..length], tempfile::tempdir().unwrap().path()).is_err(), "{length}");
+    }
+}
+
+#[test]
+fn no_change_leads_out_of_the_tree() {
+    let (outside, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    fs::write(outside.path().join("secret"), "kept").unwrap();
+    symlink(outside.path(), target.path().join("exit")).unwrap();
+    let before = describe(outside.path());
+    let (uid, gid) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
+    let file = |path: &str| Entry { path: path.into(), mode: 0o100_644, uid, gid, ..Entry::default() };
+    let absolute = outside.path().join("secret").display().to_string();
+    for path in ["exit/secret", "exit/new/file", "../secret", "a/../../secret", &absolute] {
+        let mut writer = Writer::open(target.path()).unwrap();
+        assert!(writer.apply(Change::Entry(file(path))).is_err(), "{path}");
+        let link = Entry { is_link: true, target: path.into(), ..file("stolen") };
+        assert!(writer.apply(Change::Entry(link)).is_err(), "{path}");
+        let _ = writer.apply(Change::Remove(path.into()));
+    }
+    assert!(describe(outside.path()) == before);
+}
+
+#[test]
+fn a_file_that_is_open_for_writing_is_found() {
+    let tree = sample();
+    let _reader = File::open(tree.path().join("sparse")).unwrap();
+    assert_eq!(open_for_writing(tree.path()).unwrap(), None);
+    let _writer = File::options().write(true).open(tree.path().join("sparse")).unwrap();
+    assert_eq!(
+        open_for_writing(tree.path()).unwrap().map(|(path, _)| path),
+        Some(tree.path().join("sparse"))
+    );
+}
+
+/// Changes one of a few paths in one of several ways. Many attempts fail, which is as good.
+fn mutate(root: &Path, (kind, one, other, number): (u8, usize, usize, u64)) -> std::io::Result<()> {
+    let [one, other] =
+        [one, other].map(|index| root.join(["a", "b", "c", "a/x", "a/y", "b/x", "a/x/z"][index]));
+    let is_inside = |path: &Path| !path.ancestors().any(Path::is_symlink);
+    let open = || File::options().write(true).create(true).truncate(false).open(&one);
+    match kind {
+        0 => fs::remove_file(&one).or_else(|_| fs::remove_dir_all(&one)),
+        _ if !is_inside(&one) || !is_inside(&other) => Ok(()),
+        1 => fs::create_dir_all(&one),
+        2 => fs::rename(&one, &other),
+        3 => fs::hard_link(&one, &other),
+        4 => symlink("nowhere", &one),
+        5 => open()?.set_len(number),
+        _ => open()?.write_all_at(&number.to_le_bytes(), number),
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 40, rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn each_round_makes_the_trees_equal(
+        rounds in prop::collection::vec(prop::collection::vec((0..8u8, 0..7usize, 0..7usize, 0..800_000u64), 1..10), 1..5),
+        restarts: bool,
+    ) {
+        let (source, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let mut scanner = Scanner::open(source.path()).unwrap();
+        for mutations in rounds {
+            mutations.into_iter().for_each(|mutation| drop(mutate(source.path(), mutation)));
+            if restarts {
+                scanner = Scanner::open(source.path()).unwrap();
+                Scanner::manifest(target.path()).unwrap().for_each(|(path, file)| scanner.assume(path, file));
+            }
+            round(&mut scanner, target.path());
+            prop_assert!(describe(source.path()) == describe(target.path()));
+        }
+    }
+}

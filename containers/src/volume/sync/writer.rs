@@ -1,0 +1,236 @@
+//! Applies changes to a tree that nothing else uses.
+
+use super::{Change, Entry, XATTR_MAX, at, is_portable};
+use crate::volume::copy::{directory, directory_flags};
+use rustix::fs::{
+    AtFlags, FallocateFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Timespec, Timestamps, UTIME_OMIT,
+    Uid, XattrFlags, chmodat, chownat, fallocate, fchmod, fchown, flistxattr, fremovexattr, fsetxattr,
+    futimens, linkat, mkdirat, mknodat, openat, openat2, statat, symlinkat, syncfs, unlinkat, utimensat,
+};
+use rustix::io::Errno;
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+use std::sync::Arc;
+
+/// Writes the changes of a [`Scanner`](super::Scanner), which need not be trusted.
+pub struct Writer {
+    root: Arc<OwnedFd>,
+    /// The last directory that was opened, with its path.
+    parent: Option<(Vec<u8>, Arc<OwnedFd>)>,
+    /// The file that receives data. Its metadata is set last, because a write clears some of it.
+    file: Option<(File, Entry)>,
+    /// Directories get their metadata when their contents are complete.
+    directories: Vec<Entry>,
+    names: Vec<u8>,
+}
+
+impl Writer {
+    /// Opens the existing directory `root`.
+    pub fn open(root: &Path) -> io::Result<Self> {
+        let (root, names) = (Arc::new(directory(root)?), vec![0; XATTR_MAX]);
+        Ok(Self { root, parent: None, file: None, directories: Vec::new(), names })
+    }
+
+    /// Applies one change.
+    pub fn apply(&mut self, change: Change) -> io::Result<()> {
+        match change {
+            Change::Entry(entry) => {
+                self.close_file()?;
+                let path = entry.path.clone();
+                self.create(entry).map_err(|error| at(&path, error))
+            }
+            Change::Data { offset, bytes } => {
+                let (file, entry) = self.part(offset, bytes.len() as u64)?;
+                file.write_all_at(&bytes, offset).map_err(|error| at(&entry.path, error))
+            }
+            Change::Hole { offset, length } => {
+                let (file, entry) = self.part(offset, length.min(super::BLOCK_BYTES as u64))?;
+                match fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, length)
+                {
+                    Err(Errno::OPNOTSUPP) => {
+                        file.write_all_at(&vec![0; super::BLOCK_BYTES.min(length as usize)], offset)
+                    }
+                    punched => punched.map_err(Into::into),
+                }
+                .map_err(|error| at(&entry.path, error))
+            }
+            Change::Remove(path) => {
+                self.close_file()?;
+                let (parent, name) = split(&path)?;
+                match self.open_directory(parent) {
+                    // It has gone with its directory.
+                    Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => Ok(()),
+                    parent => self.remove(&*parent?, name).map_err(|error| at(&path, error)),
+                }
+            }
+        }
+    }
+
+    /// Completes the tree, and waits until it is on disk.
+    pub fn finish_round(&mut self) -> io::Result<()> {
+        self.close_file()?;
+        while let Some(entry) = self.directories.pop() {
+            let opened = self.open_directory(&entry.path).map_err(io::Error::from);
+            opened
+                .and_then(|opened| self.set_metadata(&opened, &entry))
+                .map_err(|error| at(&entry.path, error))?;
+        }
+        Ok(syncfs(&*self.root)?)
+    }
+
+    fn create(&mut self, entry: Entry) -> io::Result<()> {
+        let kind = entry.file_type();
+        if entry.path.is_empty() && kind == FileType::Directory && !entry.is_link {
+            self.directories.push(entry);
+            return Ok(());
+        }
+        let (parent, name) = split(&entry.path)?;
+        let parent = self.make_directory(parent)?;
+        let existing = statat(&*parent, name, AtFlags::SYMLINK_NOFOLLOW)
+            .ok()
+            .map(|it| FileType::from_raw_mode(it.st_mode));
+        let is_updated = existing == Some(kind)
+            && !entry.is_link
+            && matches!(kind, FileType::Directory | FileType::RegularFile);
+        if existing.is_some() && !is_updated {
+            self.remove(&parent, name)?;
+        }
+        let private = Mode::from_raw_mode(0o700);
+        match kind {
+            _ if entry.is_link => {
+                let (directory, first) = split(&entry.target)?;
+                return Ok(linkat(self.open_directory(directory)?, first, &*parent, name, AtFlags::empty())?);
+            }
+            FileType::Directory => {
+                if !is_updated {
+                    mkdirat(&*parent, name, private)?;
+                }
+                self.directories.push(entry);
+                return Ok(());
+            }
+            FileType::RegularFile => {
+                let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+                let file = File::from(openat(&*parent, name, flags, private)?);
+                file.set_len(entry.size)?;
+                self.file = Some((file, entry));
+                return Ok(());
+            }
+            FileType::Symlink => symlinkat(&entry.target[..], &*parent, name)?,
+            FileType::Fifo | FileType::CharacterDevice | FileType::BlockDevice => {
+                mknodat(&*parent, name, kind, private, entry.device)?;
+            }
+            FileType::Socket | FileType::Unknown => return Err(io::Error::other("its type is unknown")),
+        }
+        let (uid, gid) = owner(&entry)?;
+        chownat(&*parent, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
+        if kind != FileType::Symlink {
+            chmodat(&*parent, name, permissions(&entry), AtFlags::empty())?;
+        }
+        Ok(utimensat(&*parent, name, &times(&entry), AtFlags::SYMLINK_NOFOLLOW)?)
+    }
+
+    /// The open file, if this part lies within it.
+    fn part(&self, offset: u64, length: u64) -> io::Result<&(File, Entry)> {
+        let fits =
+            |(_, entry): &&(File, Entry)| offset.checked_add(length).is_some_and(|end| end <= entry.size);
+        self.file.as_ref().filter(fits).ok_or_else(|| io::Error::other("data lies outside of any file"))
+    }
+
+    fn close_file(&mut self) -> io::Result<()> {
+        let Some((file, entry)) = self.file.take() else { return Ok(()) };
+        self.set_metadata(&file, &entry).map_err(|error| at(&entry.path, error))
+    }
+
+    /// Sets owner, attributes, mode and time, in an order in which no step undoes another.
+    fn set_metadata(&mut self, file: &impl AsFd, entry: &Entry) -> io::Result<()> {
+        let (uid, gid) = owner(entry)?;
+        fchown(file, Some(uid), Some(gid))?;
+        let length = match flistxattr(file, &mut self.names[..]) {
+            Err(Errno::OPNOTSUPP) => 0,
+            listed => listed?,
+        };
+        for name in self.names[..length].split(|byte| *byte == 0).filter(|name| is_portable(name)) {
+            fremovexattr(file, name)?;
+        }
+        for (name, value) in entry.attributes.iter().filter(|(name, _)| is_portable(name)) {
+            fsetxattr(file, &name[..], value, XattrFlags::empty()).map_err(|error| at(name, error))?;
+        }
+        fchmod(file, permissions(entry))?;
+        Ok(futimens(file, &times(entry))?)
+    }
+
+    fn remove(&mut self, parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
+        match unlinkat(parent, name, AtFlags::empty()) {
+            Ok(()) | Err(Errno::NOENT) => Ok(()),
+            Err(Errno::ISDIR) => {
+                self.parent = None;
+                let parent = format!("/proc/self/fd/{}", parent.as_raw_fd());
+                std::fs::remove_dir_all(Path::new(&parent).join(OsStr::from_bytes(name)))
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Opens a directory, and creates it if an archive has no entry for it.
+    fn make_directory(&mut self, path: &[u8]) -> io::Result<Arc<OwnedFd>> {
+        match self.open_directory(path) {
+            Err(Errno::NOENT) => {}
+            opened => return Ok(opened?),
+        }
+        let mut directory = self.root.clone();
+        for name in path.split(|byte| *byte == b'/') {
+            match mkdirat(&*directory, name, Mode::from_raw_mode(0o755)) {
+                Ok(()) | Err(Errno::EXIST) => {}
+                Err(error) => return Err(error.into()),
+            }
+            directory = Arc::new(openat(&*directory, name, directory_flags(), Mode::empty())?);
+        }
+        Ok(directory)
+    }
+
+    fn open_directory(&mut self, path: &[u8]) -> Result<Arc<OwnedFd>, Errno> {
+        match &self.parent {
+            _ if path.is_empty() => return Ok(self.root.clone()),
+            Some((known, directory)) if known == path => return Ok(directory.clone()),
+            _ => {}
+        }
+        let how = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
+        let directory = Arc::new(openat2(&*self.root, path, directory_flags(), Mode::empty(), how)?);
+        self.parent = Some((path.to_vec(), directory.clone()));
+        Ok(directory)
+    }
+}
+
+/// The directory and the name of a path, which must not lead out of the tree.
+fn split(path: &[u8]) -> io::Result<(&[u8], &[u8])> {
+    if path.split(|byte| *byte == b'/').any(|name| matches!(name, b"" | b"." | b"..")) {
+        return Err(at(path, io::Error::other("the path is not inside the volume")));
+    }
+    Ok(path
+        .iter()
+        .rposition(|byte| *byte == b'/')
+        .map_or((&[][..], path), |at| (&path[..at], &path[at + 1..])))
+}
+
+fn owner(entry: &Entry) -> io::Result<(Uid, Gid)> {
+    match entry.uid == u32::MAX || entry.gid == u32::MAX {
+        true => Err(io::Error::other("its owner is invalid")),
+        false => Ok((Uid::from_raw(entry.uid), Gid::from_raw(entry.gid))),
+    }
+}
+
+fn permissions(entry: &Entry) -> Mode {
+    Mode::from_raw_mode(entry.mode & 0o7777)
+}
+
+fn times(entry: &Entry) -> Timestamps {
+    Timestamps {
+        last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
+        last_modification: Timespec { tv_sec: entry.mtime.0, tv_nsec: entry.mtime.1.min(999_999_999).into() },
+    }
+}

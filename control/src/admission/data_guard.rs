@@ -1,0 +1,226 @@
+//! Keeps requests about services and nodes from leaving data behind unless the user has said so.
+
+use super::Refused;
+use crate::ids::{NodeId, ServiceId};
+use crate::level;
+use crate::model::{Mount, NodeStatus, Service, Volume, VolumeKind, VolumeOrigin, VolumeScope};
+use crate::state::{Change, State, Turn};
+use crate::time::Timestamp;
+use crate::volume_use::{Index, Unit, Use, contradiction, is_standalone, list};
+use crate::volumes::{moves, needed_on};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The treatment of data that a request takes away from the services that need it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum DataPolicy {
+    /// The request is rejected.
+    #[default]
+    Protect,
+    /// The services start with empty volumes.
+    Abandon,
+    /// The services wait for their data to return.
+    Keep,
+}
+
+/// The further changes that these need to treat data by the policy.
+pub(super) fn check(
+    state: &State,
+    changes: &[Change],
+    policy: DataPolicy,
+    now: Timestamp,
+) -> Result<Vec<Change>, Refused> {
+    if state.level() < level::VOLUME_OBJECTS {
+        return Ok(Vec::new());
+    }
+    let (mut services, mut more) = (BTreeSet::new(), Vec::new());
+    let has_mounts = |spec: &crate::model::ServiceSpec| spec.task.mounts().next().is_some();
+    for change in changes {
+        match change {
+            Change::CreateService(service) if has_mounts(&service.spec) => drop(services.insert(service.id)),
+            Change::UpdateService { service, spec, .. }
+                if has_mounts(spec) || !state.volume_map().is_empty() =>
+            {
+                services.insert(*service);
+            }
+            Change::RemoveNode { node, .. }
+            | Change::SetNodeStatus { node, status: NodeStatus::Left, .. } => {
+                more.extend(without_node(state, *node, policy)?);
+            }
+            _ => {}
+        }
+    }
+    if !services.is_empty() {
+        let mut turn = Turn::new(state.clone(), state.index() + 1, now);
+        let applied = changes.iter().try_for_each(|change| turn.apply(change));
+        applied.map_err(|stale| Refused::Conflict(stale.to_string()))?;
+        more.extend(of_services(state, &turn.state, &services, policy)?);
+    }
+    Ok(more)
+}
+
+fn without_node(state: &State, id: NodeId, policy: DataPolicy) -> Result<Vec<Change>, Refused> {
+    let host = state.node(id).map_or("", |node| node.hostname.as_str());
+    let needed = needed_on(state, id);
+    if let Some((first, _)) = needed.first().filter(|_| policy == DataPolicy::Protect) {
+        let data =
+            needed.iter().map(|(volume, services)| format!("{} ({})", volume.describe(), list(services)));
+        let fix = match first.kind.is_managed() {
+            true => format!("move it with `rswarm node update --availability drain --move-volumes {host}`; "),
+            false => String::new(),
+        };
+        return Err(Refused::FailedPrecondition(format!(
+            "node {host} has data that services need: {}\nhelp: {fix}--force starts them with empty volumes, and \
+             --force --keep-volumes lets them wait until the machine joins again",
+            list(data)
+        )));
+    }
+    let index = Index::new(state);
+    let here = state.cluster_volumes().filter(|volume| volume.single_home() == Some(id));
+    let changes = here.map(|volume| {
+        let (volume, mut users) = (Volume::clone(volume), index.users(&volume.name).peekable());
+        let is_used = users.peek().is_some();
+        let is_needed = needed.iter().any(|(needed, _)| needed.name == volume.name);
+        let fails_over = is_used && users.all(|(unit, used)| !used.writes || unit.fails_over());
+        let notice = match is_needed || is_used && volume.kind == VolumeKind::Named {
+            true => format!("was abandoned with node {host}, and its services start empty"),
+            false => volume.notice.clone(),
+        };
+        match policy {
+            _ if policy == DataPolicy::Abandon || policy == DataPolicy::Protect && fails_over => {
+                Volume { notice, ..volume.abandoned(state) }.change(true)
+            }
+            _ if !is_used && !volume.kind.is_managed() => volume.removal(),
+            _ => volume.lost(state).change(false),
+        }
+    });
+    Ok(changes.collect())
+}
+
+fn of_services(
+    before: &State,
+    after: &State,
+    services: &BTreeSet<ServiceId>,
+    policy: DataPolicy,
+) -> Result<Vec<Change>, Refused> {
+    for service in services.iter().filter_map(|id| after.service(*id)) {
+        check_drivers(before, service)?;
+    }
+    let (earlier, index) = (Index::new(before), Index::new(after));
+    let (mut checked, mut abandoned) = (BTreeSet::new(), BTreeMap::new());
+    for unit in index.units.iter().filter(|unit| services.contains(&unit.service.id) && unit.is_active()) {
+        let former = earlier.units.iter().find(|it| (it.service.id, it.slot) == (unit.service.id, unit.slot));
+        for used in unit.uses.iter().filter(|used| used.member) {
+            // `service create` may reuse a name on another node, which only causes a warning.
+            let is_lenient = former.is_none() && unit.service.declaration.is_none();
+            let split = split(after, &index, used);
+            if let Some(why) = split.as_ref().filter(|_| !is_lenient && checked.insert(&used.name)) {
+                let was_split = self::split(before, &earlier, used).is_some() || is_per_node(before, used);
+                if used.kind != VolumeKind::HostPath && !was_split {
+                    return Err(Refused::FailedPrecondition(format!(
+                        "the services that share volume {} must run on one node, but {why}\nhelp: if each node is \
+                         meant to have its own copy, declare that with `x-scope: node` or `scope=node`",
+                        used.name
+                    )));
+                }
+            }
+            let stranded =
+                stranded(after, unit, former, used, policy).filter(|_| split.is_none() || former.is_some());
+            if let Some((volume, message)) = stranded {
+                if policy != DataPolicy::Abandon {
+                    return Err(Refused::FailedPrecondition(message));
+                }
+                if volume.scope == VolumeScope::Single {
+                    abandoned.insert(&used.name, Volume::clone(volume).abandoned(after).change(true));
+                }
+            }
+        }
+    }
+    Ok(abandoned.into_values().collect())
+}
+
+/// Why the services that share a volume cannot run together.
+fn split(state: &State, index: &Index, used: &Use) -> Option<String> {
+    let is_shared = |name: &str| {
+        index.users(name).any(|(_, it)| it.writes) && !index.users(name).any(|(_, it)| it.per_node)
+    };
+    let links = |other: &Use| {
+        other.kind != VolumeKind::HostPath && is_shared(&other.name) && !is_per_node(state, other)
+    };
+    let (mut units, _) = is_shared(&used.name).then(|| index.group_by(&used.name, links))?;
+    units.retain(|unit| !is_standalone(&unit.service));
+    contradiction(state, &units)
+}
+
+fn is_per_node(state: &State, used: &Use) -> bool {
+    state.volume(&used.name).is_some_and(|volume| volume.scope == VolumeScope::Node)
+}
+
+/// The volume that a slot's new constraints would leave behind, with the message for the user.
+fn stranded<'a>(
+    state: &'a State,
+    unit: &Unit,
+    former: Option<&Unit>,
+    used: &Use,
+    policy: DataPolicy,
+) -> Option<(&'a Volume, String)> {
+    let volume =
+        state.volume(&used.name).filter(|volume| used.writes && volume.scope != VolumeScope::Shared)?;
+    let home = match volume.scope {
+        VolumeScope::Single => {
+            volume.home.filter(|_| volume.kind.is_managed() || volume.origin == VolumeOrigin::Stored)
+        }
+        _ => former?.tasks.iter().rev().find(|task| crate::volume_use::has_run(task))?.node,
+    };
+    let home = state.node(home?)?;
+    let is_new = former.is_none_or(|former| former.allows(home));
+    let is_made_by_hand =
+        state.reported_copies(home.id).iter().any(|copy| copy.name == used.name && copy.has_options);
+    if unit.allows(home)
+        || !is_new
+        || unit.fails_over()
+        || is_standalone(&unit.service)
+        || is_made_by_hand && volume.kind.is_managed()
+    {
+        return None;
+    }
+    // By default, the task waits until its node is back and the volume can move.
+    let is_given_up = policy == DataPolicy::Abandon && home.status.is_lost();
+    let why = moves::obstacle(state, volume).or_else(|| is_given_up.then(String::new))?;
+    let name = &unit.service.spec.name;
+    let flag = match former.is_some() || unit.service.declaration.is_some() {
+        true => "--abandon-data".to_owned(),
+        false => format!("`rswarm volume reset {}`", volume.name),
+    };
+    let message = format!(
+        "the constraints of {name} exclude {}, which has its data: {why}\nhelp: {flag} lets it start elsewhere without \
+         that data",
+        home.hostname
+    );
+    Some((volume, message))
+}
+
+/// Checks that no volume changes between the node's own storage and a mounted file system, which would hide its files.
+fn check_drivers(state: &State, service: &Service) -> Result<(), Refused> {
+    let is_mounted = |mount: &Mount| match mount {
+        Mount::Volume { source, spec, .. } if !source.is_empty() => {
+            Some((source.clone(), !spec.options.is_empty()))
+        }
+        _ => None,
+    };
+    let Some(former) = state.service(service.id) else { return Ok(()) };
+    let before: BTreeMap<String, bool> = former.spec.task.mounts().filter_map(is_mounted).collect();
+    let is_by_hand = |name: &str| {
+        state.volume_reports().flat_map(|it| &it.copies).any(|it| it.name == name && it.has_options)
+    };
+    let mut switched = service.spec.task.mounts().filter_map(is_mounted);
+    match switched.find(|(name, mounted)| {
+        before.get(name).is_some_and(|was| was != mounted && (*was || !is_by_hand(name)))
+    }) {
+        Some((name, _)) => Err(Refused::FailedPrecondition(format!(
+            "volume {name} of {} cannot change between local storage and a mounted file system; give the new volume \
+             another name",
+            service.spec.name
+        ))),
+        None => Ok(()),
+    }
+}

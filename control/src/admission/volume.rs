@@ -1,0 +1,206 @@
+//! Requests about volumes.
+
+use super::{Admitted, Answer, Refused, find_node};
+use crate::ids::NodeId;
+use crate::level;
+use crate::model::{
+    CopyLocation, StaleCopy, Volume, VolumeCopy, VolumeKind, VolumeOrigin, VolumeScope, VolumeState,
+};
+use crate::state::{Change, State, Turn};
+use crate::support;
+use crate::time::Timestamp;
+use crate::volume_use::{Index, contradiction, list};
+use crate::volumes::{Listed, find, moves};
+use std::time::Duration;
+
+/// An operation on a volume.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum VolumeAction {
+    /// Move it, with its placement group.
+    Move {
+        /// The target; by default the node with the fewest tasks that can run the group.
+        to: Option<String>,
+        /// The longest that the last round may be expected to take; zero for no limit.
+        downtime_max: Duration,
+    },
+    /// Abort its move.
+    CancelMove,
+    /// Make a node's copy the current one.
+    Adopt {
+        /// The node.
+        node: String,
+        /// The copy's generation, if the node has several.
+        generation: Option<u64>,
+    },
+    /// Let its next task start with an empty copy.
+    Reset,
+    /// Clear its problems, and keep its stale copies.
+    Dismiss,
+    /// Delete its stale copies.
+    RemoveStale,
+}
+
+pub(super) fn change(state: &State, name: &str, action: &VolumeAction, now: Timestamp) -> Admitted {
+    support::has_level(state, level::VOLUME_OBJECTS)?;
+    let listed = find(state, name)?;
+    let volume = listed.volume.as_deref().cloned().unwrap_or_else(|| Volume::new(name, VolumeKind::Named));
+    let index = Index::new(state);
+    let is_moving = volume.transfer.is_some();
+    let changes = match action {
+        VolumeAction::Move { to, downtime_max } => {
+            begin_move(state, &index, volume, to.as_deref(), *downtime_max, now)?
+        }
+        VolumeAction::CancelMove => cancel_move(state, &volume)?,
+        _ if is_moving => {
+            return Err(Refused::FailedPrecondition(format!(
+                "volume {name} is being moved; wait, or run `rswarm volume move --cancel {name}`"
+            )));
+        }
+        VolumeAction::Adopt { node, generation } => adopt(state, &index, volume, node, *generation, now)?,
+        VolumeAction::Reset => {
+            check_single(state, &index, &volume)?;
+            let generation = volume.next_generation(index.copies(name), now);
+            let (scope, notice) = (VolumeScope::Single, String::new());
+            vec![Volume { scope, generation, notice, ..volume.abandoned(state) }.change(true)]
+        }
+        VolumeAction::Dismiss => {
+            let forgotten = listed.copies.iter().filter(|(node, copy)| listed.is_forgotten(*node, copy));
+            let stale =
+                volume.stale.iter().cloned().chain(forgotten.map(|copy| decided(copy, false))).collect();
+            vec![Volume { stale, notice: String::new(), failure: String::new(), ..volume }.change(false)]
+        }
+        VolumeAction::RemoveStale => remove_stale(state, &listed, volume)?,
+    };
+    Ok((changes, Answer::Done))
+}
+
+fn begin_move(
+    state: &State,
+    index: &Index,
+    mut volume: Volume,
+    to: Option<&str>,
+    downtime_max: Duration,
+    now: Timestamp,
+) -> Result<Vec<Change>, Refused> {
+    let target = to.map(|to| find_node(state, to)).transpose()?;
+    let (name, copies) = (volume.name.clone(), index.copies(&volume.name));
+    let mut turn = Turn::new(state.clone(), state.index() + 1, now);
+    let mut changes = Vec::new();
+    // A volume that no service has written to has no home yet, but there may be no doubt about it.
+    let active: Vec<_> = copies.iter().filter(|(_, copy)| copy.location == CopyLocation::Active).collect();
+    if let [(node, copy)] = active[..]
+        && volume.scope != VolumeScope::Single
+        && !copy.has_options
+        && check_single(state, index, &volume).is_ok()
+    {
+        volume = Volume { origin: VolumeOrigin::Existing, ..volume }.placed_on(*node, copies, now);
+        changes.push(volume.clone().change(false));
+        turn.apply(&changes[0]).map_err(|stale| Refused::Conflict(stale.to_string()))?;
+    }
+    let is_there = target.as_ref().is_some_and(|target| volume.single_home() == Some(target.id));
+    if let Some(why) = moves::obstacle(state, &volume).filter(|_| !is_there) {
+        return Err(Refused::FailedPrecondition(why));
+    }
+    let planned = moves::plan(&turn.state, index, &name, target.as_ref(), downtime_max, now);
+    changes.extend(planned.map_err(Refused::FailedPrecondition)?);
+    Ok(changes)
+}
+
+fn cancel_move(state: &State, volume: &Volume) -> Result<Vec<Change>, Refused> {
+    let Some(transfer) = &volume.transfer else {
+        return Err(Refused::FailedPrecondition(format!("volume {} is not being moved", volume.name)));
+    };
+    let is_same =
+        |other: &Volume| other.transfer.as_ref().is_some_and(|it| it.generation == transfer.generation);
+    let group = state.cluster_volumes().filter(|other| is_same(other));
+    Ok(group.map(|other| moves::aborted(Volume::clone(other)).change(false)).collect())
+}
+
+fn adopt(
+    state: &State,
+    index: &Index,
+    volume: Volume,
+    node: &str,
+    generation: Option<u64>,
+    now: Timestamp,
+) -> Result<Vec<Change>, Refused> {
+    check_single(state, index, &volume)?;
+    let (node, name) = (find_node(state, node)?, volume.name.clone());
+    let (copies, host) = (index.copies(&name), &node.hostname);
+    let mut volume = Volume { notice: String::new(), failure: String::new(), ..volume };
+    volume.stale.retain(|copy| copy.expires_at.is_none());
+    if !volume.kind.is_managed() {
+        let volume = Volume { origin: VolumeOrigin::Stored, ..volume };
+        return Ok(vec![volume.placed_on(node.id, copies, now).change(true)]);
+    }
+    let is_offered = |(on, copy): &&(NodeId, VolumeCopy)| {
+        let is_named = generation.is_none_or(|generation| generation == copy.generation);
+        *on == node.id && is_named && matches!(copy.location, CopyLocation::Active | CopyLocation::Stale)
+    };
+    let offered: Vec<&VolumeCopy> = copies.iter().filter(is_offered).map(|(_, copy)| copy).collect();
+    let is_current = |copy: &VolumeCopy| {
+        volume.single_home() == Some(node.id)
+            && copy.generation == volume.generation
+            && copy.location == CopyLocation::Active
+    };
+    let copy = match offered[..] {
+        [] => {
+            return Err(Refused::NotFound(format!(
+                "{host} has no such copy of volume {name}; `rswarm volume ls --cluster` lists the copies"
+            )));
+        }
+        [only] if is_current(only) => return Ok(Vec::new()),
+        [only] => only,
+        _ => {
+            return Err(Refused::FailedPrecondition(format!(
+                "{host} has several copies of volume {name}; choose one with --generation: {}",
+                list(offered.iter().map(|copy| copy.generation))
+            )));
+        }
+    };
+    volume.stale.retain(|stale| (stale.node, stale.generation) != (node.id, copy.generation));
+    // A node before level 7 has one copy, and never confirms it.
+    let is_old = level::of(&node.description) < level::VOLUME_OBJECTS;
+    let origin = if is_old { VolumeOrigin::Existing } else { VolumeOrigin::Copy };
+    let volume = Volume { origin, source_generation: copy.generation, ..volume };
+    Ok(vec![volume.placed_on(node.id, copies, now).change(true)])
+}
+
+fn remove_stale(state: &State, listed: &Listed, mut volume: Volume) -> Result<Vec<Change>, Refused> {
+    let name = &listed.name;
+    if matches!(volume.state, VolumeState::Undecided | VolumeState::Conflicted | VolumeState::Lost) {
+        return Err(Refused::FailedPrecondition(volume.absence(state)));
+    }
+    let stale: Vec<_> = listed.copies.iter().filter(|(node, copy)| listed.is_stale(*node, copy)).collect();
+    let is_old =
+        |node: &NodeId| state.node(*node).filter(|it| level::of(&it.description) < level::VOLUME_OBJECTS);
+    if let Some(node) = stale.iter().find_map(|(node, _)| is_old(node)) {
+        let host = &node.hostname;
+        return Err(Refused::FailedPrecondition(format!(
+            "{host} runs an older rswarm; run `rswarm volume rm {name}` there"
+        )));
+    }
+    volume.stale = stale.into_iter().map(|copy| decided(copy, true)).collect();
+    Ok(vec![volume.change(false)])
+}
+
+fn decided((node, copy): &(NodeId, VolumeCopy), discard: bool) -> StaleCopy {
+    StaleCopy { node: *node, generation: copy.generation, expires_at: None, discard }
+}
+
+/// Checks that the volume's users can do with one current copy.
+fn check_single(state: &State, index: &Index, volume: &Volume) -> Result<(), Refused> {
+    let name = &volume.name;
+    let spread = index.users(name).find(|(_, used)| used.per_node).map(|(unit, _)| &unit.service.spec.name);
+    let why = spread.map(|service| format!("{service} uses a copy on each of its nodes"));
+    match why
+        .or_else(|| contradiction(state, &index.group(state, name).0))
+        .filter(|_| volume.scope != VolumeScope::Single)
+    {
+        Some(why) => Err(Refused::FailedPrecondition(format!(
+            "{} has no single current copy: {why}",
+            volume.describe()
+        ))),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,111 @@
+//! The part of a node's assignment that concerns volumes.
+
+use crate::ids::{NodeId, PayloadId};
+use crate::model::{Service, Task, Volume, VolumeKind, VolumeOrigin, VolumeScope, VolumeState};
+use crate::state::State;
+use crate::volume_copies::{AssignedMove, AssignedVolume, MoveImage, VolumeRole};
+use crate::volume_use::{self, Index};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The facts that a node needs to give a task its data.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TaskStorage {
+    /// The volumes of which the task must have the current copy, even if it only reads.
+    pub current: BTreeSet<String>,
+    /// The sources of bind mounts that are created if they are missing.
+    pub create_paths: BTreeSet<String>,
+    /// The first half of the names of the slot's anonymous volumes; empty if they are removed with the task.
+    pub anonymous_prefix: String,
+}
+
+impl TaskStorage {
+    pub(super) fn of(state: &State, task: &Task) -> Self {
+        let mut storage = Self::default();
+        let Some(service) = state.service(task.service).filter(|_| task.is_live()) else { return storage };
+        storage.anonymous_prefix = volume_use::anonymous_prefix(service, task.slot).unwrap_or_default();
+        let compose = service.declaration.as_ref().and_then(|declaration| declaration.compose.as_ref());
+        for used in volume_use::of_task(state, task).into_iter().filter(volume_use::Use::needs_current) {
+            let is_new = state.volume(&used.name).is_some_and(|volume| {
+                // A directory that disappears later may be a disk that is not mounted.
+                volume.scope != VolumeScope::Shared && volume.origin != VolumeOrigin::Stored
+            });
+            if used.kind.is_managed() {
+                storage.current.insert(used.name);
+            } else if is_new
+                && used.kind == VolumeKind::HostPath
+                && compose.is_some_and(|it| it.create_paths.contains(&used.source))
+            {
+                storage.create_paths.insert(used.source);
+            }
+        }
+        storage
+    }
+}
+
+/// The volumes that a node has, receives, or is asked to mount. `credential` finds those for an image.
+pub(super) fn of(
+    state: &State,
+    node: NodeId,
+    credential: impl Fn(&str) -> Option<PayloadId>,
+) -> BTreeMap<String, AssignedVolume> {
+    if state.volume_map().is_empty() {
+        return BTreeMap::new();
+    }
+    let of_tasks =
+        state.tasks_on(node).filter(|task| task.is_live()).flat_map(|task| volume_use::of_task(state, task));
+    let known: BTreeSet<String> =
+        state.copies_on(node).map(|copy| copy.name).chain(of_tasks.map(|it| it.name)).collect();
+    let is_target =
+        |volume: &Volume| volume.transfer.as_ref().is_some_and(|transfer| transfer.target == node);
+    let concerns = |volume: &&Arc<Volume>| {
+        volume.kind.is_managed()
+            && (volume.home == Some(node) || is_target(volume) || known.contains(&volume.name))
+    };
+    let assigned = |volume: &Arc<Volume>| {
+        let is_settled = volume.origin == VolumeOrigin::Stored;
+        let role = match (volume.scope, volume.state) {
+            (VolumeScope::Single, VolumeState::Placed) if volume.home == Some(node) => VolumeRole::Home,
+            (VolumeScope::Single, VolumeState::Placed) if is_settled => VolumeRole::Away,
+            (VolumeScope::Single, _) => VolumeRole::Unknown,
+            _ => VolumeRole::Independent,
+        };
+        let here = || volume.stale.iter().filter(|copy| copy.node == node);
+        let transfer = volume.transfer.as_ref().filter(|_| role == VolumeRole::Home || is_target(volume));
+        let transfer = transfer.and_then(|transfer| {
+            let peer = state.node(if is_target(volume) { volume.home? } else { transfer.target })?;
+            Some(AssignedMove {
+                generation: transfer.generation,
+                peer: peer.id,
+                peer_addr: peer.addr.clone(),
+                finalizing: transfer.finalizing,
+                base: here()
+                    .filter(|copy| copy.expires_at.is_some())
+                    .map(|copy| copy.generation)
+                    .max()
+                    .unwrap_or(0),
+                images: if is_target(volume) { images(state, volume, &credential) } else { Vec::new() },
+            })
+        });
+        let Volume { name, generation, origin, source_generation, aborted, .. } = Volume::clone(volume);
+        let discard = here().filter(|copy| copy.discard).map(|copy| copy.generation).collect();
+        (
+            name.clone(),
+            AssignedVolume { name, role, generation, origin, source_generation, aborted, discard, transfer },
+        )
+    };
+    state.cluster_volumes().filter(concerns).map(assigned).collect()
+}
+
+fn images(state: &State, volume: &Volume, credential: impl Fn(&str) -> Option<PayloadId>) -> Vec<MoveImage> {
+    let index = Index::new(state);
+    let members = index.users(&volume.name).filter(|(unit, used)| used.member && unit.is_active());
+    let services: Vec<&Arc<Service>> = members.map(|(unit, _)| &unit.service).collect();
+    let images =
+        services.iter().flat_map(|service| &service.spec.task.containers).map(|container| MoveImage {
+            image: container.image.clone(),
+            digest: container.image_digest.clone(),
+            credential: credential(&container.image),
+        });
+    images.collect::<BTreeSet<_>>().into_iter().collect()
+}

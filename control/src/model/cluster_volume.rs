@@ -1,0 +1,270 @@
+//! Volumes as objects of the cluster: which node has the current copy, and which copies the nodes report.
+
+use crate::ids::NodeId;
+use crate::time::Timestamp;
+use std::time::Duration;
+
+declare! {
+    /// Data that exists on one node and that services write to. It outlives those services.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct Volume [level 7] [wire ClusterVolume] {
+        /// The volume's name with its placeholders expanded, or `OWNER:PATH` for a host path.
+        pub name: String,
+        /// The index of the log entry that last changed the volume.
+        pub version: u64,
+        /// The kind of storage.
+        pub kind: VolumeKind,
+        /// Whether there is one current copy. Never [`VolumeScope::Auto`].
+        pub scope: VolumeScope,
+        /// Whether the volume has a home, and why not.
+        pub state: VolumeState,
+        /// The node with the current copy. With another scope than `single`, the node that tasks prefer.
+        pub home: Option<NodeId>,
+        /// Identifies the current copy. Derived from the time, so that a restored cluster does not reuse one.
+        pub generation: u64,
+        /// Where the home gets the current copy from.
+        pub origin: VolumeOrigin,
+        /// The generation of the copy that [`VolumeOrigin::Copy`] refers to.
+        pub source_generation: u64,
+        /// Tasks that were assigned before this log index use another copy, and are replaced.
+        pub restart_before: u64,
+        /// When the home last changed.
+        pub placed_at: Timestamp [wire placed_at_ms],
+        /// The hostname of the last home, while the volume has none.
+        pub former_home: String,
+        /// Whether several slots wait for the volume to get a home.
+        pub has_group: bool,
+        /// The move in progress.
+        pub transfer: Option<VolumeMove>,
+        /// The generation of the last move that was aborted. Only this lets the home unseal its copy.
+        pub aborted: u64,
+        /// Why the last move failed; empty if it did not.
+        pub failure: String,
+        /// When the last move failed.
+        pub failed_at: Timestamp [wire failed_at_ms],
+        /// Stale copies whose fate is decided.
+        pub stale: Vec<StaleCopy>,
+        /// Describes data that was abandoned, until a user dismisses it.
+        pub notice: String,
+    }
+}
+
+impl Volume {
+    /// A volume about which nothing is decided yet.
+    pub fn new(name: &str, kind: VolumeKind) -> Self {
+        Self {
+            name: name.to_owned(),
+            version: 0,
+            kind,
+            scope: VolumeScope::Node,
+            state: VolumeState::Unplaced,
+            home: None,
+            generation: 0,
+            origin: VolumeOrigin::Existing,
+            source_generation: 0,
+            restart_before: 0,
+            placed_at: Timestamp::default(),
+            former_home: String::new(),
+            has_group: false,
+            transfer: None,
+            aborted: 0,
+            failure: String::new(),
+            failed_at: Timestamp::default(),
+            stale: Vec::new(),
+            notice: String::new(),
+        }
+    }
+
+    /// The node with the only current copy.
+    pub fn single_home(&self) -> Option<NodeId> {
+        self.home.filter(|_| self.scope == VolumeScope::Single)
+    }
+
+    /// Whether a move has stopped the volume's tasks.
+    pub fn is_finalizing(&self) -> bool {
+        self.transfer.as_ref().is_some_and(|transfer| transfer.finalizing)
+    }
+
+    /// The home, and the target of a move.
+    pub fn ends(&self) -> impl Iterator<Item = NodeId> {
+        self.home.into_iter().chain(self.transfer.as_ref().map(|transfer| transfer.target))
+    }
+
+    /// `volume data`, or `host path /srv/data`.
+    pub fn describe(&self) -> String {
+        match self.name.split_once(':').filter(|_| self.kind == VolumeKind::HostPath) {
+            Some((_, path)) => format!("host path {path}"),
+            None => format!("volume {}", self.name),
+        }
+    }
+}
+
+declare! {
+    /// The kind of storage that holds a volume's data.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub enum VolumeKind [level 7] [wire VolumeKind] {
+        /// A named volume in the node's volume store.
+        Named = "named",
+        /// An anonymous volume of one slot of a Compose project.
+        Anonymous = "anonymous",
+        /// A named volume on a disk or in a directory of the node.
+        Device = "device",
+        /// A writable bind mount.
+        HostPath = "host-path",
+    }
+}
+
+impl VolumeKind {
+    /// Whether rswarm owns the files, so that copies have generations and can be moved.
+    pub fn is_managed(self) -> bool {
+        matches!(self, Self::Named | Self::Anonymous)
+    }
+}
+
+declare! {
+    /// The nodes on which a mount has the same data.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub enum VolumeScope [level 7] {
+        /// Not declared: it follows from the services that use the mount.
+        #[default]
+        Auto = "auto" [level 0],
+        /// One node has the current copy.
+        Single = "single",
+        /// Each node has data of its own.
+        Node = "node",
+        /// Several nodes mount the same storage at this path.
+        Shared = "shared",
+    }
+}
+
+declare! {
+    /// Whether a volume has a home, and why not.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub enum VolumeState [level 7] [wire VolumeState] {
+        /// The next task chooses the home.
+        Unplaced = "unplaced",
+        /// The home is known.
+        Placed = "placed",
+        /// Several copies exist, and nothing shows yet which is current.
+        Undecided = "undecided",
+        /// The copies contradict the cluster's record, so only a user can choose one.
+        Conflicted = "conflicted",
+        /// The home has left the cluster.
+        Lost = "lost",
+    }
+}
+
+declare! {
+    /// Where a volume's home gets the current copy from. A copy that is in the way becomes stale.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub enum VolumeOrigin [level 7] [wire VolumeOrigin] {
+        /// The copy that the node has, or else an empty one.
+        Existing,
+        /// A copy that has never had a generation, or else an empty one.
+        Unstamped,
+        /// An empty one.
+        Empty,
+        /// The node's copy of an earlier generation, or the one that a move has brought.
+        Copy,
+        /// The home has confirmed that it has the copy, so it is never created again.
+        Stored,
+    }
+}
+
+declare! {
+    /// A move of a volume. The volumes of a placement group move together, and share the generation.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct VolumeMove [level 7] [wire VolumeMove] {
+        /// The next home.
+        pub target: NodeId,
+        /// The generation of the next copy.
+        pub generation: u64,
+        /// Whether the tasks are stopped for the last round of copying.
+        pub finalizing: bool,
+        /// The move is aborted if the last round is expected to take longer; zero for no limit.
+        pub downtime_max: Duration [wire downtime_max_ns],
+    }
+}
+
+declare! {
+    /// A copy that is not current, and what happens to it.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct StaleCopy [level 7] [wire StaleCopy] {
+        /// The node that has the copy.
+        pub node: NodeId,
+        /// The copy's generation.
+        pub generation: u64,
+        /// When the copy is deleted, if a move has left it.
+        pub expires_at: Option<Timestamp> [wire expires_at_ms],
+        /// Whether the node is to delete it now.
+        pub discard: bool,
+    }
+}
+
+declare! {
+    /// The copies that a node has reported.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct VolumeReport [level 7] [wire store::VolumeReport] {
+        /// The node.
+        pub node: NodeId,
+        /// Its copies, by name.
+        pub copies: Vec<VolumeCopy>,
+    }
+}
+
+declare! {
+    /// One copy of a volume on a node.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct VolumeCopy [level 7] [wire VolumeCopy] {
+        /// The volume's name.
+        pub name: String,
+        /// Where the node keeps the copy.
+        pub location: CopyLocation,
+        /// The copy's generation; 0 if it has never had one.
+        pub generation: u64,
+        /// Whether a copy without a generation has no files and no container.
+        pub empty: bool,
+        /// Whether the files are on a device, in a directory or on a server that the volume's options name.
+        pub has_options: bool,
+        /// The generation of the move for which the copy was closed to containers; 0 if it is open.
+        pub sealed_for: u64,
+        /// The progress of an incoming copy.
+        pub stage: MoveStage,
+        /// How long the round took after which an incoming copy had caught up.
+        pub last_round: Duration [wire last_round_ns],
+        /// Why an incoming copy has failed.
+        pub error: String,
+    }
+}
+
+declare! {
+    /// Where a node keeps a copy.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum CopyLocation [level 7] [wire CopyLocation, or default] {
+        /// Under the volume's name, where containers mount it.
+        #[default]
+        Active,
+        /// Set aside.
+        Stale,
+        /// A move is writing it.
+        Incoming,
+        /// Nowhere: a user has removed it, and the managers have yet to take note.
+        Removed,
+    }
+}
+
+declare! {
+    /// The progress of an incoming copy.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum MoveStage [level 7] [wire MoveStage, or default] {
+        /// The first rounds are running.
+        #[default]
+        Copying,
+        /// Further rounds would not shorten the last one.
+        CaughtUp,
+        /// The source is sealed, and the copy equals it and is on disk.
+        Complete,
+        /// The node has given up.
+        Failed,
+    }
+}

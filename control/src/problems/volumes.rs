@@ -1,0 +1,106 @@
+//! Problems of volumes: data that was abandoned or left behind, and moves that have failed.
+
+use super::{Kind, Problem, Severity, Subject};
+use crate::level;
+use crate::model::{Mount, Service, VolumeScope, VolumeState};
+use crate::state::State;
+use crate::volume_use::{is_standalone, list, runs_on_one_node};
+use crate::volumes::{Listed, inventory};
+use std::collections::BTreeSet;
+
+const LIST: &str = "rswarm volume ls --cluster";
+
+pub(super) fn problems(state: &State) -> Vec<Problem> {
+    if state.level() < level::VOLUME_OBJECTS {
+        return Vec::new();
+    }
+    let of_volumes = inventory(state).into_iter().flat_map(|listed| of_volume(state, &listed));
+    of_volumes.chain(state.services().filter_map(|service| unpinned(state, service))).collect()
+}
+
+fn of_volume(state: &State, listed: &Listed) -> Vec<Problem> {
+    let Some(volume) = &listed.volume else { return Vec::new() };
+    let (what, name) = (volume.describe(), &volume.name);
+    let host = |node| state.node(node).map(|node| node.hostname.as_str());
+    let mut found = Vec::new();
+    let mut add = |severity, since, words| {
+        found.push(Problem {
+            severity,
+            kind: Kind::Volume,
+            subject: Subject::Cluster,
+            since,
+            words,
+            command: LIST.into(),
+        });
+    };
+    if !volume.notice.is_empty() {
+        let words = format!("{what} {}; `rswarm volume dismiss {name}` accepts that", volume.notice);
+        add(Severity::Degraded, None, words);
+    }
+    if !volume.failure.is_empty() {
+        let words =
+            format!("{what} was not moved: {}; `rswarm volume dismiss {name}` clears this", volume.failure);
+        add(Severity::Warning, Some(volume.failed_at), words);
+    }
+    let forgotten = listed.copies.iter().filter(|(node, copy)| listed.is_forgotten(*node, copy));
+    let forgotten: BTreeSet<&str> = forgotten.filter_map(|(node, _)| host(*node)).collect();
+    if matches!(volume.state, VolumeState::Undecided | VolumeState::Conflicted) && !listed.services.is_empty()
+    {
+        add(Severity::Degraded, None, volume.absence(state));
+    } else if !forgotten.is_empty() && volume.state != VolumeState::Conflicted {
+        let words = format!(
+            "{what} has a stale copy on {}; `rswarm volume rm --stale-copies {name}` deletes it, and `rswarm volume dismiss \
+             {name}` keeps it",
+            list(forgotten)
+        );
+        add(Severity::Warning, None, words);
+    }
+    let users = || listed.services.iter().filter_map(|name| state.service_named(name));
+    let is_intended = |service: &Service| {
+        let placement = &service.spec.task.placement;
+        !runs_on_one_node(service)
+            || !placement.constraints.is_empty()
+            || service.spec.task.mounts().any(|mount| mount.scope() == VolumeScope::Node)
+    };
+    let tasks = users()
+        .flat_map(|service| state.tasks_of(service.id))
+        .filter(|task| task.is_live() && task.is_wanted());
+    let nodes: BTreeSet<&str> = tasks.filter_map(|task| host(task.node?)).collect();
+    let is_plain = volume.kind.is_managed() && listed.copies.iter().all(|(_, copy)| !copy.has_options);
+    if volume.scope == VolumeScope::Node
+        && is_plain
+        && nodes.len() > 1
+        && !users().any(|service| is_intended(service))
+    {
+        let words = format!(
+            "{} see different files in {what}, on {}; `rswarm volume adopt {name} --node NODE` restarts them on one \
+             copy, and `scope=node` on the mount keeps them apart",
+            list(&listed.services),
+            list(nodes)
+        );
+        add(Severity::Warning, None, words);
+    }
+    found
+}
+
+/// A service from before level 7 that may fail over to a node without the files of its host path.
+fn unpinned(state: &State, service: &Service) -> Option<Problem> {
+    let spec = &service.spec;
+    let is_exempt = spec.mode.is_global() || is_standalone(service) || spec.task.on_node_loss.is_some();
+    if service.pins_host_paths || is_exempt || spec.task.volumes().next().is_some() {
+        return None;
+    }
+    let allows =
+        |node: &&std::sync::Arc<crate::model::Node>| crate::scheduler::may_hold(&spec.task.placement, node);
+    let is_local = |path: &&str| state.nodes().filter(allows).any(|node| !node.shares(path));
+    let undeclared = spec.task.mounts().filter(|mount| mount.scope() == VolumeScope::Auto);
+    let path = undeclared.filter_map(Mount::data_path).find(is_local)?;
+    state.nodes().filter(allows).nth(1)?;
+    let words = format!(
+        "may restart on a node without the files in {path}; add `scope=node` to the mount to keep it on its node, or \
+         `scope=shared` if all nodes share that path"
+    );
+    let (subject, command) =
+        (Subject::Service(spec.name.clone(), service.id), format!("rswarm service inspect {}", spec.name));
+    Some(Problem { severity: Severity::Warning, kind: Kind::Volume, subject, since: None, words, command })
+}

@@ -1,0 +1,94 @@
+//! Places the slots that share a volume on one node.
+
+use super::filter;
+use super::node_capacity::{NodeCapacity, all_host_ports, host_ports};
+use crate::ids::NodeId;
+use crate::model::{Node, Task, VolumeKind, VolumeState};
+use crate::plan::PlanBuilder;
+use crate::state::State;
+use crate::volume_use::{self, Index, Unit, list};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Why a node cannot run all of these slots, including those that have no task yet.
+pub(crate) fn obstacle(state: &State, units: &[&Unit], node: &Arc<Node>) -> Option<String> {
+    let host = &node.hostname;
+    if !node.accepts_tasks() {
+        return Some(format!("{host} takes no tasks"));
+    }
+    let ports = all_host_ports(state);
+    let is_member =
+        |task: &Task| units.iter().any(|unit| (unit.service.id, unit.slot) == (task.service, task.slot));
+    let mut capacity = NodeCapacity::empty(node);
+    for task in state.tasks_on(node.id).filter(|task| task.is_live() && !is_member(task)) {
+        capacity.add(task, state.clock(), &ports);
+    }
+    units.iter().find_map(|unit| {
+        let (spec, ports) = (&unit.service.spec.task, host_ports(Some(&unit.service)));
+        let refusal = filter::closed(&capacity, spec, false);
+        let refusal = refusal.or_else(|| filter::full(&capacity, spec, capacity.of(unit.service.id), &ports));
+        let refusal = refusal.map(|refusal| filter::refused(&refusal, 1).replace("1 node", host));
+        if refusal.is_none() {
+            let claims = capacity.claims(spec);
+            capacity.occupy(spec, &ports, &claims);
+            capacity.count(unit.service.id);
+        }
+        Some(format!("{} cannot run there: {}", unit.service.spec.name, refusal?))
+    })
+}
+
+/// The nodes that may become the home of a task's volumes, none of which has one yet, and why the others may not.
+/// `None` if the task can choose by itself.
+pub(super) fn first_homes(state: &State, task: &Task) -> Option<(BTreeSet<NodeId>, String)> {
+    let volumes = volume_use::required(state, task);
+    let first = volumes.first()?;
+    let preferred = preferred(state, task, volumes.iter().any(|volume| volume.kind == VolumeKind::HostPath));
+    if preferred.is_none() && !volumes.iter().any(|volume| volume.has_group) {
+        return None;
+    }
+    let index = Index::new(state);
+    let (units, names) = index.group(state, &first.name);
+    let services = list(units.iter().map(|unit| &unit.service.spec.name).collect::<BTreeSet<_>>());
+    let placed =
+        names.iter().filter_map(|name| Some((state.volume(name)?, state.node(state.volume(name)?.home?)?)));
+    if let Some((volume, home)) =
+        placed.into_iter().find(|(_, home)| units.iter().all(|unit| unit.allows(home)))
+    {
+        return Some((
+            [home.id].into(),
+            format!("{services} share {}, which is on {}", volume.describe(), home.hostname),
+        ));
+    }
+    let fits = |node: &&Arc<Node>| obstacle(state, &units, node).is_none();
+    let nodes: BTreeSet<NodeId> = match preferred.filter(fits) {
+        Some(node) => [node.id].into(),
+        None if units.len() < 2 => return None,
+        None => state.nodes().filter(fits).map(|node| node.id).collect(),
+    };
+    Some((nodes, format!("{services} share {} and must fit on one node", first.describe())))
+}
+
+/// The node on which a host path most likely is: that of the slot's last task, or else the one that deployed it.
+fn preferred<'a>(state: &'a State, task: &Task, has_host_path: bool) -> Option<&'a Arc<Node>> {
+    let service = state.service(task.service).filter(|_| has_host_path)?;
+    let earlier =
+        || state.tasks_of(task.service).filter(|other| other.slot == task.slot && other.node.is_some());
+    match earlier().max_by_key(|other| other.meta.number) {
+        Some(last) => state.home(last).filter(|_| volume_use::has_run(last)),
+        None => state.node(service.declaration.as_ref()?.compose.as_ref()?.node?),
+    }
+}
+
+/// Makes a task's node the home of those of its volumes that have none.
+pub(super) fn claim(builder: &mut PlanBuilder, task: &Task, node: NodeId) {
+    let state = builder.state();
+    let unplaced =
+        volume_use::required(state, task).into_iter().filter(|it| it.state == VolumeState::Unplaced);
+    let placed = unplaced.map(|volume| {
+        let copies = Index::copies_of(state, &volume.name);
+        volume.as_ref().clone().placed_on(node, &copies, builder.now).change(false)
+    });
+    for change in placed.collect::<Vec<_>>() {
+        builder.propose(change);
+    }
+}

@@ -1,0 +1,50 @@
+//! Changes to volumes and their copies.
+
+use super::Turn;
+use crate::model::{Volume, VolumeReport};
+use crate::state::{Stale, stale};
+use std::sync::Arc;
+
+impl Turn {
+    pub(super) fn set_volume(
+        &mut self,
+        name: &str,
+        version: u64,
+        volume: Option<&Volume>,
+        restart: bool,
+    ) -> Result<(), Stale> {
+        let known = self.state.volume(name).map_or(0, |known| known.version);
+        // An earlier change of this proposal may have set the version, which its author could only guess.
+        if known != version && known != self.index {
+            return stale(format!("volume {name} has changed"));
+        }
+        let Some(volume) = volume else {
+            self.state.cluster_volumes.remove(name);
+            return Ok(());
+        };
+        let recorded = self.state.volume(name).map_or(0, |known| known.restart_before);
+        let restart_before = if restart { self.index } else { recorded };
+        let volume = Volume { name: name.to_owned(), version: self.index, restart_before, ..volume.clone() };
+        self.state.cluster_volumes.insert(name.to_owned(), Arc::new(volume));
+        Ok(())
+    }
+
+    pub(super) fn note_volume_copies(&mut self, report: &VolumeReport) {
+        if report.copies.is_empty() || self.state.node(report.node).is_none() {
+            self.state.volume_reports.remove(&report.node);
+        } else {
+            self.state.volume_reports.insert(report.node, Arc::new(report.clone()));
+        }
+    }
+
+    /// Forgets the moves of an older state without aborting them: they may have completed since, so their sources
+    /// must stay sealed.
+    pub(super) fn forget_moves(&mut self) {
+        let moving: Vec<_> =
+            self.state.cluster_volumes().filter(|it| it.transfer.is_some()).cloned().collect();
+        for volume in moving {
+            let volume = Volume { transfer: None, version: self.index, ..Volume::clone(&volume) };
+            self.state.cluster_volumes.insert(volume.name.clone(), Arc::new(volume));
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Volumes and their copies, in the state.
+
+use super::State;
+use crate::ids::NodeId;
+use crate::model::{CopyLocation, Volume, VolumeCopy, VolumeReport};
+use imbl::OrdMap;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+impl State {
+    /// The nodes that have named volumes with local files, by id, with the volumes' names.
+    pub fn volumes(&self) -> impl Iterator<Item = (NodeId, &BTreeSet<String>)> {
+        self.volumes.iter().map(|(node, names)| (*node, names.as_ref()))
+    }
+
+    /// The named volumes of one node.
+    pub fn volumes_on(&self, node: NodeId) -> Option<&BTreeSet<String>> {
+        self.volumes.get(&node).map(AsRef::as_ref)
+    }
+
+    /// The record of one volume.
+    pub fn volume(&self, name: &str) -> Option<&Arc<Volume>> {
+        self.cluster_volumes.get(name)
+    }
+
+    /// The volumes whose names start with `prefix`.
+    pub(crate) fn volumes_named_like<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a Arc<Volume>> {
+        let from = self.cluster_volumes.range(prefix.to_owned()..).map(|(_, volume)| volume);
+        from.take_while(move |volume| volume.name.starts_with(prefix))
+    }
+
+    /// The copies that a node has reported with their generations, sorted by name.
+    pub fn reported_copies(&self, node: NodeId) -> &[VolumeCopy] {
+        self.volume_reports.get(&node).map_or(&[], |report| &report.copies)
+    }
+
+    /// All copies on a node. A node before level 7 reports only names.
+    pub fn copies_on(&self, node: NodeId) -> impl Iterator<Item = VolumeCopy> {
+        let reported = self.reported_copies(node);
+        let is_unreported = move |name: &&String| {
+            let from = reported.partition_point(|copy| copy.name < **name);
+            let mut same = reported[from..].iter().take_while(|copy| copy.name == **name);
+            !same.any(|copy| copy.location == CopyLocation::Active)
+        };
+        let names = self.volumes_on(node).into_iter().flatten().filter(is_unreported);
+        let named = names.map(|name| VolumeCopy { name: name.clone(), ..VolumeCopy::default() });
+        reported.iter().cloned().chain(named)
+    }
+
+    /// All volumes as a persistent map, which can be compared cheaply with that of another state.
+    pub(crate) fn volume_map(&self) -> &OrdMap<String, Arc<Volume>> {
+        &self.cluster_volumes
+    }
+
+    /// All reports as a persistent map, which can be compared cheaply with that of another state.
+    pub(crate) fn volume_report_map(&self) -> &OrdMap<NodeId, Arc<VolumeReport>> {
+        &self.volume_reports
+    }
+}

@@ -1,0 +1,227 @@
+//! A node's instructions about volumes, and the steps that it takes with its copies as a result.
+//!
+//! A node mounts a copy only if it has the generation that the managers name. It never deletes a copy that is in the
+//! way, but sets it aside.
+
+use crate::ids::{NodeId, PayloadId};
+use crate::model::{CopyLocation, VolumeCopy, VolumeOrigin};
+
+/// A volume, as far as one node needs to know it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AssignedVolume {
+    /// The volume's name.
+    pub name: String,
+    /// The node's relation to the current copy.
+    pub role: VolumeRole,
+    /// The generation of the current copy.
+    pub generation: u64,
+    /// Where the home gets the current copy from.
+    pub origin: VolumeOrigin,
+    /// See [`Volume::source_generation`](crate::model::Volume::source_generation).
+    pub source_generation: u64,
+    /// See [`Volume::aborted`](crate::model::Volume::aborted).
+    pub aborted: u64,
+    /// The generations of the copies that the node deletes.
+    pub discard: Vec<u64>,
+    /// The move in which the node is the source, if it is the home, or else the target.
+    pub transfer: Option<AssignedMove>,
+}
+
+/// A node's relation to the current copy of a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum VolumeRole {
+    /// The node has the current copy.
+    Home,
+    /// Another node has it, so older copies here are stale.
+    Away,
+    /// No node is known to have it, so copies here stay as they are.
+    Unknown,
+    /// Each node has its own copy.
+    Independent,
+}
+
+/// One end of a move.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AssignedMove {
+    /// The generation of the next copy.
+    pub generation: u64,
+    /// The node at the other end.
+    pub peer: NodeId,
+    /// Its address.
+    pub peer_addr: String,
+    /// Whether the tasks are stopped for the last round.
+    pub finalizing: bool,
+    /// The generation of a stale copy on the target that the move may overwrite, so that less is sent; or 0.
+    pub base: u64,
+    /// The images that the target pulls before any task stops.
+    pub images: Vec<MoveImage>,
+}
+
+/// An image that a moved task needs.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct MoveImage {
+    /// The image as the user wrote it.
+    pub image: String,
+    /// Its digest, if it is resolved.
+    pub digest: Option<String>,
+    /// The credentials for its registry.
+    pub credential: Option<PayloadId>,
+}
+
+/// A change to the copies of one volume on a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CopyStep {
+    /// Give the active copy this generation, and unseal it.
+    Stamp(u64),
+    /// Close the active copy to containers, for the move with this generation.
+    Seal(u64),
+    /// Set the active copy aside.
+    Displace,
+    /// Make the copy with this location and generation the active one.
+    Promote(CopyLocation, u64),
+    /// Delete the copy with this location and generation.
+    Delete(CopyLocation, u64),
+}
+
+impl CopyStep {
+    /// Whether the step must wait until no container has the active copy.
+    pub fn needs_idle(self) -> bool {
+        matches!(self, Self::Seal(_) | Self::Displace | Self::Delete(CopyLocation::Active, _))
+    }
+}
+
+/// Whether a container may mount a volume.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Access {
+    /// It may. If the node has no active copy, it creates one with this generation.
+    Granted(u64),
+    /// Not before the node or the managers have taken another step.
+    Wait,
+    /// It may not, for this reason.
+    Denied(String),
+}
+
+/// The next step for a node with these `copies` of one volume.
+pub fn next_step(assigned: Option<&AssignedVolume>, copies: &[VolumeCopy]) -> Option<CopyStep> {
+    let is_finished = |copy: &&VolumeCopy| match (copy.location, assigned) {
+        (CopyLocation::Removed, _) => assigned.is_none_or(|volume| !awaits_removal(volume, copy)),
+        (CopyLocation::Incoming, Some(volume)) => {
+            // A later generation belongs to a move that a restored cluster has never heard of.
+            let is_pending = volume.role == VolumeRole::Home
+                && volume.origin == VolumeOrigin::Copy
+                && volume.source_generation == copy.generation;
+            let is_moving = volume.transfer.as_ref().is_some_and(|it| it.generation == copy.generation);
+            !is_pending && !is_moving && copy.generation <= volume.generation.max(volume.aborted)
+        }
+        (CopyLocation::Stale, Some(volume)) => volume.discard.contains(&copy.generation),
+        (CopyLocation::Active, Some(volume)) => {
+            volume.role == VolumeRole::Away && volume.discard.contains(&copy.generation)
+        }
+        (_, None) => false,
+    };
+    let cleanup =
+        || copies.iter().find(is_finished).map(|copy| CopyStep::Delete(copy.location, copy.generation));
+    assigned.and_then(|volume| step_of_active(volume, copies)).or_else(cleanup)
+}
+
+/// Whether a container may mount the volume `name`. One that does not need the current copy only reads.
+pub fn access(
+    name: &str,
+    assigned: Option<&AssignedVolume>,
+    copies: &[VolumeCopy],
+    needs_current: bool,
+) -> Access {
+    let active = active(copies);
+    let recovery = || {
+        format!(
+            "`rswarm volume ls --cluster` shows its copies, `rswarm volume adopt {name} --node NODE` chooses one, and \
+             `rswarm volume reset {name}` starts empty"
+        )
+    };
+    let denied = |why: &str| Access::Denied(format!("volume {name} {why}; {}", recovery()));
+    let is_busy = |volume: &AssignedVolume| {
+        step_of_active(volume, copies).is_some()
+            || copies.iter().any(|copy| awaits_removal(volume, copy))
+            || volume.role == VolumeRole::Home && volume.transfer.as_ref().is_some_and(|it| it.finalizing)
+    };
+    match (assigned.map(|volume| (volume, volume.role)), active) {
+        (_, Some(copy)) if copy.has_options => Access::Granted(0),
+        (Some((_, VolumeRole::Away | VolumeRole::Unknown)), _) if needs_current => {
+            denied("does not have its current copy on this node")
+        }
+        (Some((volume, _)), _) if is_busy(volume) => Access::Wait,
+        (Some((_, VolumeRole::Unknown)), Some(copy)) if copy.sealed_for != 0 => Access::Wait,
+        (_, Some(copy)) if copy.sealed_for != 0 => {
+            denied("was being moved from this node, so this copy may be stale")
+        }
+        (Some((volume, VolumeRole::Home)), Some(copy)) if copy.generation != volume.generation => {
+            denied("has a copy on this node that is not the current one")
+        }
+        (Some((volume, VolumeRole::Home)), None) => match volume.origin {
+            VolumeOrigin::Existing if copies.iter().any(|copy| copy.location == CopyLocation::Stale) => {
+                denied("has only stale copies on this node")
+            }
+            VolumeOrigin::Existing | VolumeOrigin::Unstamped | VolumeOrigin::Empty => {
+                Access::Granted(volume.generation)
+            }
+            VolumeOrigin::Copy | VolumeOrigin::Stored => {
+                denied("is missing on this node, which had its data")
+            }
+        },
+        _ => Access::Granted(0),
+    }
+}
+
+/// The copy that containers mount.
+pub fn active(copies: &[VolumeCopy]) -> Option<&VolumeCopy> {
+    copies.iter().find(|copy| copy.location == CopyLocation::Active)
+}
+
+/// Whether a user has removed the current copy, and the managers do not know yet.
+fn awaits_removal(volume: &AssignedVolume, copy: &VolumeCopy) -> bool {
+    copy.location == CopyLocation::Removed
+        && volume.role == VolumeRole::Home
+        && copy.generation == volume.generation
+}
+
+fn step_of_active(volume: &AssignedVolume, copies: &[VolumeCopy]) -> Option<CopyStep> {
+    let is_source = |copy: &&VolumeCopy| {
+        volume.origin == VolumeOrigin::Copy
+            && copy.generation == volume.source_generation
+            && matches!(copy.location, CopyLocation::Stale | CopyLocation::Incoming)
+    };
+    let source = copies.iter().find(is_source).filter(|_| volume.role == VolumeRole::Home);
+    let Some(copy) = active(copies) else {
+        return source.map(|copy| CopyStep::Promote(copy.location, copy.generation));
+    };
+    let is_moved = volume.role == VolumeRole::Away || copy.generation != volume.generation;
+    let is_aborted = copy.sealed_for != 0 && copy.sealed_for <= volume.aborted;
+    match volume.role {
+        _ if copy.has_options => None,
+        VolumeRole::Away => (1..volume.generation).contains(&copy.generation).then_some(CopyStep::Displace),
+        VolumeRole::Home | VolumeRole::Independent if is_aborted && !is_moved => {
+            Some(CopyStep::Stamp(copy.generation))
+        }
+        VolumeRole::Unknown | VolumeRole::Independent => None,
+        VolumeRole::Home if copy.generation == volume.generation => {
+            let finalizing =
+                volume.transfer.as_ref().filter(|transfer| transfer.finalizing && copy.sealed_for == 0);
+            finalizing.map(|transfer| CopyStep::Seal(transfer.generation))
+        }
+        VolumeRole::Home => match volume.origin {
+            VolumeOrigin::Existing
+                if copy.generation > volume.generation || copy.sealed_for > volume.aborted =>
+            {
+                None
+            }
+            VolumeOrigin::Existing => Some(CopyStep::Stamp(volume.generation)),
+            VolumeOrigin::Unstamped if copy.generation == 0 => Some(CopyStep::Stamp(volume.generation)),
+            VolumeOrigin::Unstamped | VolumeOrigin::Empty => Some(CopyStep::Displace),
+            VolumeOrigin::Copy if copy.generation == volume.source_generation => {
+                Some(CopyStep::Stamp(volume.generation))
+            }
+            VolumeOrigin::Copy => source.map(|_| CopyStep::Displace),
+            VolumeOrigin::Stored => None,
+        },
+    }
+}

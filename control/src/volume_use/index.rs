@@ -1,0 +1,258 @@
+//! The users of each volume, and the placement groups that follow: slots that share a volume run on one node.
+
+use super::{Use, anonymous, anonymous_prefix, is_standalone, of_slot, of_task};
+use crate::ids::NodeId;
+use crate::model::{
+    Affinity, AffinityRule, Desired, Mount, Node, NodeStatus, OnNodeLoss, PortMode, Service, Slot, Task,
+    VolumeCopy, VolumeScope, matching,
+};
+use crate::state::State;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The most slots that are assumed for a service that has no tasks yet.
+const SLOTS_MAX: u32 = 100;
+/// The most names in one message.
+const NAMES_MAX: usize = 5;
+
+/// The copies of one volume, with their nodes.
+pub(crate) type Copies = [(NodeId, VolumeCopy)];
+
+/// A slot that uses volumes.
+pub(crate) struct Unit {
+    pub(crate) service: Arc<Service>,
+    pub(crate) slot: Slot,
+    /// The slot's tasks, oldest first.
+    pub(crate) tasks: Vec<Arc<Task>>,
+    /// The uses of the service's current spec.
+    pub(crate) uses: Vec<Use>,
+}
+
+impl Unit {
+    /// Whether the slot has or will have a task. That of a service with no replicas, or of a container that has
+    /// exited, has no say in where its volumes are.
+    pub(crate) fn is_active(&self) -> bool {
+        match is_standalone(&self.service) && !self.tasks.is_empty() {
+            true => self.tasks.iter().any(|task| task.is_live() && task.is_wanted()),
+            false => self.service.spec.mode.replicas() != Some(0),
+        }
+    }
+
+    /// Whether the service's constraints permit the node.
+    pub(crate) fn allows(&self, node: &Node) -> bool {
+        self.service
+            .spec
+            .task
+            .placement
+            .constraints
+            .iter()
+            .all(|constraint| matching::holds(constraint, node))
+    }
+
+    /// Whether the slot has a task that waits for a node.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.tasks.iter().any(|task| task.node.is_none() && task.is_live() && task.is_wanted())
+    }
+
+    /// Whether the service would rather start without its data than wait for it.
+    pub(crate) fn fails_over(&self) -> bool {
+        self.service.spec.task.on_node_loss.is_some_and(|policy| policy != OnNodeLoss::Wait)
+    }
+
+    /// The slot's tasks that have a node and use the volume.
+    pub(crate) fn tasks_with<'a>(
+        &'a self,
+        state: &'a State,
+        name: &'a str,
+    ) -> impl Iterator<Item = &'a Arc<Task>> {
+        let uses = move |task: &Task| {
+            task.spec_version == self.service.spec_version
+                || of_task(state, task).iter().any(|it| it.name == name)
+        };
+        self.tasks.iter().filter(move |task| task.node.is_some() && uses(task))
+    }
+}
+
+/// The users and the copies of all volumes.
+#[derive(Default)]
+pub(crate) struct Index {
+    pub(crate) units: Vec<Unit>,
+    /// For each volume, the positions of its units and of their uses.
+    users: BTreeMap<String, Vec<(usize, usize)>>,
+    copies: BTreeMap<String, Vec<(NodeId, VolumeCopy)>>,
+}
+
+impl Index {
+    pub(crate) fn new(state: &State) -> Self {
+        let mut index = Self::default();
+        let reporting = state.volumes().map(|(node, _)| node).chain(state.volume_reports().map(|it| it.node));
+        for node in reporting.collect::<BTreeSet<_>>().into_iter().filter(|node| is_present(state, *node)) {
+            for copy in state.copies_on(node) {
+                index.copies.entry(copy.name.clone()).or_default().push((node, copy));
+            }
+        }
+        for service in state.services() {
+            index.add(state, service);
+        }
+        index
+    }
+
+    /// The copies of one volume, for callers that need nothing else.
+    pub(crate) fn copies_of(state: &State, name: &str) -> Vec<(NodeId, VolumeCopy)> {
+        let reports = state.volume_reports().filter(|report| is_present(state, report.node));
+        let copies = reports.flat_map(|report| {
+            let from = report.copies.partition_point(|copy| copy.name.as_str() < name);
+            let same = report.copies[from..].iter().take_while(|copy| copy.name == name);
+            same.map(|copy| (report.node, copy.clone()))
+        });
+        copies.collect()
+    }
+
+    /// The names of the volumes that some slot uses.
+    pub(crate) fn used(&self) -> impl Iterator<Item = &String> {
+        self.users.keys()
+    }
+
+    /// The names of the volumes of which some node has a copy.
+    pub(crate) fn copied(&self) -> impl Iterator<Item = &String> {
+        self.copies.keys()
+    }
+
+    pub(crate) fn users(&self, name: &str) -> impl Iterator<Item = (&Unit, &Use)> + Clone + use<'_> {
+        let users = self.users.get(name).into_iter().flatten();
+        users.map(|(unit, used)| (&self.units[*unit], &self.units[*unit].uses[*used]))
+    }
+
+    /// The names of the services that use a volume.
+    pub(crate) fn services(&self, name: &str) -> BTreeSet<&str> {
+        self.users(name).map(|(unit, _)| unit.service.spec.name.as_str()).collect()
+    }
+
+    pub(crate) fn copies(&self, name: &str) -> &Copies {
+        self.copies.get(name).map_or(&[], Vec::as_slice)
+    }
+
+    /// The placement group of a volume: its active members, their other volumes that have one current copy, the
+    /// members of those, and so on.
+    pub(crate) fn group(&self, state: &State, name: &str) -> (Vec<&Unit>, BTreeSet<String>) {
+        self.group_by(name, |used| state.volume(&used.name).is_some_and(|it| it.scope == VolumeScope::Single))
+    }
+
+    /// As [`Self::group`], through the uses for which `links` holds.
+    pub(crate) fn group_by(
+        &self,
+        name: &str,
+        links: impl Fn(&Use) -> bool,
+    ) -> (Vec<&Unit>, BTreeSet<String>) {
+        let (mut units, mut names) = (BTreeSet::new(), BTreeSet::from([name.to_owned()]));
+        let mut open = vec![name];
+        while let Some(name) = open.pop() {
+            for (position, used) in self.users.get(name).into_iter().flatten() {
+                let unit = &self.units[*position];
+                if unit.uses[*used].member && unit.is_active() && units.insert(*position) {
+                    let linked = unit.uses.iter().filter(|used| used.member && links(used));
+                    open.extend(
+                        linked.filter(|used| names.insert(used.name.clone())).map(|used| used.name.as_str()),
+                    );
+                }
+            }
+        }
+        (units.into_iter().map(|position| &self.units[position]).collect(), names)
+    }
+
+    fn add(&mut self, state: &State, service: &Arc<Service>) {
+        let may_have_data =
+            |mount: &Mount| mount.local_volume().is_some() || matches!(mount, Mount::Bind { .. });
+        let has_anonymous = anonymous_prefix(service, Slot::Replica(0)).is_some_and(|prefix| {
+            let of_service = &prefix[..prefix.len() - 8];
+            self.copied_like(of_service).next().is_some()
+                || state.volumes_named_like(of_service).next().is_some()
+        });
+        if !has_anonymous && !service.spec.task.mounts().any(may_have_data) {
+            return;
+        }
+        let mut slots: BTreeMap<Slot, Vec<Arc<Task>>> = BTreeMap::new();
+        for task in state.tasks_of(service.id).filter(|task| task.desired != Desired::Remove) {
+            slots.entry(task.slot).or_default().push(task.clone());
+        }
+        if slots.is_empty() {
+            let count = service.spec.mode.replicas().filter(|_| !service.spec.mode.is_job()).unwrap_or(1);
+            slots.extend((1..=count.clamp(1, SLOTS_MAX)).map(|number| (Slot::Replica(number), Vec::new())));
+        }
+        for (slot, mut tasks) in slots {
+            tasks.sort_by_key(|task| task.meta.number);
+            let mut uses = of_slot(state, service, &service.spec.task, slot);
+            if let Some(prefix) = anonymous_prefix(service, slot) {
+                let new = self.copied_like(&prefix).filter(|name| state.volume(name).is_none());
+                uses.extend(new.filter_map(|name| anonymous(name, slot)));
+            }
+            for (position, used) in uses.iter().enumerate() {
+                self.users.entry(used.name.clone()).or_default().push((self.units.len(), position));
+            }
+            self.units.push(Unit { service: service.clone(), slot, tasks, uses });
+        }
+    }
+
+    fn copied_like<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a String> {
+        let from = self.copies.range(prefix.to_owned()..).map(|(name, _)| name);
+        from.take_while(move |name| name.starts_with(prefix))
+    }
+}
+
+/// Why these slots can never run on one node, although each can run somewhere.
+pub(crate) fn contradiction(state: &State, units: &[&Unit]) -> Option<String> {
+    let services: BTreeMap<&str, &Unit> =
+        units.iter().map(|unit| (unit.service.spec.name.as_str(), *unit)).collect();
+    if services.len() < 2 {
+        return None;
+    }
+    let nodes = || state.nodes().filter(|node| node.status != NodeStatus::Left);
+    let mut constrained = services.clone();
+    constrained.retain(|_, unit| {
+        !unit.service.spec.task.placement.constraints.is_empty() && nodes().any(|node| unit.allows(node))
+    });
+    if !nodes().any(|node| constrained.values().all(|unit| unit.allows(node))) {
+        return Some(format!("no node meets the constraints of {}", list(constrained.keys())));
+    }
+    let mut ports = BTreeMap::new();
+    for (name, unit) in &services {
+        let rules = &unit.service.spec.task.placement.affinities;
+        let is_excluded =
+            |other: &&&str| *other != name && rules.iter().any(|rule| rule.is_exclusion_of(other));
+        if let Some(other) = services.keys().find(is_excluded) {
+            return Some(format!("{name} must not run beside {other}"));
+        }
+        for port in unit.service.endpoint.ports.iter().filter(|port| port.mode == PortMode::Host) {
+            if let Some(other) =
+                ports.insert((port.published, port.protocol), name).filter(|other| *other != name)
+            {
+                return Some(format!("{other} and {name} both publish host port {}", port.published));
+            }
+        }
+    }
+    None
+}
+
+/// `a, b and c`, with a count in place of too many names.
+pub(crate) fn list<T: ToString>(names: impl IntoIterator<Item = T>) -> String {
+    let mut names: Vec<String> = names.into_iter().map(|name| name.to_string()).collect();
+    if names.len() > NAMES_MAX {
+        let more = names.split_off(NAMES_MAX - 1).len();
+        names.push(format!("{more} more"));
+    }
+    match names.pop() {
+        Some(last) if !names.is_empty() => format!("{} and {last}", names.join(", ")),
+        last => last.unwrap_or_default(),
+    }
+}
+
+fn is_present(state: &State, node: NodeId) -> bool {
+    state.node(node).is_some_and(|node| node.status != NodeStatus::Left)
+}
+
+impl Affinity {
+    /// Whether the rule forbids running beside the tasks of this service.
+    pub(crate) fn is_exclusion_of(&self, service: &str) -> bool {
+        self.rule == AffinityRule::Apart && self.weight.is_none() && self.service == service
+    }
+}

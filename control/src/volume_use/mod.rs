@@ -1,0 +1,284 @@
+//! Finds the volumes and host paths that tasks use, under the names that they have in the cluster.
+
+mod index;
+
+pub(crate) use index::{Copies, Index, Unit, contradiction, list};
+
+use crate::ids::NodeId;
+use crate::level;
+use crate::model::{
+    Mode, Mount, Node, Observed, OnNodeLoss, PortMode, STACK_LABEL, Service, Slot, Step, Task, TaskSpec,
+    Volume, VolumeKind, VolumeScope, VolumeState,
+};
+use crate::state::{Change, State};
+use crate::template::Placeholders;
+use crate::time::Timestamp;
+use std::sync::Arc;
+
+/// The use of one volume or host path by one slot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Use {
+    /// The name of the [`Volume`].
+    pub(crate) name: String,
+    /// The source as the mount has it; empty for an anonymous volume.
+    pub(crate) source: String,
+    pub(crate) kind: VolumeKind,
+    pub(crate) writes: bool,
+    /// Whether the slot belongs to the volume's placement group, and so runs on its home.
+    pub(crate) member: bool,
+    /// Whether the slot needs every node to have its own copy.
+    pub(crate) per_node: bool,
+}
+
+impl Use {
+    /// Whether the slot must have the current copy, as long as there is only one.
+    pub(crate) fn needs_current(&self) -> bool {
+        self.member || self.writes
+    }
+}
+
+/// The uses of a slot whose task has this spec. Names that depend on the node or on the task's id are left out,
+/// because no other task can find them.
+pub(crate) fn of_slot(state: &State, service: &Service, spec: &TaskSpec, slot: Slot) -> Vec<Use> {
+    if state.level() < level::VOLUME_OBJECTS {
+        return Vec::new();
+    }
+    let placeholders = Placeholders::of_slot(service, slot);
+    let mut uses: Vec<Use> = Vec::new();
+    for mount in spec.mounts() {
+        let found = match mount {
+            Mount::Volume { .. } => named(service, mount, &placeholders),
+            // A reader follows the files that another service of its stack writes.
+            Mount::Bind { source, read_only: true, .. } => {
+                host_path(service, mount, source, slot, &placeholders)
+                    .filter(|used| runs_on_one_node(service) && state.volume(&used.name).is_some())
+                    .map(|used| Use { writes: false, ..used })
+            }
+            Mount::Bind { .. } => {
+                mount.data_path().and_then(|it| host_path(service, mount, it, slot, &placeholders))
+            }
+            Mount::Tmpfs { .. } => None,
+        };
+        let Some(found) = found else { continue };
+        match uses.iter_mut().find(|known| known.name == found.name) {
+            Some(known) if found.writes && !known.writes => *known = found,
+            Some(_) => {}
+            None => uses.push(found),
+        }
+    }
+    if let Some(prefix) = anonymous_prefix(service, slot) {
+        uses.extend(state.volumes_named_like(&prefix).filter_map(|volume| anonymous(&volume.name, slot)));
+    }
+    uses
+}
+
+/// The uses of a task. Those of a removed service are unknown.
+pub(crate) fn of_task(state: &State, task: &Task) -> Vec<Use> {
+    state
+        .service(task.service)
+        .map_or_else(Vec::new, |service| of_slot(state, service, &task.spec, task.slot))
+}
+
+/// The volumes of which a task must have the one current copy.
+pub(crate) fn required<'a>(state: &'a State, task: &Task) -> Vec<&'a Arc<Volume>> {
+    let needed = of_task(state, task).into_iter().filter(Use::needs_current);
+    let volumes = needed.filter_map(|used| state.volume(&used.name));
+    volumes.filter(|volume| volume.scope == VolumeScope::Single).collect()
+}
+
+/// The first half of the names of a slot's anonymous volumes, if they pass from one task to the next. The node
+/// derives the second half from the mount's target.
+pub(crate) fn anonymous_prefix(service: &Service, slot: Slot) -> Option<String> {
+    let generation = service.declaration.as_ref()?.compose.as_ref()?.anonymous_generation;
+    let slot = match slot {
+        Slot::Replica(number) => number,
+        Slot::Node(_) => 0,
+    };
+    Some(format!("{:016x}{generation:08x}{slot:08x}", service.id.0))
+}
+
+/// Whether a task's slot has anonymous volumes that its next task takes over.
+pub(crate) fn has_anonymous(state: &State, task: &Task) -> bool {
+    let prefix = state.service(task.service).and_then(|service| anonymous_prefix(service, task.slot));
+    prefix.is_some_and(|prefix| match task.slot {
+        Slot::Replica(_) => state.volumes_named_like(&prefix).next().is_some(),
+        Slot::Node(node) => state.reported_copies(node).iter().any(|copy| copy.name.starts_with(&prefix)),
+    })
+}
+
+/// Whether a task's slot waits for its node when that is lost, because it has data there.
+pub(crate) fn is_pinned(state: &State, task: &Task) -> bool {
+    let is_local = |used: &Use| state.volume(&used.name).is_none_or(|it| it.scope != VolumeScope::Shared);
+    task.spec.volumes().next().is_some() || of_task(state, task).iter().any(is_local)
+}
+
+/// Whether a task got its node before one of its volumes was given another copy.
+pub(crate) fn is_outdated(state: &State, task: &Task) -> bool {
+    let assigned = task.history.iter().find(|step| step.to == Step::Observed(Observed::Assigned));
+    let Some(assigned) = assigned else { return false };
+    let restarts = |used: &Use| state.volume(&used.name).is_some_and(|it| assigned.index < it.restart_before);
+    of_task(state, task).iter().any(restarts)
+}
+
+/// Whether a task's process has started, so that it may have written something.
+pub(crate) fn has_run(task: &Task) -> bool {
+    let status = &task.status;
+    status.running_at.is_some()
+        || status.pid.is_some()
+        || status.exit_code.is_some() && status.error.is_empty()
+}
+
+impl State {
+    /// The treatment of a task's slot when its node is lost, by the service's current spec.
+    pub(crate) fn node_loss(&self, task: &Task) -> OnNodeLoss {
+        let spec = self.service(task.service).map_or(&task.spec, |service| &service.spec.task);
+        match spec.on_node_loss {
+            None if !self.volume_map().is_empty() && is_pinned(self, task) => OnNodeLoss::Wait,
+            _ => spec.node_loss(),
+        }
+    }
+}
+
+impl Node {
+    /// Whether the node has the same files at this path as other nodes.
+    pub(crate) fn shares(&self, path: &str) -> bool {
+        self.description.shared_paths.iter().any(|shared| std::path::Path::new(path).starts_with(shared))
+    }
+}
+
+impl Volume {
+    /// The change that stores this value. With `restart`, the tasks that have a node are replaced.
+    pub(crate) fn change(self, restart: bool) -> Change {
+        Change::SetVolume {
+            name: self.name.clone(),
+            version: self.version,
+            volume: Some(Box::new(self)),
+            restart,
+        }
+    }
+
+    /// The change that removes the record.
+    pub(crate) fn removal(&self) -> Change {
+        Change::SetVolume { name: self.name.clone(), version: self.version, volume: None, restart: false }
+    }
+
+    /// Why the volume has no home, and what a user can do about it.
+    pub(crate) fn absence(&self, state: &State) -> String {
+        let (what, name, former) = (self.describe(), &self.name, &self.former_home);
+        let has_copy = |node: &&Arc<Node>| state.copies_on(node.id).any(|copy| copy.name == *name);
+        let holders = || list(state.nodes().filter(has_copy).map(|node| &node.hostname));
+        match self.state {
+            VolumeState::Undecided | VolumeState::Conflicted => format!(
+                "it is unknown which copy of {what} is current, of those on {}: compare them with `rswarm volume ls \
+                 --cluster`, and choose one with `rswarm volume adopt {name} --node NODE`",
+                holders()
+            ),
+            VolumeState::Lost => format!(
+                "{what} was on {former}, which has left the cluster: join that machine again, or start empty with \
+                 `rswarm volume reset {name}`"
+            ),
+            VolumeState::Unplaced | VolumeState::Placed => format!("{what} has no data yet"),
+        }
+    }
+
+    /// A generation above all that the volume and its copies have had.
+    pub(crate) fn next_generation(&self, copies: &Copies, now: Timestamp) -> u64 {
+        let reported = copies.iter().flat_map(|(_, copy)| [copy.generation, copy.sealed_for]);
+        reported.chain([self.generation, self.aborted]).max().unwrap_or(0).saturating_add(1).max(now.0)
+    }
+
+    /// The volume with a new generation on `home`.
+    pub(crate) fn placed_on(self, home: NodeId, copies: &Copies, now: Timestamp) -> Self {
+        Self { generation: self.next_generation(copies, now), ..self.returned_to(home, now) }
+    }
+
+    /// The volume with its present generation on `home`.
+    pub(crate) fn returned_to(self, home: NodeId, now: Timestamp) -> Self {
+        let (scope, state, former_home) = (VolumeScope::Single, VolumeState::Placed, String::new());
+        Self { scope, state, home: Some(home), placed_at: now, former_home, has_group: false, ..self }
+    }
+}
+
+fn named(service: &Service, mount: &Mount, placeholders: &Placeholders<'_>) -> Option<Use> {
+    let Mount::Volume { source, read_only, spec, scope, .. } = mount else { return None };
+    let is_of_slot = source.contains(".Task.Slot");
+    let is_global = service.spec.mode.is_global();
+    if source.is_empty() || spec.is_anywhere() || is_unpredictable(source) || is_of_slot && is_global {
+        return None;
+    }
+    let is_declared = *scope == VolumeScope::Node;
+    let member = !is_declared && (is_of_slot || runs_on_one_node(service));
+    Some(Use {
+        name: placeholders.fill(source),
+        source: source.clone(),
+        kind: if spec.options.is_empty() { VolumeKind::Named } else { VolumeKind::Device },
+        writes: !read_only,
+        member,
+        per_node: is_declared || !member && !read_only,
+    })
+}
+
+fn host_path(
+    service: &Service,
+    mount: &Mount,
+    source: &str,
+    slot: Slot,
+    placeholders: &Placeholders<'_>,
+) -> Option<Use> {
+    let pins = match mount.scope() {
+        VolumeScope::Auto => service.pins_host_paths,
+        scope => scope != VolumeScope::Shared,
+    };
+    let fails_over = service.spec.task.on_node_loss.is_some_and(|policy| policy != OnNodeLoss::Wait);
+    if !pins
+        || fails_over
+        || is_unpredictable(source)
+        || service.spec.mode.is_global()
+        || is_standalone(service)
+    {
+        return None;
+    }
+    let stack = service.declaration.as_ref().map(|declaration| &declaration.owner);
+    let owner = stack.or_else(|| service.spec.labels.get(STACK_LABEL)).unwrap_or(&service.spec.name);
+    let path = placeholders.fill(source);
+    let path = if path == "/" { &path } else { path.trim_end_matches('/') };
+    // A slot keeps its name when the service is scaled.
+    let is_own = slot != Slot::Replica(1) && !service.spec.mode.is_job() && !shares_between_replicas(service);
+    let name =
+        if is_own { format!("{}.{slot}:{path}", service.spec.name) } else { format!("{owner}:{path}") };
+    let (source, kind) = (source.to_owned(), VolumeKind::HostPath);
+    Some(Use { name, source, kind, writes: true, member: true, per_node: false })
+}
+
+fn anonymous(name: &str, slot: Slot) -> Option<Use> {
+    let (name, source, kind) = (name.to_owned(), String::new(), VolumeKind::Anonymous);
+    slot.node().is_none().then_some(Use { name, source, kind, writes: true, member: true, per_node: false })
+}
+
+fn is_unpredictable(source: &str) -> bool {
+    source.contains("{{") && [".Node.", ".Task.ID", ".Task.Name"].iter().any(|word| source.contains(word))
+}
+
+/// Whether all tasks of a service can follow one copy of a volume.
+pub(crate) fn runs_on_one_node(service: &Service) -> bool {
+    match service.spec.mode {
+        Mode::Replicated { replicas } => replicas <= 1 || shares_between_replicas(service),
+        Mode::ReplicatedJob { .. } => true,
+        Mode::Global | Mode::GlobalJob { .. } => false,
+    }
+}
+
+/// Whether all replicas see the same files, as under Compose. That does not hold if the spec keeps them apart.
+fn shares_between_replicas(service: &Service) -> bool {
+    let is_compose = service.declaration.as_ref().is_some_and(|declaration| declaration.compose.is_some());
+    let placement = &service.spec.task.placement;
+    is_compose
+        && placement.max_per_node == 0
+        && !placement.affinities.iter().any(|rule| rule.is_exclusion_of(&service.spec.name))
+        && !service.endpoint.ports.iter().any(|port| port.mode == PortMode::Host)
+}
+
+/// Whether the service is a container of `rswarm run`.
+pub(crate) fn is_standalone(service: &Service) -> bool {
+    service.spec.task.containers.iter().any(|container| container.profile.standalone)
+}

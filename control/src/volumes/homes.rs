@@ -1,0 +1,404 @@
+//! Decides which node has the current copy of one volume. When in doubt, it decides on none, and tasks wait.
+
+use super::moves;
+use crate::ids::NodeId;
+use crate::level;
+use crate::model::{
+    CopyLocation, Node, NodeStatus, Task, Volume, VolumeCopy, VolumeKind, VolumeOrigin, VolumeScope,
+    VolumeState,
+};
+use crate::plan::PlanBuilder;
+use crate::state::State;
+use crate::time::Timestamp;
+use crate::volume_use::{Copies, Index, Unit, contradiction, has_run, is_standalone};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The most transitions that one volume can need at once.
+const TRANSITIONS_MAX: usize = 6;
+
+/// The known facts about one volume.
+struct Facts<'a> {
+    state: &'a State,
+    index: &'a Index,
+    name: &'a str,
+    copies: &'a Copies,
+    now: Timestamp,
+}
+
+/// The next value of a volume, and whether its tasks restart.
+type Transition = (Volume, bool);
+
+pub(super) fn reconcile(builder: &mut PlanBuilder, index: &Index, name: &str) {
+    let state = builder.state();
+    let facts = Facts { state, index, name, copies: index.copies(name), now: builder.now };
+    let before = state.volume(name).cloned();
+    let written =
+        || index.users(name).find(|(_, used)| used.member && used.writes).map(|(_, used)| used.kind);
+    let Some(mut volume) = before.as_deref().cloned().or_else(|| Some(Volume::new(name, written()?))) else {
+        return;
+    };
+    volume.kind = written().unwrap_or(volume.kind);
+    let mut restart = false;
+    for _ in 0..TRANSITIONS_MAX {
+        let Some((next, restarts)) = facts.next(&volume).filter(|(next, _)| *next != volume) else { break };
+        (volume, restart) = (next, restart || restarts);
+    }
+    volume.has_group = volume.state == VolumeState::Unplaced && facts.members().nth(1).is_some();
+    let due = facts.expire(&mut volume);
+    let change = match before {
+        Some(before) if facts.is_unneeded(&volume) => Some(before.removal()),
+        Some(before) if *before == volume => None,
+        _ => Some(volume.change(restart)),
+    };
+    due.into_iter().for_each(|due| builder.wake_at(due));
+    change.into_iter().for_each(|change| builder.propose(change));
+}
+
+impl Volume {
+    /// The volume without a home, so that its next task starts with an empty copy.
+    pub(crate) fn abandoned(self, state: &State) -> Self {
+        let former_home = self.home.and_then(|home| state.node(home)).map(|node| node.hostname.clone());
+        let former_home = former_home.unwrap_or_else(|| self.former_home.clone());
+        let (state, origin, failure) = (VolumeState::Unplaced, VolumeOrigin::Empty, String::new());
+        // The copy that a move has left may be the best that there is now.
+        let mut stale = self.stale.clone();
+        stale.retain(|copy| copy.expires_at.is_none());
+        Self { state, origin, home: None, former_home, failure, stale, ..moves::aborted(self) }
+    }
+
+    /// The volume without a home, so that its tasks wait until its disk is back.
+    pub(crate) fn lost(self, state: &State) -> Self {
+        Self { state: VolumeState::Lost, origin: self.origin, ..self.abandoned(state) }
+    }
+}
+
+impl Facts<'_> {
+    fn next(&self, volume: &Volume) -> Option<Transition> {
+        let volume = volume.clone();
+        match (volume.scope, volume.state) {
+            (VolumeScope::Shared, _) if self.state.nodes().any(|node| self.is_shared_on(node)) => None,
+            (VolumeScope::Shared | VolumeScope::Auto, _) => {
+                Some((Volume { scope: VolumeScope::Node, ..volume }, false))
+            }
+            (VolumeScope::Node, _) => Some((self.per_node(volume), false)),
+            (VolumeScope::Single, _) if self.becomes_per_node(&volume) => {
+                let state = if volume.home.is_some() { VolumeState::Placed } else { VolumeState::Unplaced };
+                Some((Volume { scope: VolumeScope::Node, state, ..volume }, false))
+            }
+            (VolumeScope::Single, VolumeState::Placed) => self.placed(volume),
+            (VolumeScope::Single, VolumeState::Conflicted) => self.copies.iter().all(is_removed).then(|| {
+                let (state, origin) = (VolumeState::Unplaced, VolumeOrigin::Unstamped);
+                let notice = "starts empty, because none of its copies is left".to_owned();
+                (Volume { state, origin, notice, ..volume }, false)
+            }),
+            (VolumeScope::Single, state) => match self.returned(&volume) {
+                Some(node) => Some((Volume { notice: String::new(), ..self.rehomed(volume, node) }, false)),
+                None if state == VolumeState::Lost || volume.origin == VolumeOrigin::Empty => None,
+                None => Some((self.by_copies(volume), false)),
+            },
+        }
+    }
+
+    /// Gives a volume with a copy on each node one current copy, once nothing speaks against it.
+    fn per_node(&self, mut volume: Volume) -> Volume {
+        let writers = self.writers();
+        let tasks = || writers.iter().flat_map(|unit| unit.tasks_with(self.state, self.name));
+        let is_writing =
+            |task: &&Arc<Task>| task.is_live() && (task.is_wanted() || !self.state.is_lost(task));
+        let running: BTreeSet<NodeId> = tasks().filter(is_writing).filter_map(|task| task.node).collect();
+        let only = running.first().copied().filter(|_| running.len() == 1);
+        let is_service = writers.iter().all(|unit| !is_standalone(&unit.service));
+        volume.home =
+            only.filter(|_| is_service).or(volume.home).filter(|home| self.present(*home).is_some());
+        volume.state = if volume.home.is_some() { VolumeState::Placed } else { VolumeState::Unplaced };
+        let is_written = writers.iter().any(|unit| unit.is_active());
+        if !is_written || running.len() > 1 || self.needs_per_node(&volume) || self.is_split(&volume) {
+            return volume;
+        }
+        let allows =
+            |id: &NodeId| self.present(*id).is_some_and(|node| writers.iter().all(|unit| unit.allows(node)));
+        let has_data = |node: &NodeId| self.active_on(*node).is_some() || !self.reports(&volume, *node);
+        let ran = tasks()
+            .filter(|task| has_run(task))
+            .max_by_key(|task| task.meta.number)
+            .and_then(|task| task.node);
+        let ran = ran.filter(|node| self.present(*node).is_some()).filter(has_data);
+        let preferred = volume.home.filter(allows).filter(has_data);
+        let home =
+            only.filter(|_| is_service).or(preferred.filter(|_| !is_service)).or(only).or(ran).or(preferred);
+        let (scope, origin) = (VolumeScope::Single, VolumeOrigin::Existing);
+        let volume = Volume { scope, origin, state: VolumeState::Unplaced, home: None, ..volume };
+        match home {
+            Some(home) => volume.placed_on(home, self.copies, self.now),
+            None => volume,
+        }
+    }
+
+    fn becomes_per_node(&self, volume: &Volume) -> bool {
+        let is_settled = match volume.state {
+            VolumeState::Placed => matches!(volume.origin, VolumeOrigin::Stored | VolumeOrigin::Existing),
+            VolumeState::Unplaced | VolumeState::Undecided => true,
+            VolumeState::Conflicted | VolumeState::Lost => false,
+        };
+        // A new service may reuse a name on another node. A stack or an update that would do so is rejected.
+        let is_new = |unit: &Unit| {
+            let is_checked = unit.service.declaration.is_some() || unit.service.revision > 1;
+            (!is_checked || volume.kind == VolumeKind::HostPath)
+                && unit.tasks.iter().all(|task| task.node.is_none())
+        };
+        is_settled
+            && volume.transfer.is_none()
+            && (self.needs_per_node(volume) || self.members().any(is_new) && self.is_split(volume))
+    }
+
+    fn needs_per_node(&self, volume: &Volume) -> bool {
+        // A volume that was created by hand with options is whatever each node's options say.
+        let has_options = volume.kind == VolumeKind::Named && self.active().any(|(_, copy)| copy.has_options);
+        has_options || self.index.users(self.name).any(|(_, used)| used.per_node)
+    }
+
+    /// Whether the members cannot run on one node. A container of `rswarm run` never moves a service's volume.
+    fn is_split(&self, volume: &Volume) -> bool {
+        let home = volume.home.and_then(|home| self.state.node(home));
+        let is_away =
+            |unit: &Unit| is_standalone(&unit.service) && home.is_some_and(|home| !unit.allows(home));
+        self.members().any(is_away)
+            && self.index.users(self.name).any(|(unit, _)| !is_standalone(&unit.service))
+            || contradiction(self.state, &self.index.group(self.state, self.name).0).is_some()
+    }
+
+    fn placed(&self, volume: Volume) -> Option<Transition> {
+        let Some(home) = volume.home.and_then(|home| self.present(home)) else {
+            return Some((volume.lost(self.state), false));
+        };
+        if volume.kind == VolumeKind::HostPath && self.is_shared_on(home) {
+            return Some((Volume { scope: VolumeScope::Shared, ..volume }, false));
+        }
+        if let Some(node) = self.returned(&volume).filter(|_| home.status == NodeStatus::Down) {
+            return Some((self.rehomed(moves::aborted(volume), node), true));
+        }
+        let at_home = self.active_on(home.id);
+        if self.is_contradicted(&volume, at_home) {
+            return Some((
+                Volume {
+                    state: VolumeState::Conflicted,
+                    origin: volume.origin,
+                    ..volume.abandoned(self.state)
+                },
+                false,
+            ));
+        }
+        let is_current =
+            |(node, copy): &&(NodeId, VolumeCopy)| *node == home.id && copy.generation == volume.generation;
+        if self.copies.iter().filter(is_current).any(is_removed) {
+            return Some((self.released(volume, home.id), false));
+        }
+        if self.fails_over(&volume, home) {
+            let had_data = at_home.is_some() || volume.origin == VolumeOrigin::Stored;
+            let notice = match volume.kind == VolumeKind::Named && had_data {
+                true => format!("started empty, because its services do not wait for {}", home.hostname),
+                false => volume.notice.clone(),
+            };
+            return Some((Volume { notice, ..volume.abandoned(self.state) }, true));
+        }
+        if volume.origin == VolumeOrigin::Stored {
+            return None;
+        }
+        let tasks = || self.tasks().filter(|task| task.node == Some(home.id));
+        let is_confirmed = match volume.kind.is_managed() {
+            true => at_home.is_some_and(|copy| copy.generation == volume.generation),
+            false => tasks().any(|task| has_run(task)),
+        };
+        if is_confirmed {
+            return Some((Volume { origin: VolumeOrigin::Stored, source_generation: 0, ..volume }, false));
+        }
+        // Nothing was written, so the next attempt may use any node.
+        let is_unused = volume.origin != VolumeOrigin::Copy && volume.transfer.is_none() && at_home.is_none();
+        let is_unused = is_unused && !tasks().any(|task| task.is_live() || has_run(task));
+        is_unused.then_some((Volume { state: VolumeState::Unplaced, home: None, ..volume }, false))
+    }
+
+    /// Whether the nodes know of a later move or copy than the state does, as after a restore from a backup.
+    fn is_contradicted(&self, volume: &Volume, at_home: Option<&VolumeCopy>) -> bool {
+        let moving = volume.transfer.as_ref().map_or(0, |transfer| transfer.generation);
+        let is_sealed = |copy: &VolumeCopy| copy.sealed_for > volume.aborted && copy.sealed_for != moving;
+        let is_replaced = !matches!(volume.origin, VolumeOrigin::Stored | VolumeOrigin::Existing);
+        volume.kind.is_managed()
+            && (at_home.is_some_and(is_sealed) && !is_replaced
+                || self.active().any(|(_, copy)| copy.generation > volume.generation))
+    }
+
+    /// The volume after a user has removed its current copy.
+    fn released(&self, volume: Volume, home: NodeId) -> Volume {
+        let volume = Volume { origin: VolumeOrigin::Unstamped, ..volume.abandoned(self.state) };
+        let is_rival =
+            |(node, copy): &(NodeId, VolumeCopy)| *node != home && copy.generation == 0 && !copy.empty;
+        if self.tasks().any(|task| task.is_live() && task.node == Some(home))
+            || self.active_on(home).is_some()
+        {
+            volume.placed_on(home, self.copies, self.now)
+        } else if self.active().any(is_rival) {
+            Volume { state: VolumeState::Conflicted, ..volume }
+        } else {
+            volume
+        }
+    }
+
+    /// Whether all writers would rather start empty than wait for the home, and it is their only way to start.
+    fn fails_over(&self, volume: &Volume, home: &Node) -> bool {
+        let writers = self.writers();
+        let may_write =
+            |unit: &&Unit| unit.tasks_with(self.state, self.name).any(|task| self.state.may_run(task));
+        let is_barred = match home.status {
+            NodeStatus::Down => !writers.iter().any(may_write),
+            _ => moves::must_leave(&writers, home) && moves::obstacle(self.state, volume).is_some(),
+        };
+        is_barred
+            && writers.iter().any(|unit| unit.is_waiting())
+            && writers.iter().all(|unit| unit.fails_over())
+            && self.index.group(self.state, self.name).0.iter().all(|unit| {
+                // The group runs on one node, so a single member that waits for its data holds all others.
+                unit.fails_over()
+                    || !unit.uses.iter().any(|used| used.member && used.writes)
+                    || is_standalone(&unit.service)
+            })
+    }
+
+    /// Chooses the home from the copies alone. Their ages never decide.
+    fn by_copies(&self, volume: Volume) -> Volume {
+        let is_eligible =
+            |copy: &VolumeCopy| volume.origin != VolumeOrigin::Unstamped || copy.generation == 0;
+        let eligible: Vec<_> =
+            self.active().filter(|(_, copy)| is_eligible(copy) && copy.sealed_for == 0).collect();
+        let allows =
+            |id: &NodeId| self.present(*id).is_some_and(|node| self.members().all(|unit| unit.allows(node)));
+        let with_data: Vec<NodeId> =
+            eligible.iter().filter(|(_, copy)| !copy.empty).map(|(node, _)| *node).collect();
+        let allowed: Vec<NodeId> = with_data.iter().copied().filter(allows).collect();
+        let has_unknown = |copy: &VolumeCopy| copy.location == CopyLocation::Stale || copy.sealed_for != 0;
+        let is_doubtful =
+            volume.origin == VolumeOrigin::Existing && self.copies.iter().any(|(_, it)| has_unknown(it));
+        let home = match (&with_data[..], &allowed[..]) {
+            ([], _) if is_doubtful => return Volume { state: VolumeState::Undecided, ..volume },
+            ([], _) => eligible.iter().map(|(node, _)| *node).find(allows),
+            ([only], _) | (_, [only]) => Some(*only),
+            // A device has no generations, so nothing but the constraints tells its copies apart.
+            _ if !volume.kind.is_managed() => allowed.first().copied(),
+            _ => return Volume { state: VolumeState::Undecided, ..volume },
+        };
+        match home {
+            Some(home) => volume.placed_on(home, self.copies, self.now),
+            None => Volume { state: VolumeState::Unplaced, ..volume },
+        }
+    }
+
+    /// The node on which the disk of the volume's former home has turned up.
+    fn returned(&self, volume: &Volume) -> Option<NodeId> {
+        let is_ready = |node: &&Arc<Node>| node.status == NodeStatus::Ready && Some(node.id) != volume.home;
+        let is_current = |(node, copy): (&Arc<Node>, &VolumeCopy)| match copy.generation {
+            0 => {
+                volume.state == VolumeState::Lost
+                    && volume.origin == VolumeOrigin::Existing
+                    && node.hostname == volume.former_home
+            }
+            generation => generation == volume.generation && volume.origin != VolumeOrigin::Unstamped,
+        };
+        if !volume.kind.is_managed() {
+            let is_former =
+                |node: &&Arc<Node>| volume.state == VolumeState::Lost && node.hostname == volume.former_home;
+            return self.state.nodes().filter(is_ready).find(is_former).map(|node| node.id);
+        }
+        let copies =
+            self.active().filter_map(|(node, copy)| Some((self.state.node(*node).filter(is_ready)?, copy)));
+        copies.into_iter().find(|found| is_current(*found)).map(|(node, _)| node.id)
+    }
+
+    fn rehomed(&self, volume: Volume, node: NodeId) -> Volume {
+        let is_unstamped =
+            self.active_on(node).is_some_and(|copy| copy.generation == 0) && volume.kind.is_managed();
+        let origin = if is_unstamped { VolumeOrigin::Existing } else { VolumeOrigin::Stored };
+        Volume { origin, ..volume.returned_to(node, self.now) }
+    }
+
+    /// Lets the copies that moves have left expire, and forgets those that are gone. Returns the next expiry.
+    fn expire(&self, volume: &mut Volume) -> Option<Timestamp> {
+        let is_there = |node: NodeId, generation: u64| {
+            self.copies.iter().any(|it| it.0 == node && it.1.generation == generation && !is_removed(it))
+        };
+        volume.stale.retain(|copy| is_there(copy.node, copy.generation));
+        let is_healthy = || {
+            let serves = |unit: &Unit| {
+                unit.service.spec.mode.is_job()
+                    || unit.tasks.iter().any(|task| task.is_live() && task.serves())
+            };
+            volume.origin == VolumeOrigin::Stored && volume.transfer.is_none() && self.members().all(serves)
+        };
+        let is_due = |at: Timestamp| at <= self.now;
+        if volume.stale.iter().any(|copy| copy.expires_at.is_some_and(is_due)) && is_healthy() {
+            for copy in volume.stale.iter_mut().filter(|copy| copy.expires_at.is_some_and(is_due)) {
+                (copy.expires_at, copy.discard) = (None, true);
+            }
+        }
+        volume.stale.iter().filter_map(|copy| copy.expires_at).filter(|at| !is_due(*at)).min()
+    }
+
+    /// Whether the record says nothing that a later service would need.
+    fn is_unneeded(&self, volume: &Volume) -> bool {
+        let has_no_data = match volume.scope {
+            VolumeScope::Single => matches!(volume.state, VolumeState::Unplaced | VolumeState::Undecided),
+            VolumeScope::Auto | VolumeScope::Node | VolumeScope::Shared => true,
+        };
+        self.index.users(self.name).next().is_none()
+            && volume.transfer.is_none()
+            && (volume.kind == VolumeKind::Anonymous
+                || has_no_data && volume.notice.is_empty() && self.copies.iter().all(is_removed))
+    }
+
+    fn members(&self) -> impl Iterator<Item = &Unit> {
+        self.index
+            .users(self.name)
+            .filter(|(unit, used)| used.member && unit.is_active())
+            .map(|(unit, _)| unit)
+    }
+
+    /// The members that write. Containers of `rswarm run` count only if no service does.
+    fn writers(&self) -> Vec<&Unit> {
+        let all =
+            self.index.users(self.name).filter(|(_, used)| used.member && used.writes).map(|(unit, _)| unit);
+        let (standalone, services): (Vec<_>, Vec<_>) = all.partition(|unit| is_standalone(&unit.service));
+        if services.is_empty() { standalone } else { services }
+    }
+
+    fn tasks(&self) -> impl Iterator<Item = &Arc<Task>> {
+        self.index.users(self.name).flat_map(|(unit, _)| unit.tasks_with(self.state, self.name))
+    }
+
+    fn active(&self) -> impl Iterator<Item = &(NodeId, VolumeCopy)> {
+        self.copies.iter().filter(|(_, copy)| copy.location == CopyLocation::Active)
+    }
+
+    fn active_on(&self, node: NodeId) -> Option<&VolumeCopy> {
+        self.active().find(|(on, _)| *on == node).map(|(_, copy)| copy)
+    }
+
+    /// Whether the node would have reported a copy if it had one.
+    fn reports(&self, volume: &Volume, node: NodeId) -> bool {
+        let is_recent = |node: &Arc<Node>| level::of(&node.description) >= level::VOLUME_PLACES;
+        let has_reported =
+            self.state.volumes_on(node).is_some() || !self.state.reported_copies(node).is_empty();
+        volume.kind != VolumeKind::HostPath && has_reported && self.state.node(node).is_some_and(is_recent)
+    }
+
+    fn present(&self, node: NodeId) -> Option<&Arc<Node>> {
+        self.state.node(node).filter(|node| node.status != NodeStatus::Left)
+    }
+
+    fn is_shared_on(&self, node: &Node) -> bool {
+        node.shares(self.name.split_once(':').map_or("", |(_, path)| path))
+    }
+}
+
+fn is_removed((_, copy): &(NodeId, VolumeCopy)) -> bool {
+    copy.location == CopyLocation::Removed
+}

@@ -1,0 +1,151 @@
+//! Lists the volumes of a cluster with their copies and users.
+
+use crate::ids::NodeId;
+use crate::model::{CopyLocation, Node, Volume, VolumeCopy, VolumeOrigin, VolumeScope, VolumeState};
+use crate::refused::Refused;
+use crate::spelling::shown;
+use crate::state::State;
+use crate::volume_use::{Index, list};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// A volume with its copies and users.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Listed {
+    /// The volume's name.
+    pub name: String,
+    /// Its record. There is none until a service that runs on one node writes to it.
+    pub volume: Option<Arc<Volume>>,
+    /// The copies that nodes have reported.
+    pub copies: Vec<(NodeId, VolumeCopy)>,
+    /// The names of the services that use it.
+    pub services: Vec<String>,
+}
+
+impl Listed {
+    /// Whether a copy holds files that no task will get, and that nobody has decided on.
+    pub fn is_forgotten(&self, node: NodeId, copy: &VolumeCopy) -> bool {
+        let Some(volume) = self.volume.as_ref().filter(|volume| volume.kind.is_managed()) else {
+            return false;
+        };
+        let is_decided = volume.stale.iter().any(|it| (it.node, it.generation) == (node, copy.generation));
+        self.is_stale(node, copy) && !copy.empty && !is_decided
+    }
+
+    /// Whether a copy is known not to be the current one.
+    pub fn is_stale(&self, node: NodeId, copy: &VolumeCopy) -> bool {
+        let single = self.volume.as_ref().filter(|volume| volume.scope == VolumeScope::Single);
+        match (copy.location, single) {
+            (CopyLocation::Stale, _) => !single.is_some_and(|volume| {
+                (volume.origin, volume.home, volume.source_generation)
+                    == (VolumeOrigin::Copy, Some(node), copy.generation)
+            }),
+            (CopyLocation::Active, Some(volume)) => match volume.home {
+                Some(home) => home != node,
+                None => volume.origin == VolumeOrigin::Empty,
+            },
+            _ => false,
+        }
+    }
+}
+
+/// All volumes that have a record or a copy, by name.
+pub fn inventory(state: &State) -> Vec<Listed> {
+    let index = Index::new(state);
+    let names: BTreeSet<&String> = index.copied().chain(state.volume_map().keys()).collect();
+    let listed = names.into_iter().map(|name| Listed {
+        name: name.clone(),
+        volume: state.volume(name).cloned(),
+        copies: index
+            .copies(name)
+            .iter()
+            .filter(|(_, it)| it.location != CopyLocation::Removed)
+            .cloned()
+            .collect(),
+        services: index.services(name).into_iter().map(str::to_owned).collect(),
+    });
+    listed.filter(|listed| listed.volume.is_some() || !listed.copies.is_empty()).collect()
+}
+
+/// The volumes whose only current copy is on a node, and that a service would wait for.
+pub(crate) fn needed_on(state: &State, node: NodeId) -> Vec<(Arc<Volume>, Vec<String>)> {
+    let index = Index::new(state);
+    let here = state.cluster_volumes().filter(|volume| volume.single_home() == Some(node));
+    let needed = here.filter_map(|volume| {
+        let users = index.users(&volume.name).filter(|(unit, used)| used.writes && !unit.fails_over());
+        let waiting =
+            users.filter(|(unit, _)| unit.is_active() || !crate::volume_use::is_standalone(&unit.service));
+        let services: BTreeSet<String> = waiting.map(|(unit, _)| unit.service.spec.name.clone()).collect();
+        (!services.is_empty()).then(|| (volume.clone(), services.into_iter().collect()))
+    });
+    needed.collect()
+}
+
+/// Describes the data that a node takes with it when it leaves the cluster. `after` is the state without the node.
+pub fn left_behind(before: &State, after: &State, node: NodeId) -> Vec<String> {
+    let Some(host) = before.node(node).map(|node| &node.hostname) else { return Vec::new() };
+    let describe = |listed: Listed| {
+        let is_here = |(on, copy): &(NodeId, VolumeCopy)| {
+            *on == node && copy.location == CopyLocation::Active && !copy.empty
+        };
+        let (name, services) = (&listed.name, list(&listed.services));
+        let Some(volume) = listed.volume.as_ref().filter(|volume| volume.scope == VolumeScope::Single) else {
+            let is_used = !services.is_empty() && listed.copies.iter().any(is_here);
+            return is_used
+                .then(|| format!("the copy of volume {name} that {services} used on {host} leaves with it"));
+        };
+        let what = volume.describe();
+        (volume.home == Some(node)).then(|| {
+            match after.volume(name).filter(|it| it.state == VolumeState::Lost) {
+                Some(_) => format!(
+                    "{what} leaves with {host}: tasks that use it wait until that machine joins again"
+                ),
+                None if services.is_empty() => format!("{what} is abandoned with {host}"),
+                None => format!("{what} is abandoned with {host}: {services} will start without its data"),
+            }
+        })
+    };
+    inventory(before).into_iter().filter_map(describe).collect()
+}
+
+/// The volumes of this one's placement group that are being moved.
+pub fn moving_with<'a>(state: &'a State, name: &str) -> Vec<&'a Arc<Volume>> {
+    let (_, names) = Index::new(state).group(state, name);
+    names.iter().filter_map(|name| state.volume(name)).filter(|volume| volume.transfer.is_some()).collect()
+}
+
+/// The node with a volume's current copy, or with its only one.
+///
+/// # Errors
+/// If there is no such node.
+pub fn holder(state: &State, name: &str) -> Result<Arc<Node>, Refused> {
+    let listed = find(state, name)?;
+    let active = listed
+        .copies
+        .iter()
+        .filter(|(node, copy)| copy.location == CopyLocation::Active && !listed.is_stale(*node, copy));
+    let nodes: Vec<NodeId> = match listed.volume.as_ref().and_then(|volume| volume.single_home()) {
+        Some(home) => vec![home],
+        None => active.map(|(node, _)| *node).collect(),
+    };
+    match nodes.iter().filter_map(|node| state.node(*node)).collect::<Vec<_>>()[..] {
+        [only] => Ok(only.clone()),
+        _ => Err(Refused::FailedPrecondition(format!(
+            "volume {name} has no single current copy; choose one of `rswarm volume ls --cluster` with --node"
+        ))),
+    }
+}
+
+pub(crate) fn find(state: &State, name: &str) -> Result<Listed, Refused> {
+    inventory(state).into_iter().find(|listed| listed.name == name).ok_or_else(|| {
+        Refused::NotFound(format!("no such volume: {}; `rswarm volume ls --cluster` lists them", shown(name)))
+    })
+}
+
+/// The volumes that are named by services outside the set of `owner`, even by those without tasks.
+pub fn needed_beside(state: &State, owner: &str) -> Vec<String> {
+    let is_other = |name: &String| {
+        state.service_named(name).is_some_and(|it| it.declaration.as_ref().is_none_or(|it| it.owner != owner))
+    };
+    inventory(state).into_iter().filter(|it| it.services.iter().any(is_other)).map(|it| it.name).collect()
+}

@@ -1,0 +1,138 @@
+//! Volumes as objects of the cluster. Each has one current copy, on its home node; tasks start there or wait.
+//!
+//! Nodes [report](note) their copies. From these reports and from the services' specs, the leader decides on each
+//! volume's home (`homes`), moves it when its services must leave (`moves`), and replaces tasks that have another
+//! copy. See `docs/design/volumes.md`.
+
+mod homes;
+mod inventory;
+pub(crate) mod moves;
+mod warnings;
+
+pub use crate::model::VOLUMES_MAX;
+pub use inventory::{Listed, holder, inventory, left_behind, moving_with, needed_beside};
+pub(crate) use inventory::{find, needed_on};
+pub use warnings::missed;
+pub(crate) use warnings::warnings;
+
+use crate::ids::{NodeId, ServiceId, TaskId};
+use crate::level;
+use crate::model::{
+    CopyLocation, Desired, MoveStage, Task, VolumeCopy, VolumeOrigin, VolumeReport, is_volume_name,
+};
+use crate::plan::PlanBuilder;
+use crate::state::{Change, State};
+use crate::volume_use::{self, Index};
+use std::collections::BTreeSet;
+
+/// The longest error of a move that is stored, in characters.
+const ERROR_CHARS_MAX: usize = 400;
+/// The most copies that are recorded for a node.
+pub const COPIES_MAX: usize = 2 * VOLUMES_MAX;
+
+/// The change that records the volumes that a node reports, given as a complete list of names. `None` if the
+/// state already has them, or the cluster's level does not allow it yet.
+pub fn note<'a>(state: &State, node: NodeId, said: impl IntoIterator<Item = &'a str>) -> Option<Change> {
+    if state.level() < level::VOLUME_PLACES || state.node(node).is_none() {
+        return None;
+    }
+    let said: BTreeSet<&str> = said.into_iter().filter(|name| is_volume_name(name)).collect();
+    let said: BTreeSet<&str> = said.into_iter().take(VOLUMES_MAX).collect();
+    let none = BTreeSet::new();
+    let known = state.volumes_on(node).unwrap_or(&none);
+    let gained: Vec<String> =
+        said.iter().filter(|name| !known.contains(**name)).map(|name| (*name).to_owned()).collect();
+    let lost: Vec<String> = known.iter().filter(|name| !said.contains(name.as_str())).cloned().collect();
+    (!gained.is_empty() || !lost.is_empty()).then_some(Change::NoteVolumes { node, gained, lost })
+}
+
+/// As [`note`], for the complete list of a node's copies. Both changes belong into one proposal.
+pub fn note_copies(state: &State, node: NodeId, mut copies: Vec<VolumeCopy>) -> Option<Change> {
+    if state.level() < level::VOLUME_OBJECTS || state.node(node).is_none() {
+        return None;
+    }
+    copies.retain(|copy| is_volume_name(&copy.name));
+    // If there are too many, those without a generation matter least.
+    copies.sort_by_key(|copy| copy.generation == 0);
+    copies.truncate(COPIES_MAX);
+    for copy in &mut copies {
+        copy.error = copy.error.chars().filter(|c| !c.is_control()).take(ERROR_CHARS_MAX).collect();
+    }
+    copies.sort_by(|a, b| (&a.name, a.location, a.generation).cmp(&(&b.name, b.location, b.generation)));
+    let is_news = state.reported_copies(node) != copies;
+    is_news.then(|| Change::NoteVolumeCopies(Box::new(VolumeReport { node, copies })))
+}
+
+/// Brings the volumes' records up to date. Returns the services whose slots may need changes as a result.
+pub(crate) fn step(builder: &mut PlanBuilder) -> BTreeSet<ServiceId> {
+    let mut affected = BTreeSet::new();
+    if builder.state().level() < level::VOLUME_OBJECTS {
+        return affected;
+    }
+    let index = Index::new(builder.state());
+    let before = builder.state().volume_map().clone();
+    let names: BTreeSet<&String> = index.used().chain(before.keys()).collect();
+    for name in &names {
+        homes::reconcile(builder, &index, name);
+    }
+    moves::advance(builder, &index);
+    moves::begin(builder, &index);
+    for name in names.into_iter().filter(|name| before.get(*name) != builder.state().volume(name)) {
+        affected.extend(index.users(name).map(|(unit, _)| unit.service.id));
+        // A task of an earlier spec may have waited for a lost home.
+        let (state, home) = (builder.state(), before.get(name).and_then(|volume| volume.home));
+        let lost = home.into_iter().flat_map(|home| state.tasks_on(home)).filter(|task| state.is_lost(task));
+        affected.extend(lost.map(|task| task.service));
+    }
+    for (service, task) in evicted(builder.state(), &index) {
+        builder.want(task, Desired::Shutdown);
+        affected.insert(service);
+    }
+    affected
+}
+
+/// The tasks that must stop, because their copy is no longer current or is about to be sealed.
+fn evicted(state: &State, index: &Index) -> BTreeSet<(ServiceId, TaskId)> {
+    let runs = |task: &Task| task.is_live() && task.is_wanted();
+    let mut evicted = BTreeSet::new();
+    for volume in
+        state.cluster_volumes().filter(|volume| volume.restart_before != 0 || volume.is_finalizing())
+    {
+        // A task of an earlier spec may use a volume that its service no longer names.
+        let is_swapped = volume.is_finalizing() || volume.origin != VolumeOrigin::Stored;
+        let at_home = volume.ends().filter(|_| is_swapped).flat_map(|node| state.tasks_on(node));
+        let known = index.users(&volume.name).flat_map(|(unit, _)| &unit.tasks);
+        for task in at_home.chain(known.filter_map(|task| state.task(task.id))).filter(|task| runs(task)) {
+            // A reader on the target would keep the empty placeholder that it has mounted.
+            let blocks_move = volume.is_finalizing()
+                && volume.ends().any(|node| task.node == Some(node))
+                && volume_use::of_task(state, task).iter().any(|used| used.name == volume.name);
+            if blocks_move || volume_use::is_outdated(state, task) {
+                evicted.insert((task.service, task.id));
+            }
+        }
+    }
+    evicted
+}
+
+/// The reports with which nodes would complete the next phase of each move, for a dry run.
+pub(crate) fn simulated_reports(state: &State) -> Vec<Change> {
+    let targets: BTreeSet<NodeId> =
+        state.cluster_volumes().filter_map(|it| Some(it.transfer.as_ref()?.target)).collect();
+    let report = |node| {
+        let mut copies = state.reported_copies(node).to_vec();
+        copies.retain(|copy| copy.location != CopyLocation::Incoming);
+        copies.extend(state.cluster_volumes().filter_map(|volume| {
+            let transfer = volume.transfer.as_ref().filter(|transfer| transfer.target == node)?;
+            let stage = if transfer.finalizing { MoveStage::Complete } else { MoveStage::CaughtUp };
+            let (name, location, generation) =
+                (volume.name.clone(), CopyLocation::Incoming, transfer.generation);
+            Some(VolumeCopy { name, location, generation, stage, ..VolumeCopy::default() })
+        }));
+        note_copies(state, node, copies)
+    };
+    targets.into_iter().filter_map(report).collect()
+}
+
+#[cfg(test)]
+mod tests;

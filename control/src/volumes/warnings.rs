@@ -1,0 +1,194 @@
+//! Warnings about data that the tasks of a service will not find, or will not keep.
+
+use crate::ids::ServiceId;
+use crate::level;
+use crate::model::{
+    CopyLocation, Mode, Mount, NodeStatus, Service, ServiceSpec, Slot, VolumeKind, VolumeOrigin, VolumeScope,
+    VolumeState,
+};
+use crate::scheduler::{Claim, claims, may_hold};
+use crate::state::State;
+use crate::template::Placeholders;
+use crate::volume_use::{self, Index, Unit, Use, contradiction, list};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Limits for warnings: the slots whose volumes are checked, and the volumes that are named.
+const SLOTS_MAX: u32 = 100;
+const TOLD_MAX: usize = 5;
+
+/// Warnings for the user of a service: volumes with files that its tasks will not find, or not soon, because
+/// the files are on nodes that the service may not use, or that are down. Warnings that also applied to the
+/// spec `before` are left out.
+pub fn missed(state: &State, spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Vec<String> {
+    if state.level() >= level::VOLUME_OBJECTS && follows_one_copy(spec) {
+        return Vec::new();
+    }
+    let known = before.map(|before| unfound(state, before)).unwrap_or_default();
+    unfound(state, spec).into_iter().filter(|volume| !known.contains(volume)).take(TOLD_MAX).collect()
+}
+
+/// Warnings about the volumes and host paths of a service as it is now.
+pub(crate) fn warnings(state: &State, id: ServiceId) -> Vec<String> {
+    let Some(service) = state.service(id).filter(|_| state.level() >= level::VOLUME_OBJECTS) else {
+        return Vec::new();
+    };
+    let mut warnings = discarded(state, service);
+    if service.spec.task.mounts().next().is_some() {
+        let index = Index::new(state);
+        let units = index.units.iter().filter(|unit| unit.service.id == id && unit.is_active());
+        for unit in units.take(SLOTS_MAX as usize) {
+            warnings.extend(unit.uses.iter().filter_map(|used| of_use(state, &index, unit, used)));
+        }
+    }
+    let mut seen = BTreeSet::new();
+    warnings.into_iter().filter(|warning| seen.insert(warning.clone())).take(TOLD_MAX).collect()
+}
+
+/// The anonymous volumes that are emptied with each task.
+fn discarded(state: &State, service: &Service) -> Vec<String> {
+    if volume_use::anonymous_prefix(service, Slot::Replica(1)).is_some() || volume_use::is_standalone(service)
+    {
+        return Vec::new();
+    }
+    let is_anonymous = |mount: &&Mount| matches!(mount, Mount::Volume { source, spec, .. } if source.is_empty() && spec.options.is_empty());
+    let name = &service.spec.name;
+    let targets = service.spec.task.mounts().filter(is_anonymous).map(Mount::target);
+    let mut warnings: Vec<String> = targets
+        .map(|target| {
+            format!("{name} loses the files in {target} with each task; name the volume to keep them")
+        })
+        .collect();
+    if state.volumes_named_like(&format!("{:016x}", service.id.0)).next().is_some() {
+        warnings.push(format!(
+            "only `rswarm up` keeps anonymous volumes: the next task of {name} gets empty ones"
+        ));
+    }
+    warnings
+}
+
+fn of_use(state: &State, index: &Index, unit: &Unit, used: &Use) -> Option<String> {
+    let (service, name) = (&unit.service.spec.name, &used.name);
+    let volume = state.volume(name);
+    if !used.member {
+        let is_declared = unit.service.spec.task.mounts().any(|mount| mount.scope() == VolumeScope::Node);
+        let has_single_writer = index.users(name).any(|(_, other)| other.member && other.writes);
+        let is_single = volume.is_some_and(|volume| volume.scope == VolumeScope::Single);
+        let is_replicated = !unit.service.spec.mode.is_global();
+        return (!is_declared && (has_single_writer || is_single || used.writes && is_replicated))
+            .then(|| format!("tasks of {service} on different nodes see different files in volume {name}"));
+    }
+    let (members, _) = index.group_by(name, |_| false);
+    if let Some(why) = contradiction(state, &members) {
+        return Some(format!("{why}, so they see different files in {}", used.source));
+    }
+    let volume = volume.filter(|volume| volume.scope == VolumeScope::Single);
+    let copies = index.copies(name);
+    if volume.is_some_and(|volume| matches!(volume.origin, VolumeOrigin::Unstamped | VolumeOrigin::Empty))
+        && !copies.is_empty()
+        && copies.iter().all(|(_, copy)| copy.location == CopyLocation::Stale)
+    {
+        return Some(format!(
+            "{service} starts with an empty volume {name}; `rswarm volume adopt {name} --node NODE` uses one of its \
+             stale copies instead"
+        ));
+    }
+    let Some(volume) = volume.filter(|volume| volume.state != VolumeState::Unplaced) else {
+        let compose = unit.service.declaration.as_ref().and_then(|declaration| declaration.compose.as_ref());
+        let creates = used.kind == VolumeKind::HostPath && compose?.create_paths.contains(&used.source);
+        return (creates && unit.tasks.is_empty()).then(|| {
+            format!(
+                "{service} stays on the first node that runs it, where {} is created if it is missing; if all nodes \
+                 share that path, declare it with `x-scope: shared`",
+                used.source
+            )
+        });
+    };
+    let Some(home) = volume.home.and_then(|home| state.node(home)) else {
+        return Some(format!("{service} waits, because {}", volume.absence(state)));
+    };
+    let (what, host) = (volume.describe(), &home.hostname);
+    if home.status.is_lost() && !unit.fails_over() {
+        return Some(format!("{what} is on {host}, which is down: {service} waits for it"));
+    }
+    let is_moved =
+        !unit.allows(home) && !volume_use::is_standalone(&unit.service) && volume.kind.is_managed();
+    is_moved.then(|| {
+        let services = list(index.services(name));
+        format!("the constraints of {service} exclude {host}, so {what} moves to another node, and {services} with it")
+    })
+}
+
+/// Whether the cluster keeps track of the current copy of each of a service's volumes.
+fn follows_one_copy(spec: &ServiceSpec) -> bool {
+    let is_alone = spec.mode.is_job() || spec.mode.replicas().is_some_and(|replicas| replicas <= 1);
+    claims(&spec.task).all(|(source, claim)| !source.contains(".Node.") && (is_alone || claim == Claim::Owns))
+}
+
+fn unfound(state: &State, spec: &ServiceSpec) -> Vec<String> {
+    let slots = match spec.mode {
+        Mode::Replicated { replicas } => 1..=replicas.min(SLOTS_MAX),
+        Mode::ReplicatedJob { completions, .. } => 1..=completions.min(SLOTS_MAX),
+        Mode::Global | Mode::GlobalJob { .. } => return Vec::new(),
+    };
+    let is_alone = slots.end() == &1;
+    let waits = |claim| match claim {
+        Claim::Owns => spec.task.follows_data(),
+        Claim::Shares => spec.task.follows_data() && is_alone,
+        Claim::Reads => false,
+    };
+    let sources: BTreeSet<(&str, Claim)> = claims(&spec.task).collect();
+    let mut volumes: BTreeMap<String, Holders<'_>> = BTreeMap::new();
+    for (node, names) in state.volumes() {
+        let Some(node) = state.node(node).filter(|node| node.status != NodeStatus::Left) else { continue };
+        let id = node.id.to_string();
+        for slot in slots.clone().map(Slot::Replica) {
+            let words = Placeholders::to_be(&spec.name, slot, &id, &node.hostname);
+            let found = sources.iter().map(|(source, claim)| (words.fill(source), *claim));
+            for (name, claim) in found.filter(|(name, _)| names.contains(name)) {
+                let holders = volumes.entry(name).or_default();
+                match may_hold(&spec.task.placement, node) {
+                    true => holders.allowed.insert(&node.hostname),
+                    false => holders.excluded.insert(&node.hostname),
+                };
+                holders.is_there |=
+                    holders.allowed.contains(node.hostname.as_str()) && !node.status.is_lost();
+                holders.is_waited_for |= waits(claim);
+            }
+            if !sources.iter().any(|(source, _)| source.contains("{{")) {
+                break;
+            }
+        }
+    }
+    let missed = volumes.into_iter().filter(|(_, holders)| !holders.is_there);
+    let told = missed.map(|(volume, holders)| {
+        let Holders { allowed, excluded, is_waited_for, .. } = holders;
+        let list = |nodes: BTreeSet<&str>| nodes.into_iter().collect::<Vec<_>>().join(", ");
+        let name = &spec.name;
+        match (allowed.is_empty(), is_waited_for) {
+            (true, _) => format!(
+                "there are files in volume {volume} on {}, which its constraints exclude: {name} starts with an empty one",
+                list(excluded)
+            ),
+            (false, true) => {
+                format!("the files of volume {volume} are on {}, which is down: {name} waits for it", list(allowed))
+            }
+            (false, false) => format!(
+                "there are files in volume {volume} on {}, which is down: {name} starts with an empty one",
+                list(allowed)
+            ),
+        }
+    });
+    told.collect()
+}
+
+/// The nodes that have a volume, by host name.
+#[derive(Default)]
+struct Holders<'a> {
+    /// The nodes that the service may use.
+    allowed: BTreeSet<&'a str>,
+    excluded: BTreeSet<&'a str>,
+    /// Whether at least one of the permitted nodes is not lost.
+    is_there: bool,
+    /// Whether the service waits for one of the nodes.
+    is_waited_for: bool,
+}

@@ -1,0 +1,107 @@
+//! Reads this node's copies for users: their sizes, and their files as an archive.
+
+use super::{NodeVolumes, blocking, wire};
+use crate::rpc::{Sink, Stream, streamed};
+use pb::measure_volumes_response::Copy;
+use rswarm_containers::host_path;
+use rswarm_containers::volume::sync::{archive, usage};
+use rswarm_control::model::CopyLocation;
+use rswarm_proto::v1 as pb;
+use std::io::{self, BufWriter, Write};
+use tokio::sync::mpsc;
+use tonic::Status;
+
+/// The directory of a copy that containers see.
+const DATA: &str = "_data";
+
+pub(in crate::agent) async fn measure(volumes: &NodeVolumes, moves_only: bool) -> Result<Vec<Copy>, Status> {
+    let of_move = |((name, generation), incoming): (&(String, u64), &super::Incoming)| Copy {
+        name: name.clone(),
+        location: pb::CopyLocation::Incoming.into(),
+        generation: *generation,
+        bytes: incoming.bytes,
+        total_bytes: incoming.total_bytes,
+        ..Copy::default()
+    };
+    let mut measured: Vec<Copy> = volumes.incoming().iter().map(of_move).collect();
+    if moves_only {
+        return Ok(measured);
+    }
+    let store = volumes.store.clone();
+    // An administrator may have mounted something below a volume.
+    let stored = host_path::run("the volume store", move || {
+        let copies = store.copies(&Default::default())?.into_values().flatten();
+        let copies = copies.filter(|it| {
+            matches!(it.location, CopyLocation::Active | CopyLocation::Stale) && !it.has_options
+        });
+        let measured = copies.filter_map(|copy| {
+            let used = usage(&store.copy_path(&copy.name, copy.location, copy.generation).join(DATA)).ok()?;
+            let (location, generation) = (pb::CopyLocation::from(copy.location).into(), copy.generation);
+            Some(Copy {
+                name: copy.name,
+                location,
+                generation,
+                bytes: used.bytes,
+                modified_ms: used.modified_ms,
+                ..Copy::default()
+            })
+        });
+        anyhow::Ok(measured.collect::<Vec<_>>())
+    });
+    measured.extend(stored.await.map_err(Into::into).flatten().map_err(failed)?);
+    Ok(measured)
+}
+
+/// The active copy as a tar archive, or else the latest stale one.
+pub(in crate::agent) async fn export(
+    volumes: &NodeVolumes,
+    name: &str,
+) -> Result<Stream<pb::ExportVolumeChunk>, Status> {
+    let hold = volumes.store.hold(name);
+    // The copies as they are listed, without the empty placeholder of a reader.
+    let store = volumes.store.clone();
+    let mut listed =
+        blocking(move || store.copies(&std::collections::BTreeSet::new())).await.map_err(failed)?;
+    let copies = match listed.remove(name) {
+        Some(copies) => copies,
+        None => volumes.copies_of(name).await.map_err(failed)?,
+    };
+    let stored =
+        copies.iter().filter(|copy| matches!(copy.location, CopyLocation::Active | CopyLocation::Stale));
+    let copy = stored.max_by_key(|copy| (copy.location == CopyLocation::Active, copy.generation));
+    let copy = copy.ok_or_else(|| Status::not_found(format!("the node has no copy of volume {name}")))?;
+    if copy.has_options {
+        return Err(Status::failed_precondition(format!(
+            "volume {name} is on another file system; archive it there"
+        )));
+    }
+    let path = volumes.store.copy_path(name, copy.location, copy.generation).join(DATA);
+    host_path::ensure_responsive(&path).await.map_err(|error| failed(error.into()))?;
+    let (sink, chunks) = mpsc::channel(8);
+    let is_in_use = copy.location == CopyLocation::Active && volumes.in_use().contains(name);
+    let _ = sink.send(Ok(pb::ExportVolumeChunk { is_in_use, ..Default::default() })).await;
+    crate::background::spawn(async move {
+        let out = BufWriter::with_capacity(wire::BATCH_BYTES, Chunks(sink.clone()));
+        if let Err(error) = blocking(move || archive::pack(&path, out).map(|()| drop(hold))).await {
+            let _ = sink.send(Err(failed(error))).await;
+        }
+    });
+    Ok(streamed(chunks))
+}
+
+struct Chunks(Sink<pb::ExportVolumeChunk>);
+
+impl Write for Chunks {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let chunk = pb::ExportVolumeChunk { data: bytes.to_vec().into(), is_in_use: false };
+        self.0.blocking_send(Ok(chunk)).map(|()| bytes.len()).map_err(|_| io::ErrorKind::BrokenPipe.into())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn failed(error: anyhow::Error) -> Status {
+    Status::failed_precondition(format!("{error:#}"))
+}

@@ -1,0 +1,267 @@
+//! Keeps this node's copies of volumes as its assignment says, reports them, and lets tasks mount only the current
+//! ones. `rswarm_control::volume_copies` makes the decisions.
+
+mod export;
+mod pull;
+mod serve;
+mod wire;
+
+pub(super) use export::{export, measure};
+pub use serve::Transfers;
+
+use super::host_paths::Progress;
+use super::session::Outbox;
+use super::task_runner::TaskRunner;
+use super::volume_reports;
+use crate::rpc::dial::Dialer;
+use anyhow::{Context as _, Result, bail};
+use rswarm_containers::executor::{Executor, State};
+use rswarm_containers::volume::{self, Hold, Volumes};
+use rswarm_control::assignment::Assignment;
+use rswarm_control::model::{CopyLocation, MoveStage, VolumeCopy};
+use rswarm_control::volume_copies::{self, Access, AssignedVolume, VolumeRole};
+use rswarm_control::volumes::{COPIES_MAX, VOLUMES_MAX};
+use rswarm_control::worker::WAITING_FOR;
+use rswarm_proto::v1 as pb;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+use tokio_util::task::AbortOnDropHandle;
+
+/// How often a step that waits for containers is tried.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The pause after an error of the disk.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a task waits for its volume before its status says so.
+const WAIT_NOTICE: Duration = Duration::from_secs(2);
+
+type Assigned = BTreeMap<String, AssignedVolume>;
+
+/// The volumes of this node, with what the managers have said about them.
+#[derive(Clone)]
+pub struct NodeVolumes {
+    store: Arc<Volumes>,
+    executor: Arc<Executor>,
+    assignment: watch::Receiver<Arc<Assignment>>,
+    incoming: Arc<Mutex<BTreeMap<(String, u64), Incoming>>>,
+    /// Notified when an incoming copy has reached another stage.
+    advanced: Arc<Notify>,
+}
+
+/// The progress of a move to this node.
+#[derive(Clone, Default)]
+struct Incoming {
+    stage: MoveStage,
+    last_round: Duration,
+    error: String,
+    bytes: u64,
+    total_bytes: u64,
+}
+
+/// Permission to mount a volume, for as long as it is kept.
+pub struct Permit {
+    /// The generation of the volume if it has to be created.
+    pub generation: u64,
+    _hold: Hold,
+}
+
+impl NodeVolumes {
+    /// Follows `assignment`, whose present value is not from the managers yet.
+    pub fn new(
+        store: Arc<Volumes>,
+        executor: Arc<Executor>,
+        assignment: watch::Receiver<Arc<Assignment>>,
+    ) -> Self {
+        Self { store, executor, assignment, incoming: Arc::default(), advanced: Arc::default() }
+    }
+
+    /// Waits until a task may mount a volume.
+    ///
+    /// # Errors
+    /// If this node does not have the copy that the task needs.
+    pub async fn permit(&self, name: &str, needs_current: bool, progress: Progress<'_>) -> Result<Permit> {
+        let (mut assignment, mut changes) = (self.assignment.clone(), self.store.changes());
+        let mut has_waited = false;
+        loop {
+            changes.mark_unchanged();
+            let hold = self.store.hold(name);
+            let copies = self.copies_of(name).await?;
+            let assigned = assignment.borrow_and_update().volumes.get(name).cloned();
+            match volume_copies::access(name, assigned.as_ref(), &copies, needs_current) {
+                Access::Granted(generation) => {
+                    has_waited.then(|| progress(String::new()));
+                    return Ok(Permit { generation, _hold: hold });
+                }
+                Access::Denied(why) => bail!(why),
+                Access::Wait => drop(hold),
+            }
+            tokio::select! {
+                changed = assignment.changed() => changed.context("the node is stopping")?,
+                _ = changes.changed() => {}
+                () = tokio::time::sleep(WAIT_NOTICE), if !has_waited => {
+                    has_waited = true;
+                    progress(format!("{WAITING_FOR}volume {name}, whose copy on this node is being exchanged"));
+                }
+            }
+        }
+    }
+
+    /// Whether another node has the current copy, so that the one here is only a placeholder for readers.
+    pub fn is_elsewhere(&self, name: &str) -> bool {
+        self.assigned(name)
+            .is_some_and(|volume| matches!(volume.role, VolumeRole::Away | VolumeRole::Unknown))
+    }
+
+    /// Carries out the assignment and reports the copies, for as long as the node runs.
+    pub(super) async fn maintain(self, runner: TaskRunner, dialer: Arc<Dialer>, outbox: Outbox) {
+        // A daemon that was killed may have started containers without recording their volumes.
+        let started = self.executor.list().into_iter().filter(|it| !matches!(it.state, State::Created));
+        volume_reports::begun(&self.store, started.flat_map(|it| volume_reports::written(&it)).collect())
+            .await;
+        let (mut assignment, mut changes) = (self.assignment.clone(), self.store.changes());
+        let mut assigned: Option<Assigned> = None;
+        let mut pulls = BTreeMap::new();
+        loop {
+            changes.mark_unchanged();
+            self.run_pulls(assigned.as_ref(), &mut pulls, &runner, &dialer);
+            let (this, wanted) = (self.clone(), assigned.clone());
+            let retry = match blocking(move || this.reconcile(wanted.as_ref())).await {
+                Ok((report, retry)) => {
+                    outbox.volumes(report);
+                    retry
+                }
+                Err(error) => {
+                    tracing::warn!(error = format!("{error:#}"), "cannot report the volumes to the managers");
+                    Some(RETRY_INTERVAL)
+                }
+            };
+            let reassigned = async {
+                loop {
+                    assignment.changed().await.ok()?;
+                    let latest = assignment.borrow_and_update().clone();
+                    if assigned.as_ref() != Some(&latest.volumes) {
+                        return Some(latest.volumes.clone());
+                    }
+                }
+            };
+            tokio::select! {
+                latest = reassigned => match latest {
+                    Some(latest) => assigned = Some(latest),
+                    None => return,
+                },
+                _ = changes.changed() => {}
+                () = self.advanced.notified() => {}
+                () = tokio::time::sleep(retry.unwrap_or_default()), if retry.is_some() => {}
+            }
+        }
+    }
+
+    /// Starts and stops the copying for moves to this node.
+    fn run_pulls(
+        &self,
+        assigned: Option<&Assigned>,
+        pulls: &mut BTreeMap<(String, u64), AbortOnDropHandle<()>>,
+        runner: &TaskRunner,
+        dialer: &Arc<Dialer>,
+    ) {
+        let targets =
+            assigned.into_iter().flat_map(Assigned::values).filter(|it| it.role != VolumeRole::Home);
+        let wanted: BTreeSet<_> =
+            targets.filter_map(|it| Some((it.name.clone(), it.transfer.as_ref()?.generation))).collect();
+        pulls.retain(|key, _| wanted.contains(key));
+        self.incoming().retain(|key, _| wanted.contains(key));
+        for key in wanted {
+            pulls.entry(key.clone()).or_insert_with(|| {
+                self.incoming().insert(key.clone(), Incoming::default());
+                let pull =
+                    pull::Pull { volumes: self.clone(), runner: runner.clone(), dialer: dialer.clone(), key };
+                AbortOnDropHandle::new(crate::background::spawn(pull.run()))
+            });
+        }
+    }
+
+    /// Takes the steps that are possible now. Returns the report, and when to try the other steps again.
+    fn reconcile(&self, assigned: Option<&Assigned>) -> volume::Result<(pb::VolumeNames, Option<Duration>)> {
+        let mut retry = None;
+        let mut all = self.store.copies(&self.in_use())?;
+        for (name, copies) in all.iter_mut().filter(|_| assigned.is_some()) {
+            let volume = assigned.and_then(|assigned| assigned.get(name));
+            while let Some(step) = volume_copies::next_step(volume, copies) {
+                match self.store.apply(name, step, crate::clock::now().0, || self.users(name)) {
+                    Ok(true) => tracing::info!(volume = name, ?step, "changed a copy of a volume"),
+                    Ok(false) => {
+                        retry = Some(POLL_INTERVAL);
+                        break;
+                    }
+                    Err(error) => {
+                        tracing::warn!(%error, ?step, "cannot change a copy of a volume");
+                        retry = retry.or(Some(RETRY_INTERVAL));
+                        break;
+                    }
+                }
+                *copies = self.store.copies_of(name)?;
+            }
+        }
+        for ((name, generation), incoming) in self.incoming().iter() {
+            let copies = all.entry(name.clone()).or_default();
+            let is_same =
+                |copy: &VolumeCopy| (copy.location, copy.generation) == (CopyLocation::Incoming, *generation);
+            if !copies.iter().any(|copy| is_same(copy) && copy.stage == MoveStage::Complete) {
+                copies.retain(|copy| !is_same(copy));
+                let Incoming { stage, last_round, error, .. } = incoming.clone();
+                let (name, location, generation) = (name.clone(), CopyLocation::Incoming, *generation);
+                copies.push(VolumeCopy {
+                    name,
+                    location,
+                    generation,
+                    stage,
+                    last_round,
+                    error,
+                    ..VolumeCopy::default()
+                });
+            }
+        }
+        let mut copies: Vec<&VolumeCopy> = all.values().flatten().collect();
+        copies.sort_by_key(|copy| copy.generation == 0);
+        let names = self.store.kept()?.into_iter().take(VOLUMES_MAX).collect();
+        Ok((
+            pb::VolumeNames { names, copies: copies.into_iter().take(COPIES_MAX).map(Into::into).collect() },
+            retry,
+        ))
+    }
+
+    fn assigned(&self, name: &str) -> Option<AssignedVolume> {
+        self.assignment.borrow().volumes.get(name).cloned()
+    }
+
+    async fn copies_of(&self, name: &str) -> Result<Vec<VolumeCopy>> {
+        let (store, name) = (self.store.clone(), name.to_owned());
+        blocking(move || store.copies_of(&name)).await
+    }
+
+    fn incoming(&self) -> MutexGuard<'_, BTreeMap<(String, u64), Incoming>> {
+        self.incoming.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The volumes of running containers.
+    fn in_use(&self) -> BTreeSet<String> {
+        let running = self.executor.list().into_iter().filter(|it| matches!(it.state, State::Running(_)));
+        running.flat_map(|container| volume_reports::of(&container)).collect()
+    }
+
+    fn users(&self, name: &str) -> Vec<String> {
+        self.in_use().contains(name).then(|| "a running container".to_owned()).into_iter().collect()
+    }
+}
+
+async fn blocking<T, E>(work: impl FnOnce() -> Result<T, E> + Send + 'static) -> Result<T>
+where
+    T: Send + 'static,
+    E: Into<anyhow::Error> + Send + 'static,
+{
+    crate::background::spawn_blocking(work)
+        .await
+        .context("the volume store has panicked")?
+        .map_err(Into::into)
+}

@@ -1,0 +1,221 @@
+//! The target's end of a move.
+
+use super::super::task_runner::TaskRunner;
+use super::{Incoming, NodeVolumes, blocking, wire};
+use crate::rpc::dial::{Dialer, Purpose};
+use anyhow::{Context as _, Result, ensure};
+use pb::pull_request::{Manifest, Open, Round, What};
+use pb::volume_transfer_client::VolumeTransferClient;
+use prost::Message as _;
+use rswarm_containers::volume::sync::{Change, Scanner, Writer, usage};
+use rswarm_control::model::{CopyLocation, MoveStage};
+use rswarm_control::volume_copies::AssignedMove;
+use rswarm_proto::v1 as pb;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Status, Streaming};
+
+/// The copy has caught up after a round that is shorter than this, or after the most rounds.
+const SHORT_ROUND: Duration = Duration::from_secs(2);
+/// The first round copies everything, so it says nothing about the last.
+const ROUNDS: std::ops::RangeInclusive<u32> = 2..=5;
+/// How long the source may be unreachable before the move fails.
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(20);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// One volume's move to this node.
+pub(super) struct Pull {
+    pub(super) volumes: NodeVolumes,
+    pub(super) runner: TaskRunner,
+    pub(super) dialer: Arc<Dialer>,
+    /// The volume's name, and the generation of the move.
+    pub(super) key: (String, u64),
+}
+
+struct Connection {
+    requests: mpsc::Sender<pb::PullRequest>,
+    responses: Streaming<pb::PullResponse>,
+}
+
+impl Pull {
+    /// Copies until the copy is complete, or reports why it cannot.
+    pub(super) async fn run(self) {
+        if let Err(error) = self.complete().await {
+            let error = match error.downcast_ref::<Status>() {
+                Some(status) if is_transient(status) => {
+                    format!("cannot reach the source: {}", status.message())
+                }
+                Some(status) => status.message().to_owned(),
+                None => format!("{error:#}"),
+            };
+            tracing::warn!(volume = self.key.0, error, "cannot move a volume to this node");
+            self.update(|incoming| (incoming.stage, incoming.error) = (MoveStage::Failed, error));
+            self.volumes.advanced.notify_one();
+        }
+    }
+
+    async fn complete(&self) -> Result<()> {
+        let ((name, generation), transfer) = (self.key.clone(), self.transfer()?);
+        let copies = self.volumes.copies_of(&name).await?;
+        let wanted = (CopyLocation::Incoming, generation, MoveStage::Complete);
+        if copies.iter().any(|copy| (copy.location, copy.generation, copy.stage) == wanted) {
+            return Ok(());
+        }
+        for image in &transfer.images {
+            let pulled = self.runner.pull(&image.image, image.digest.as_deref(), image.credential).await;
+            pulled.with_context(|| format!("cannot get the image {}", image.image))?;
+        }
+        let (store, volume) = (self.volumes.store.clone(), name.clone());
+        let path = blocking(move || store.begin_incoming(&volume, generation, transfer.base)).await?;
+        let mut unreachable_since = Instant::now();
+        loop {
+            let copied = match self.connect().await {
+                Ok(connection) => {
+                    let copied = self.copy(connection, &path).await;
+                    unreachable_since = Instant::now();
+                    copied
+                }
+                Err(error) => Err(error),
+            };
+            match copied {
+                Ok(()) => break,
+                Err(error)
+                    if error.downcast_ref().is_some_and(is_transient)
+                        && unreachable_since.elapsed() < SOURCE_TIMEOUT =>
+                {
+                    tracing::info!(
+                        volume = name,
+                        error = format!("{error:#}"),
+                        "reconnecting to the source of a move"
+                    );
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        let store = self.volumes.store.clone();
+        blocking(move || store.complete_incoming(&name, generation)).await
+    }
+
+    async fn connect(&self) -> Result<Connection> {
+        let transfer = self.transfer()?;
+        let channel =
+            self.dialer.live(&transfer.peer.to_string(), &transfer.peer_addr, Purpose::Volumes).await;
+        let channel = channel.map_err(|error| Status::unavailable(format!("{error:#}")))?;
+        let (requests, queue) = mpsc::channel(4);
+        let (name, generation) = self.key.clone();
+        let _ = requests.send(pb::PullRequest { what: Some(What::Open(Open { name, generation })) }).await;
+        let responses =
+            VolumeTransferClient::new(channel).pull(ReceiverStream::new(queue)).await?.into_inner();
+        Ok(Connection { requests, responses })
+    }
+
+    async fn copy(&self, mut connection: Connection, path: &Path) -> Result<()> {
+        let total_bytes = connection.receive().await?.total_bytes;
+        let (root, requests) = (path.to_owned(), connection.requests.clone());
+        let (mut writer, present) = blocking(move || prepare(&root, total_bytes, &requests)).await?;
+        self.update(|incoming| (incoming.bytes, incoming.total_bytes) = (present, total_bytes));
+        let (mut assignment, mut has_caught_up) = (self.volumes.assignment.clone(), false);
+        for number in 1_u32.. {
+            assignment.mark_unchanged();
+            let (last, began) = (self.transfer()?.finalizing, Instant::now());
+            writer = self.round(&mut connection, writer, last).await?;
+            let took = began.elapsed();
+            if last {
+                break;
+            }
+            if !has_caught_up && (number >= *ROUNDS.start() && took < SHORT_ROUND || number >= *ROUNDS.end())
+            {
+                has_caught_up = true;
+                self.update(|incoming| (incoming.stage, incoming.last_round) = (MoveStage::CaughtUp, took));
+                self.volumes.advanced.notify_one();
+            }
+            if has_caught_up {
+                // Other volumes of the group may still take long, and this one must not fall behind meanwhile.
+                let finalizing = assignment.wait_for(|it| {
+                    it.volumes
+                        .get(&self.key.0)
+                        .and_then(|it| it.transfer.as_ref())
+                        .is_none_or(|it| it.finalizing)
+                });
+                let _ = tokio::time::timeout(SHORT_ROUND, finalizing).await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn round(&self, connection: &mut Connection, mut writer: Writer, last: bool) -> Result<Writer> {
+        // If this fails, the next response says why.
+        let _ = connection.requests.send(pb::PullRequest { what: Some(What::Round(Round { last })) }).await;
+        loop {
+            let pb::PullResponse { changes, ends_round, .. } = connection.receive().await?;
+            let written = blocking(move || {
+                let mut bytes = 0;
+                for change in changes {
+                    let change = wire::decode(change)?;
+                    bytes += if let Change::Data { bytes, .. } = &change { bytes.len() as u64 } else { 0 };
+                    writer.apply(change)?;
+                }
+                ends_round.then(|| writer.finish_round()).transpose().map(|_| (writer, bytes))
+            });
+            let bytes;
+            (writer, bytes) = written.await.context("cannot write the volume")?;
+            self.update(|incoming| incoming.bytes += bytes);
+            if ends_round {
+                return Ok(writer);
+            }
+        }
+    }
+
+    fn transfer(&self) -> Result<AssignedMove> {
+        let transfer = self.volumes.assigned(&self.key.0).and_then(|volume| volume.transfer);
+        transfer.filter(|transfer| transfer.generation == self.key.1).context("the move is over")
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Incoming)) {
+        self.volumes.incoming().get_mut(&self.key).map(change);
+    }
+}
+
+impl Connection {
+    async fn receive(&mut self) -> Result<pb::PullResponse, Status> {
+        self.responses.message().await?.ok_or_else(|| Status::unavailable("it has closed the connection"))
+    }
+}
+
+/// Checks that the volume fits, and tells the source which files are here. Returns the bytes that these take.
+fn prepare(root: &Path, total_bytes: u64, requests: &mpsc::Sender<pb::PullRequest>) -> Result<(Writer, u64)> {
+    let (present, disk) = (usage(root)?.bytes, rustix::fs::statvfs(root)?);
+    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+    let needed = total_bytes.saturating_add(total_bytes / 10).saturating_sub(present);
+    ensure!(
+        needed <= free,
+        "the volume needs {} MiB, and its disk has {} MiB free",
+        needed.div_ceil(1 << 20),
+        free >> 20
+    );
+    let send =
+        |files| requests.blocking_send(pb::PullRequest { what: Some(What::Manifest(Manifest { files })) });
+    let (mut batch, mut bytes) = (Vec::new(), 0);
+    for file in Scanner::manifest(root)?.flat_map(|(path, file)| wire::encode_file(&path, file)) {
+        bytes += file.encoded_len();
+        batch.push(file);
+        if bytes >= wire::BATCH_BYTES {
+            // If this fails, the next response says why.
+            (bytes, _) = (0, send(std::mem::take(&mut batch)));
+        }
+    }
+    let _ = send(batch);
+    Ok((Writer::open(root)?, present))
+}
+
+/// Whether the error is one of the connection, or of a source that is restarting.
+fn is_transient(status: &Status) -> bool {
+    !matches!(
+        status.code(),
+        Code::FailedPrecondition | Code::InvalidArgument | Code::Unimplemented | Code::OutOfRange
+    )
+}

@@ -1,0 +1,163 @@
+//! The source's end of a move.
+
+use super::{NodeVolumes, blocking, wire};
+use crate::rpc::{Reply, Sink, Stream, access, streamed};
+use pb::pull_request::{Open, What};
+use prost::Message as _;
+use rswarm_containers::volume::sync::{Scanner, usage};
+use rswarm_control::ids::NodeId;
+use rswarm_control::volume_copies::{VolumeRole, active};
+use rswarm_proto::v1 as pb;
+use std::io;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tonic::{Request, Response, Status, Streaming};
+
+/// How long the target's assignment may be ahead of this node's.
+const ASSIGNMENT_LAG: Duration = Duration::from_secs(5);
+/// The largest list of files that a target may send, in bytes: some millions of files, or 10 TiB.
+const MANIFEST_BYTES_MAX: usize = 1 << 30;
+/// The messages that may wait for the network.
+const QUEUE: usize = 8;
+
+/// The gRPC service `VolumeTransfer`.
+pub struct Transfers(pub(in crate::agent) NodeVolumes);
+
+#[tonic::async_trait]
+impl pb::volume_transfer_server::VolumeTransfer for Transfers {
+    type PullStream = Stream<pb::PullResponse>;
+
+    async fn pull(&self, request: Request<Streaming<pb::PullRequest>>) -> Reply<Self::PullStream> {
+        let target = access::node(&request)?;
+        let mut requests = request.into_inner();
+        let Some(pb::PullRequest { what: Some(What::Open(open)) }) = requests.message().await? else {
+            return Err(Status::invalid_argument("the first message must name the move"));
+        };
+        let source = Source { volumes: self.0.clone(), open, target };
+        let mut assignment = source.volumes.assignment.clone();
+        let name = &source.open.name;
+        let assigned = assignment.wait_for(|it| source.is_target_of(it.volumes.get(name)).is_some());
+        if !matches!(tokio::time::timeout(ASSIGNMENT_LAG, assigned).await, Ok(Ok(_))) {
+            return Err(not_assigned());
+        }
+        let (sink, responses) = mpsc::channel(QUEUE);
+        crate::background::spawn(async move {
+            tokio::select! {
+                () = sink.closed() => {}
+                served = source.serve(requests, &sink) => if let Err(status) = served {
+                    let _ = sink.send(Err(status)).await;
+                },
+            }
+        });
+        Ok(Response::new(streamed(responses)))
+    }
+}
+
+struct Source {
+    volumes: NodeVolumes,
+    open: Open,
+    target: NodeId,
+}
+
+impl Source {
+    async fn serve(
+        &self,
+        mut requests: Streaming<pb::PullRequest>,
+        sink: &Sink<pb::PullResponse>,
+    ) -> Result<(), Status> {
+        self.await_copy(false).await?;
+        let (store, name) = (self.volumes.store.clone(), self.open.name.clone());
+        let opened = blocking(move || {
+            let path = store.movable_path(&name)?;
+            anyhow::Ok((Scanner::open(&path)?, usage(&path)?.bytes))
+        });
+        let (mut scanner, total_bytes) = opened.await.map_err(failed)?;
+        let _ = sink.send(Ok(pb::PullResponse { total_bytes, ..Default::default() })).await;
+        let mut manifest_bytes = 0;
+        while let Some(request) = requests.message().await? {
+            match request.what {
+                Some(What::Manifest(manifest)) => {
+                    manifest_bytes += manifest.encoded_len() + manifest.files.len() * size_of::<[u64; 16]>();
+                    if manifest_bytes > MANIFEST_BYTES_MAX {
+                        return Err(Status::failed_precondition(
+                            "the target's earlier copy has too many files",
+                        ));
+                    }
+                    manifest
+                        .files
+                        .iter()
+                        .map(wire::decode_file)
+                        .for_each(|(path, file)| scanner.assume(path, file));
+                }
+                Some(What::Round(round)) => {
+                    self.await_copy(round.last).await?;
+                    let sink = sink.clone();
+                    scanner =
+                        blocking(move || send_round(scanner, !round.last, &sink)).await.map_err(failed)?;
+                }
+                Some(What::Open(_)) | None => return Err(Status::invalid_argument("an unexpected message")),
+            }
+        }
+        Ok(())
+    }
+
+    /// The generation of this node's copy, if the managers move it to the caller.
+    fn is_target_of(&self, volume: Option<&rswarm_control::volume_copies::AssignedVolume>) -> Option<u64> {
+        let volume = volume.filter(|volume| volume.role == VolumeRole::Home)?;
+        let transfer = volume.transfer.as_ref()?;
+        ((transfer.peer, transfer.generation) == (self.target, self.open.generation))
+            .then_some(volume.generation)
+    }
+
+    /// Waits until the active copy is the current one, and is sealed for this move if that is asked for.
+    async fn await_copy(&self, sealed: bool) -> Result<(), Status> {
+        let (mut assignment, mut changes) = (self.volumes.assignment.clone(), self.volumes.store.changes());
+        loop {
+            changes.mark_unchanged();
+            let generation = self.is_target_of(assignment.borrow_and_update().volumes.get(&self.open.name));
+            let generation = generation.ok_or_else(not_assigned)?;
+            let copies = self.volumes.copies_of(&self.open.name).await.map_err(failed)?;
+            let copy = active(&copies).filter(|copy| copy.generation == generation);
+            if copy.is_some_and(|copy| !sealed || copy.sealed_for == self.open.generation) {
+                return Ok(());
+            }
+            let assigned = self.volumes.assigned(&self.open.name);
+            if copy.is_none()
+                && rswarm_control::volume_copies::next_step(assigned.as_ref(), &copies).is_none()
+            {
+                return Err(Status::failed_precondition("the source does not have the current copy"));
+            }
+            tokio::select! {
+                changed = assignment.changed() => changed.map_err(|_| not_assigned())?,
+                _ = changes.changed() => {}
+            }
+        }
+    }
+}
+
+fn send_round(mut scanner: Scanner, is_live: bool, sink: &Sink<pb::PullResponse>) -> io::Result<Scanner> {
+    let send = |changes, ends_round| {
+        let response = pb::PullResponse { changes, ends_round, total_bytes: 0 };
+        sink.blocking_send(Ok(response)).map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))
+    };
+    let (mut batch, mut bytes) = (Vec::new(), 0);
+    scanner.round(is_live, &mut |change| {
+        let change = wire::encode(change);
+        bytes += change.encoded_len();
+        batch.push(change);
+        if bytes < wire::BATCH_BYTES {
+            return Ok(());
+        }
+        bytes = 0;
+        send(std::mem::take(&mut batch), false)
+    })?;
+    send(batch, true).map(|()| scanner)
+}
+
+fn not_assigned() -> Status {
+    Status::unavailable("the source does not know of this move")
+}
+
+fn failed(error: anyhow::Error) -> Status {
+    Status::failed_precondition(format!("the source cannot read the volume: {error:#}"))
+}

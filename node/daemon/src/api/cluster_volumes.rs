@@ -1,0 +1,95 @@
+//! Handles requests about the volumes of the whole cluster.
+
+use super::control::{Control, once, refused};
+use super::fan_out;
+use crate::rpc::Stream;
+use crate::rpc::dial::Purpose;
+use pb::change_volume_request::{Action, Adopt, Move};
+use pb::list_cluster_volumes_response::{Copy, Listed};
+use rswarm_control::admission::{self, VolumeAction, find_node, has_level};
+use rswarm_control::model::CopyLocation;
+use rswarm_control::state::State;
+use rswarm_control::{level, volumes};
+use rswarm_proto::v1 as pb;
+use rswarm_proto::v1::agent_client::AgentClient;
+use std::time::Duration;
+use tonic::{Request, Status};
+
+pub(super) fn list(state: &State) -> Result<pb::ListClusterVolumesResponse, Status> {
+    has_level(state, level::VOLUME_OBJECTS).map_err(refused)?;
+    let volumes = volumes::inventory(state).into_iter().map(|listed| {
+        let copies = listed.copies.iter().map(|(node, copy)| Copy {
+            node: node.to_string(),
+            copy: Some(copy.into()),
+            stale: listed.is_stale(*node, copy),
+        });
+        let (copies, volume) = (copies.collect(), listed.volume.as_deref().map(Into::into));
+        Listed { name: listed.name, volume, copies, services: listed.services }
+    });
+    let node_names = state.nodes().map(|node| (node.id.to_string(), node.hostname.clone())).collect();
+    Ok(pb::ListClusterVolumesResponse { volumes: volumes.collect(), node_names })
+}
+
+impl Control {
+    pub(super) async fn measure_copies(
+        &self,
+        request: pb::MeasureVolumesRequest,
+    ) -> Result<pb::MeasureVolumesResponse, Status> {
+        let state = self.fresh().await?;
+        let is_wanted = |location| !request.moves_only || location == CopyLocation::Incoming;
+        let has_copies = |id| state.reported_copies(id).iter().any(|copy| is_wanted(copy.location));
+        let nodes =
+            state.nodes().filter(|node| !node.status.is_lost() && has_copies(node.id)).cloned().collect();
+        let dialer = self.dialer()?;
+        let responses =
+            fan_out::each(&dialer, nodes, |mut agent| async move { agent.measure_volumes(request).await });
+        let copies = responses.await.into_iter().flat_map(|(node, response)| {
+            let copies = response.map(|response| response.copies).unwrap_or_default().into_iter();
+            copies.map(move |copy| pb::measure_volumes_response::Copy { node: node.id.to_string(), ..copy })
+        });
+        Ok(pb::MeasureVolumesResponse { copies: copies.collect() })
+    }
+
+    pub(super) async fn act_on_volume(
+        &self,
+        request: Request<pb::ChangeVolumeRequest>,
+    ) -> Result<pb::ChangeVolumeResponse, Status> {
+        let once = once(&request)?;
+        let pb::ChangeVolumeRequest { name, action } = request.into_inner();
+        let action = match action.ok_or_else(|| Status::invalid_argument("action: is missing"))? {
+            Action::Move(Move { to, downtime_max_ns }) => VolumeAction::Move {
+                to: Some(to).filter(|to| !to.is_empty()),
+                downtime_max: Duration::from_nanos(downtime_max_ns),
+            },
+            Action::CancelMove(_) => VolumeAction::CancelMove,
+            Action::Adopt(Adopt { node, generation }) => VolumeAction::Adopt { node, generation },
+            Action::Reset(_) => VolumeAction::Reset,
+            Action::Dismiss(_) => VolumeAction::Dismiss,
+            Action::RemoveStale(_) => VolumeAction::RemoveStale,
+        };
+        let (_, state) =
+            self.admit(once, admission::Request::ChangeVolume { name: name.clone(), action }).await?;
+        let moving = volumes::moving_with(&state, &name).into_iter().map(|volume| volume.as_ref().into());
+        Ok(pb::ChangeVolumeResponse { moving: moving.collect() })
+    }
+
+    pub(super) async fn export_copy(
+        &self,
+        request: pb::ExportVolumeRequest,
+    ) -> Result<Stream<pb::ExportVolumeChunk>, Status> {
+        let state = self.fresh().await?;
+        has_level(&state, level::VOLUME_OBJECTS).map_err(refused)?;
+        let node = match request.node.as_str() {
+            "" => volumes::holder(&state, &request.name).map_err(refused)?,
+            node => find_node(&state, node).map_err(refused)?,
+        };
+        let unreachable =
+            |error| Status::unavailable(format!("node {} cannot be reached: {error:#}", node.hostname));
+        let channel = self
+            .dialer()?
+            .live(&node.id.to_string(), &node.addr, Purpose::Volumes)
+            .await
+            .map_err(unreachable)?;
+        Ok(Box::pin(AgentClient::new(channel).export_volume(request).await?.into_inner()))
+    }
+}

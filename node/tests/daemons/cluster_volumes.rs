@@ -1,0 +1,120 @@
+//! Volumes as objects of the cluster, on real daemons: moves, imports, exports, and the data of Compose projects.
+
+use std::fs::{self, File};
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
+use std::path::{Path, PathBuf};
+
+use crate::room::{Node, Ran, Room, cluster};
+use crate::volumes::{IMAGE, load};
+
+fn run(node: &Node<'_>, line: &str) -> Ran {
+    node.rswarm(&line.split(' ').collect::<Vec<_>>())
+}
+
+fn data(node: &Node<'_>, volume: &str) -> PathBuf {
+    node.state.join("volumes").join(volume).join("_data")
+}
+
+fn fill(directory: &Path) {
+    fs::create_dir_all(directory.join("sub")).expect("a directory");
+    fs::write(directory.join("key"), "secret").expect("a file");
+    fs::set_permissions(directory.join("key"), fs::Permissions::from_mode(0o600)).expect("a mode");
+    std::os::unix::fs::chown(directory.join("key"), Some(70), Some(71)).expect("an owner");
+    fs::hard_link(directory.join("key"), directory.join("sub/key")).expect("a link");
+    symlink("/etc/passwd", directory.join("outside")).expect("a link");
+    File::create(directory.join("sparse")).and_then(|it| it.write_all_at(b"end", 4 << 20)).expect("a file");
+}
+
+fn assert_filled(directory: &Path) {
+    let [key, link, sparse] = ["key", "sub/key", "sparse"].map(|it| directory.join(it).metadata().expect(it));
+    assert_eq!((key.mode() & 0o777, key.uid(), key.gid(), key.ino()), (0o600, 70, 71, link.ino()));
+    assert_eq!(fs::read_to_string(directory.join("key")).expect("a file"), "secret");
+    assert_eq!(fs::read_link(directory.join("outside")).expect("a link"), Path::new("/etc/passwd"));
+    assert!(sparse.len() == (4 << 20) + 3 && sparse.blocks() < 2048, "{sparse:?}");
+}
+
+#[test]
+fn files_survive_an_import_a_move_and_an_export() {
+    let Some(room) = Room::open() else { return };
+    let nodes = cluster(&room, 1, 1);
+    let [first, second] = &nodes[..] else { panic!("two nodes") };
+    let (source, archive, file) = (room.path("source"), room.path("data.tar"), room.path("compose.yaml"));
+    fill(&source);
+    let service = "{image: rswarm/demo, volumes: ['data:/data']}";
+    fs::write(&file, format!("services: {{db: {service}}}\nvolumes: {{data: {{external: true}}}}"))
+        .expect("a file");
+    let deploy = format!("stack deploy --detach=false -c {} shop", file.display());
+    run(first, &deploy).refused(1, &["does not have: volume data", "volume import data"]);
+    run(first, &format!("volume import data {}", source.display())).done();
+    run(first, &deploy).done();
+
+    run(first, &format!("volume move data --to {}", second.node_id())).done();
+    assert_filled(&data(second, "data"));
+    first.until("the old copy is set aside", |node| !data(node, "data").exists());
+    assert_eq!(run(first, "volume ls --cluster --format {{.State}}").done(), "current\nstale\n");
+    run(first, "volume rm --stale-copies data").done();
+    first.until("it is deleted", |node| {
+        run(node, "volume ls --cluster --format {{.State}}").out == "current\n"
+    });
+    run(second, "leave").refused(1, &["volume data (shop_db)"]);
+
+    run(first, &format!("volume export data -o {}", archive.display())).done();
+    run(first, &format!("volume import data {}", archive.display())).refused(1, &["--replace"]);
+    run(first, &format!("volume import copy {}", archive.display())).done();
+    assert_filled(&data(first, "copy"));
+    run(first, "volume snapshot copy monday").done();
+    run(first, "volume restore copy monday").done();
+    assert_eq!(data(first, "copy").join("sub/key").metadata().expect("a file").nlink(), 2);
+}
+
+#[test]
+fn up_keeps_data_as_compose_does() {
+    let Some(room) = Room::open() else { return };
+    let node = room.manager("n1");
+    load(&room, &node);
+    let (project, host) = (room.path("shop"), room.path("host/logs"));
+    fs::create_dir(&project).expect("a directory");
+    let up = |revision: u32| {
+        let text = format!(
+            "services:\n  db:\n    image: {IMAGE}\n    command: [/data/{revision}, /uploads/{revision}]\n    \
+             volumes: ['./uploads:/uploads', '{}:/logs']\n    deploy: {{update_config: {{monitor: 100ms}}}}\n",
+            host.display()
+        );
+        fs::write(project.join("compose.yaml"), text).expect("a file");
+        run(&node, &format!("up -f {}", project.join("compose.yaml").display()))
+    };
+    let has =
+        |path: &str| run(&node, &format!("cp shop_db.1:{path} {}", room.path("copy").display())).code == 0;
+    up(1).done();
+    up(2).done();
+    assert!(host.is_dir() && ["/data/1", "/data/2", "/uploads/1"].into_iter().all(has));
+
+    // A directory that has disappeared may be a disk that is not mounted.
+    fs::remove_dir(&host).expect("it is empty");
+    up(3).refused(5, &["host/logs"]);
+    assert!(!host.exists());
+    fs::create_dir(&host).expect("a directory");
+
+    run(&node, &format!("down --volumes -f {}", project.join("compose.yaml").display())).done();
+    up(4).done();
+    assert!(has("/uploads/1") && !has("/data/1"));
+}
+
+#[test]
+fn down_keeps_a_volume_that_has_become_external() {
+    let Some(room) = Room::open() else { return };
+    let (node, file) = (room.manager("n1"), room.path("compose.yaml"));
+    let project = |command: &str| run(&node, &format!("{command} -p shop -f {}", file.display())).done();
+    for volume in ["{}", "{external: true, name: shop_data}"] {
+        let service = "{image: rswarm/demo, volumes: ['data:/data']}";
+        fs::write(&file, format!("services: {{db: {service}}}\nvolumes: {{data: {volume}}}"))
+            .expect("a file");
+        project("up -d");
+        node.until("the task has the volume", |node| data(node, "shop_data").exists());
+    }
+    // The second time, only the file says so.
+    for _ in 0..2 {
+        project("down --volumes");
+        assert!(data(&node, "shop_data").exists());
+    }
+}
