@@ -26,6 +26,7 @@ mod site;
 mod stack;
 mod start;
 mod task_exit;
+mod volume_move;
 
 use anyhow::{Context, Result, bail};
 pub use cluster::Size;
@@ -64,6 +65,8 @@ pub enum Kind {
     Page,
     /// From a task's death until no node of five sends new connections to it
     TaskExit,
+    /// A volume of 1 GB moves to another node, beside tar; then the downtime of a service that writes to it
+    VolumeMove,
     /// From a node's loss until its tasks run elsewhere
     NodeLoss,
     /// From the leader's end until something can be written again
@@ -86,8 +89,8 @@ pub enum Kind {
     Overlay,
     /// A lab of five nodes, until it is a cluster and until it is gone
     Lab,
-    /// All of these but leader-kill, exec, rollout, stack, api, gateway, observe, page, task-exit and lab, in
-    /// this order
+    /// All of these but leader-kill, exec, rollout, stack, api, gateway, observe, page, task-exit, volume-move
+    /// and lab, in this order
     All,
 }
 
@@ -247,6 +250,7 @@ async fn on_a_lab(options: &Options, figures: &mut Vec<Figure>, interrupted: Arc
         Kind::Api => api::NODES,
         Kind::Observe => observe::NODES,
         Kind::TaskExit => task_exit::NODES,
+        Kind::VolumeMove => volume_move::NODES,
         _ => site::NODES,
     };
     let site = lay_out(options, nodes, interrupted.clone()).await?;
@@ -273,6 +277,9 @@ async fn on_a_lab(options: &Options, figures: &mut Vec<Figure>, interrupted: Arc
     }
     if options.kind == Kind::TaskExit {
         figures.extend(task_exit::run(&site, trials(100)).await.context("task-exit")?);
+    }
+    if options.kind == Kind::VolumeMove {
+        figures.extend(volume_move::run(&site, trials(3)).await.context("volume-move")?);
     }
     if chosen(Kind::NodeLoss) {
         figures.extend(node_loss::run(&site, trials(10)).await.context("node-loss")?);

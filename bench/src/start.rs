@@ -51,6 +51,7 @@ async fn api(site: &Site, trials: usize) -> Result<(Samples, Samples)> {
             target: INSIDE.into(),
             read_only: false,
             propagation: Default::default(),
+            scope: Default::default(),
         });
         let mut client = site.client(&leader).await?;
         let request =

@@ -10,6 +10,8 @@ mod cluster;
 mod image;
 #[path = "machines/packages.rs"]
 mod packages;
+#[path = "programs/volumes.rs"]
+mod volumes;
 
 use std::fs;
 use std::path::Path;

@@ -5,7 +5,7 @@ use anyhow::{Context, Result};
 use super::phases::Scene;
 use super::{
     Drill, USUAL, clocks, containers, disks, http_updates, joins, machines, operations, overlap, roots,
-    stalls, updates,
+    stalls, updates, volumes,
 };
 
 /// Most drills run on three managers and two workers, with the usual load.
@@ -273,6 +273,16 @@ pub const ALL: &[Drill] = &[
             "Twenty updates under 500 requests a second to a route cost none, while the leader is killed and nodes are upgraded.",
             the_leader,
             http_updates::updates,
+        )
+    },
+    Drill {
+        nodes: 4,
+        load: volumes::LOAD,
+        ..drill(
+            "volume-move-under-load",
+            "Ten moves of a volume lose no acknowledged row, though the source, the target and the leader are each killed in one.",
+            nobody,
+            volumes::move_under_load,
         )
     },
 ];

@@ -26,6 +26,7 @@ mod scorecard;
 mod site;
 mod stalls;
 mod updates;
+mod volumes;
 
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;

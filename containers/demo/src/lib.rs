@@ -8,6 +8,7 @@ pub mod stamp;
 use std::convert::Infallible;
 use std::io::{self, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -43,6 +44,7 @@ const THREADS_MAX: u64 = 100_000;
 /// GET /: who answers (JSON with ?json or Accept: application/json). /healthz: 200, or 503 after /unhealthy.
 /// /env: the environment. /fail?code=N: exit. /hang: stop answering. /burn?mem=64m: take memory.
 /// /cpu?seconds=N: keep a processor busy. /threads?count=N: start threads. /shout?mem=64m: fill the log; /shouted: whether all is said. /unhealthy, /healthy: change what /healthz says. /slow?ms=N: answer late.
+/// With --rows, /append?row=N: store a number on disk; /rows: all of them.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Demo {
     /// TCP port for HTTP; 0 for any free one
@@ -75,6 +77,9 @@ pub struct Demo {
     /// Print a line at this interval
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     print_every: Option<Duration>,
+    /// The file in which /append stores rows
+    #[arg(long, value_name = "FILE")]
+    rows: Option<PathBuf>,
 }
 
 impl Demo {
@@ -98,6 +103,7 @@ struct Mood {
     hanging: AtomicBool,
     ballast: Mutex<Vec<Vec<u8>>>,
     shouting: AtomicUsize,
+    rows: Option<PathBuf>,
 }
 
 async fn serve(options: Demo) -> io::Result<ExitCode> {
@@ -117,7 +123,7 @@ async fn serve(options: Demo) -> io::Result<ExitCode> {
         _ = interrupt.recv() => return Ok(ExitCode::SUCCESS),
     }
 
-    let mood = Arc::new(Mood::default());
+    let mood = Arc::new(Mood { rows: options.rows.clone(), ..Mood::default() });
     mood.unhealthy.store(options.unhealthy, Ordering::Relaxed);
     let stop = CancellationToken::new();
     let web = listen(options.port).await?;
@@ -162,6 +168,13 @@ async fn serve(options: Demo) -> io::Result<ExitCode> {
         say("stopping although requests are open");
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Stores a row, and returns once it is on disk.
+fn append(path: &Path, row: u64) -> io::Result<String> {
+    let mut file = std::fs::File::options().create(true).append(true).open(path)?;
+    file.write_all(format!("{row}\n").as_bytes())?;
+    file.sync_all().map(|()| "stored\n".to_owned())
 }
 
 fn fail_after(options: &Demo) -> ExitCode {
@@ -362,6 +375,17 @@ async fn answer(
         },
         "/shouted" if mood.shouting.load(Ordering::Relaxed) > 0 => text(StatusCode::OK, "not yet\n"),
         "/shouted" => text(StatusCode::OK, "done\n"),
+        path @ ("/append" | "/rows") => match (&mood.rows, number("row", 0)) {
+            (None, _) => text(StatusCode::NOT_FOUND, "there is no --rows\n"),
+            (_, Err(_)) => bad("row"),
+            (Some(file), Ok(row)) => {
+                let done = if path == "/rows" { std::fs::read_to_string(file) } else { append(file, row) };
+                match done {
+                    Ok(body) => text(StatusCode::OK, &body),
+                    Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, &format!("{error}\n")),
+                }
+            }
+        },
         "/slow" => match number("ms", 1000) {
             Ok(ms) => {
                 tokio::time::sleep(Duration::from_millis(ms.min(3_600_000))).await;
