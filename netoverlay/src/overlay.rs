@@ -324,6 +324,17 @@ impl Overlay {
         self.listen
     }
 
+    /// Waits until the nodes that this node suspects differ from `known`, and returns them.
+    pub async fn suspects_after(&self, known: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        let mut view = self.view.clone();
+        let changed =
+            view.wait_for(|view| *view.suspects != *known).await.map(|view| (*view.suspects).clone());
+        match changed.ok() {
+            Some(suspects) => suspects,
+            None => std::future::pending().await,
+        }
+    }
+
     /// Makes `table` the one in force; the same generation may be given again. Fails if the table is invalid
     /// or older than the one in force. Refusals by the kernel are reported by events and the status, and tried
     /// again.

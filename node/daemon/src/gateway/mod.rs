@@ -14,6 +14,7 @@ mod ports;
 pub mod process;
 mod routes;
 mod tasks;
+mod unreachable;
 
 pub use counts::counts;
 pub use news::{Listener, Teller, channel};
@@ -127,12 +128,13 @@ impl Keeper {
         }
         tokio::select! {
             () = stop.cancelled() => {}
-            () = serve_tasks(self.directory.clone(), overlay) => {}
-            () = self.follow_all(news) => {}
+            () = serve_tasks(self.directory.clone(), overlay.clone()) => {}
+            () = self.follow_all(&overlay, news) => {}
         }
     }
 
-    async fn follow_all(mut self, mut news: News) {
+    async fn follow_all(mut self, overlay: &Overlay, mut news: News) {
+        let mut unreachable = unreachable::Unreachable::default();
         self.running = self.find().await;
         if self.running.is_some() {
             // It has certificates, which this daemon does not know before its first assignment.
@@ -143,7 +145,8 @@ impl Keeper {
             let ids = news.assignment.borrow().certificates.clone();
             let certificates = ids.iter().filter_map(|id| (news.read)(*id)).collect();
             let settings = news.assignment.borrow().gateway.clone();
-            let followed = self.follow(&wanted, certificates, settings.clone()).await;
+            let cut_off = unreachable.nodes();
+            let followed = self.follow(&wanted.avoiding(&cut_off), certificates, settings.clone()).await;
             match &followed {
                 Ok(()) => news.table.follows(wanted),
                 Err(error) => {
@@ -163,6 +166,7 @@ impl Keeper {
                         sleep(AGAIN).await;
                     }
                 }
+                () = unreachable.changed(overlay, &cut_off) => {}
                 () = again::freed(&taken), if !taken.is_empty() => {}
                 () = sleep(AGAIN), if followed.is_err() => {}
             }

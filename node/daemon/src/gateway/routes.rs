@@ -5,6 +5,8 @@ use rswarm_control::http::{self, PORTS};
 use rswarm_control::ids::NodeId;
 use rswarm_control::model::{ChallengeAnswer, Protocol};
 use rswarm_gateway::table::{Service, Task};
+use rswarm_netoverlay::decide::balance;
+use rswarm_netoverlay::table as overlay;
 use rswarm_routes::labels;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -18,6 +20,8 @@ pub struct Routes {
     pub ports: BTreeSet<u16>,
     /// The answers for authorities that check whether a host leads here.
     pub answers: Vec<ChallengeAnswer>,
+    /// The node of each task.
+    pub nodes: BTreeMap<Task, NodeId>,
 }
 
 impl Routes {
@@ -37,7 +41,22 @@ impl Routes {
         let is_published =
             |port: u16| table.ports.iter().any(|of| of.published == port && of.protocol == Protocol::Tcp);
         let ports = PORTS.into_iter().filter(|port| is_needed && !is_published(*port));
-        Self { services, ports: ports.collect(), answers: table.answers.clone() }
+        let nodes = table.routed.iter().flat_map(|routed| {
+            routed.backends.iter().map(|backend| (task(routed.vni, backend), backend.node))
+        });
+        Self { services, ports: ports.collect(), answers: table.answers.clone(), nodes: nodes.collect() }
+    }
+
+    /// These routes without the tasks on `unreachable` nodes, except in services that have no others.
+    pub(super) fn avoiding(&self, unreachable: &BTreeSet<overlay::NodeId>) -> Self {
+        let mut routes = self.clone();
+        let node_of = |(task, _): &(Task, u64)| Some(overlay::NodeId::new(self.nodes.get(task)?.to_string()));
+        for service in routes.services.iter_mut().filter(|_| !unreachable.is_empty()) {
+            let tasks: Vec<_> = service.tasks.iter().copied().zip(service.versions.iter().copied()).collect();
+            (service.tasks, service.versions) =
+                balance::usable(&tasks, unreachable, node_of).into_iter().unzip();
+        }
+        routes
     }
 
     /// Whether a gateway with these routes gives authorities all answers in the `told` ones.
@@ -65,7 +84,7 @@ mod tests {
     use super::*;
     use rswarm_control::endpoints::PublishedPort;
     use rswarm_control::ids::ServiceId;
-    use rswarm_control::model::PortMode;
+    use rswarm_control::model::{PortMode, Slot};
 
     fn routed(name: &str, http: &[&str]) -> RoutedService {
         RoutedService {
@@ -91,6 +110,24 @@ mod tests {
             vni: 4096,
             backends: Vec::new(),
         }
+    }
+
+    #[test]
+    fn tasks_on_unreachable_nodes_are_left_out_unless_there_are_no_others() {
+        let backend = |node: u8| Backend {
+            slot: Slot::Replica(node.into()),
+            node: NodeId(node.into()),
+            address: Ipv4Addr::new(10, 0, 0, node),
+            spec_version: node.into(),
+        };
+        let routed =
+            vec![RoutedService { backends: vec![backend(1), backend(2)], ..routed("web", &["a.test"]) }];
+        let routes = Routes::new(&Table { routed, ..Table::default() }, NodeId(3));
+        let versions = |nodes: &[u64]| {
+            let nodes = nodes.iter().map(|node| overlay::NodeId::new(NodeId(*node).to_string())).collect();
+            routes.avoiding(&nodes).services.remove(0).versions
+        };
+        assert_eq!([versions(&[]), versions(&[1]), versions(&[1, 2])], [vec![1, 2], vec![2], vec![1, 2]]);
     }
 
     #[test]

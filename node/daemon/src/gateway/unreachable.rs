@@ -1,0 +1,59 @@
+//! The nodes that this node cannot reach, although the leader may. The gateway does not use their tasks while a service
+//! has others.
+
+use rswarm_netoverlay::Overlay;
+use rswarm_netoverlay::table::NodeId;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
+
+/// How long a node has to be suspect. The restart of its daemon is shorter, and must not move sticky sessions.
+const SUSPECT_FOR: Duration = Duration::from_secs(2);
+
+/// The nodes that the overlay suspects, each with the time at which it counts as unreachable.
+#[derive(Default)]
+pub(super) struct Unreachable(BTreeMap<NodeId, Instant>);
+
+impl Unreachable {
+    pub(super) fn nodes(&self) -> BTreeSet<NodeId> {
+        let now = Instant::now();
+        self.0.iter().filter(|(_, due)| **due <= now).map(|(node, _)| node.clone()).collect()
+    }
+
+    /// Returns when the unreachable nodes differ from `known`. Cancel safe.
+    pub(super) async fn changed(&mut self, overlay: &Overlay, known: &BTreeSet<NodeId>) {
+        while self.nodes() == *known {
+            let suspects = self.0.keys().cloned().collect();
+            let due = self.0.iter().filter(|(node, _)| !known.contains(node)).map(|(_, due)| *due).min();
+            tokio::select! {
+                suspects = overlay.suspects_after(&suspects) => self.set_suspects(suspects),
+                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
+            }
+        }
+    }
+
+    fn set_suspects(&mut self, suspects: BTreeSet<NodeId>) {
+        self.0.retain(|node, _| suspects.contains(node));
+        for node in suspects {
+            self.0.entry(node).or_insert_with(|| Instant::now() + SUSPECT_FOR);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_node_that_stays_suspect_is_unreachable() {
+        let nodes = |names: &[&str]| names.iter().map(NodeId::new).collect::<BTreeSet<_>>();
+        let mut unreachable = Unreachable::default();
+        for (suspects, expected) in
+            [(&["a", "b"][..], &[][..]), (&["a"], &["a"]), (&["a", "b"], &["a"]), (&[], &[])]
+        {
+            unreachable.set_suspects(nodes(suspects));
+            tokio::time::advance(SUSPECT_FOR / 2).await;
+            assert_eq!(unreachable.nodes(), nodes(expected));
+        }
+    }
+}
