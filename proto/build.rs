@@ -3,13 +3,14 @@
 
 use std::fmt::Write;
 
-const FILES: [&str; 9] = [
+const FILES: [&str; 10] = [
     "rswarm/v1/api.proto",
     "rswarm/v1/cluster.proto",
     "rswarm/v1/containers.proto",
     "rswarm/v1/insight.proto",
     "rswarm/v1/tasks.proto",
     "rswarm/v1/types.proto",
+    "rswarm/v1/uploads.proto",
     "rswarm/v1/volumes.proto",
     "rswarm/v1/store.proto",
     "peers/etcd.proto",

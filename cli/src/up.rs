@@ -68,7 +68,12 @@ impl ProjectOptions {
             Err(_) if self.files.is_empty() => return Ok(Vec::new()),
             opened => opened?,
         };
-        let external = source.declared(cx, name)?.external.into_iter();
+        let declared = source.read(name)?;
+        // A refused key does not matter here, but files that cannot be read may name any volume.
+        if declared.name.is_none() {
+            source.tell(cx, &declared.remarks)?;
+        }
+        let external = declared.external.into_iter();
         Ok(external.filter(|(kind, _)| *kind == "volume").map(|(_, name)| name).collect())
     }
 }

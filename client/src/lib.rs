@@ -21,6 +21,7 @@ use rswarm_proto::v1::insight_client::InsightClient;
 use rswarm_proto::v1::local_client::LocalClient;
 use rswarm_proto::v1::registries_client::RegistriesClient;
 use rswarm_proto::v1::tasks_client::TasksClient;
+use rswarm_proto::v1::uploads_client::UploadsClient;
 use rswarm_proto::windows;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -55,6 +56,8 @@ pub struct Client {
     pub registries: RegistriesClient<Channel>,
     /// Access to running tasks.
     pub tasks: TasksClient<Channel>,
+    /// The files of relative bind mounts.
+    pub uploads: UploadsClient<Channel>,
 }
 
 /// Connects to the daemon at `socket`. With `ages`, reads may be answered from an old state, whose age is
@@ -116,6 +119,7 @@ fn clients(channel: Channel, retrying: RetryingChannel) -> Client {
         events: EventLogClient::new(channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX),
         insight: InsightClient::new(retrying).max_decoding_message_size(ANSWER_BYTES_MAX),
         registries: RegistriesClient::new(channel.clone()),
+        uploads: UploadsClient::new(channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX),
         tasks: TasksClient::new(channel),
     }
 }

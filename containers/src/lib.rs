@@ -18,5 +18,6 @@ mod layer_tree;
 pub mod memory;
 pub mod name_service;
 pub mod rfc3339;
+pub mod upload;
 pub mod volume;
 pub mod wall_clock;

@@ -85,6 +85,7 @@ pub mod template;
 mod testing;
 pub mod time;
 mod unchanged;
+pub mod uploads;
 pub mod volume_copies;
 mod volume_use;
 pub mod volumes;

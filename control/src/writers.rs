@@ -167,6 +167,7 @@ mod tests {
             no_copy: false,
             spec,
             scope: Default::default(),
+            upload: None,
         }];
         TaskSpec { containers: vec![container], ..TaskSpec::default() }
     }

@@ -13,21 +13,55 @@ pub struct Files {
     pub contents: BTreeMap<String, Vec<u8>>,
     /// Files that could not be read, with the reasons.
     pub missing: BTreeMap<String, String>,
-    /// The permission bits of the files that were read from a disk.
-    pub modes: BTreeMap<String, u32>,
-    /// Those of the missing files that are directories, or that do not exist and may become one.
-    pub directories: BTreeMap<String, Directory>,
+    /// The paths that were looked up on a disk, as far as they can be mounted.
+    pub local: BTreeMap<String, Local>,
+    /// The objects of the cluster that decide how such paths are mounted.
+    pub existing: Existing,
     /// The values of variables that the files may use.
     pub variables: BTreeMap<String, String>,
 }
 
-/// The state of a directory that a bind mount names.
+/// A path of the machine that deploys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Directory {
-    /// It is empty or absent.
+#[allow(missing_docs, reason = "the names and types say it")]
+pub enum Local {
+    /// It is absent, or a directory without files.
     Empty,
-    /// It has files.
-    Filled,
+    /// A directory with files.
+    Directory,
+    /// A regular file.
+    File { mode: u32, uid: u32, gid: u32 },
+}
+
+/// The label of a config or a secret that has the mode and the owner of the mounted file.
+pub const MOUNTED_FILE_LABEL: &str = "rswarm.mounted-file";
+
+/// The objects of a cluster that earlier deployments have made for relative bind mounts.
+#[derive(Clone, Debug, Default)]
+pub struct Existing {
+    /// Whether the cluster can store uploads.
+    pub takes_uploads: bool,
+    /// The volumes, and whether each was imported.
+    pub volumes: BTreeMap<String, bool>,
+    /// The configs and secrets, and whether each has the [`MOUNTED_FILE_LABEL`].
+    pub contents: BTreeMap<String, bool>,
+}
+
+/// A relative path that services mount. Its mounts have an upload without a digest, which the caller completes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MountedPath {
+    /// The name that a volume for the path has, or would have.
+    pub name: String,
+    /// The volume that has its files. Without one, they are an immutable copy or a config.
+    pub volume: Option<String>,
+    /// Whether the path needs an upload, and is no config, secret or imported volume.
+    pub is_uploaded: bool,
+    /// Whether it is a single file.
+    pub is_file: bool,
+    /// The paths inside it that have their own volumes, and whether each is a file.
+    pub mount_points: BTreeMap<String, bool>,
+    /// If the volume is new: the existing volumes of directories around the path, each with the path inside it.
+    pub surrounding: Vec<(String, String)>,
 }
 
 /// The result of reading files that may refer to others.
@@ -55,6 +89,8 @@ pub struct Declared {
     pub external: BTreeSet<(&'static str, String)>,
     /// The host paths that Compose would create if they were missing.
     pub create_paths: BTreeSet<String>,
+    /// The relative paths in bind mounts, as `./data`.
+    pub paths: BTreeMap<String, MountedPath>,
     /// The outcome for each part of the files.
     pub remarks: Vec<Remark>,
 }

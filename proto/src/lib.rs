@@ -8,6 +8,7 @@ pub mod headers;
 pub mod request_level;
 pub mod secret;
 pub mod store;
+pub mod upload;
 pub mod windows;
 
 pub use convert::{Invalid, Problem};

@@ -110,6 +110,7 @@ impl Create {
         writeln!(cx.out, "{}", created.id)?;
         cx.out.flush()?;
         wait::settled(cx, &mut client, &name, created.version, &wait).await?;
+        super::anonymous::warn_of_discarded(cx, &mut client, &[name]).await?;
         if has_ports {
             crate::status::warn_about_ports(cx, &mut client).await?;
         }

@@ -198,6 +198,11 @@ fn mount(mount: &Mount) -> String {
             };
             format!("{source} at {target}{}{spreads}", if *read_only { " (read-only)" } else { "" })
         }
+        Mount::Volume { source, target, read_only, upload: Some(upload), .. } => {
+            let volume = if source.is_empty() { String::new() } else { format!(" in volume {source}") };
+            let access = if *read_only { " (read-only)" } else { "" };
+            format!("upload of {}{volume} at {target}{access}", upload.path.escape_debug())
+        }
         Mount::Volume { source, target, read_only, no_copy: _, spec, .. } => {
             let device = spec.options.get("device").map(|device| format!(" on {device}")).unwrap_or_default();
             let name = if source.is_empty() { "(anonymous)" } else { source.as_str() };

@@ -1,5 +1,6 @@
 //! `rswarm service`
 
+pub mod anonymous;
 pub mod apply_plan;
 pub mod content_flags;
 pub mod create;

@@ -2,10 +2,11 @@
 
 use super::request::{ResolveImage, request};
 use super::source::{FileOptions, Source};
+use super::upload::{ConflictAction, Deployed, Uploader};
 use crate::service::dry_run::DryRun;
 use crate::service::registry_flags::share_logins;
 use crate::service::results::finish;
-use crate::service::wait;
+use crate::service::{anonymous, wait};
 use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
 use rswarm_control::model::ComposeProject;
@@ -42,6 +43,9 @@ pub struct DeployOptions {
     /// Let tasks start without a host path or a device that their new constraints leave behind
     #[arg(long)]
     abandon_data: bool,
+    /// Resolve files of relative mounts that have changed both here and in the cluster [default: deploy nothing]
+    #[arg(long, value_enum, value_name = "ACTION")]
+    on_conflict: Option<ConflictAction>,
     #[command(flatten)]
     dry: DryRun,
     #[command(flatten)]
@@ -68,14 +72,26 @@ pub async fn deploy(
     mode: (bool, Option<ComposeProject>),
     options: &DeployOptions,
 ) -> Result<()> {
-    let declared = source.declared(cx, name)?;
+    let what = || format!("cannot deploy `{name}`");
+    let (first, mut deployed) = (source.read(name)?, Deployed::default());
+    if first.is_whole() && !first.paths.is_empty() {
+        deployed = Deployed::find(&mut cx.client().await?, name).await.with_context(what)?;
+        source.assume(deployed.existing.clone());
+    }
+    let mut declared = source.declared(cx, name)?;
     if declared.services.is_empty() {
         cx.warn(&["the files declare no services, or only those of other profiles".to_owned()])?;
     }
-    let what = || format!("cannot deploy `{name}`");
     let mut client = cx.client().await?;
+    let mut uploader =
+        Uploader { cx, client: &mut client, deployed, on_conflict: options.on_conflict, bytes: 0 };
+    uploader.upload_all(source.directory(), &mut declared).await.with_context(what)?;
     if options.with_registry_auth && !options.dry.is_asked() {
         share_logins(cx, &mut client, declared.services.values().map(|service| &service.spec)).await?;
+    }
+    let (is_compose, names) = (mode.1.is_some(), declared.services.keys().cloned().collect::<Vec<_>>());
+    if is_compose {
+        anonymous::warn_of_takeover(cx, &mut client, &names).await?;
     }
     let asked = request(&mut client, name, source.origin(), declared, mode, options.resolve_image).await;
     let asked = pb::DeclaredSet { abandon_data: options.abandon_data, ..asked.with_context(what)? };
@@ -84,6 +100,9 @@ pub async fn deploy(
     }
     let answer = client.control.apply_set(asked).await.answered().with_context(what)?;
     finish(cx, &mut client, answer, &options.wait).await?;
+    if !is_compose {
+        anonymous::warn_of_discarded(cx, &mut client, &names).await?;
+    }
     if let Some(builtin) = source.builtin
         && !options.wait.is_quiet()
     {

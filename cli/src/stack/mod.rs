@@ -12,7 +12,9 @@ pub mod project;
 pub mod ps;
 pub mod request;
 pub mod rm;
+mod scan;
 pub mod source;
+mod upload;
 pub mod volumes;
 
 group! {

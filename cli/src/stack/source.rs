@@ -7,12 +7,13 @@ use super::project::{self, Variables};
 use crate::Failure;
 use crate::context::{Colour, Context};
 use anyhow::{Context as _, Result};
+use rswarm_containers::upload::is_placeholder;
 use rswarm_formats::compose::{self, Loading, Project, load};
-use rswarm_formats::files::{Declared, Directory, Files, Outcome, Reading, Remark};
+use rswarm_formats::files::{Declared, Existing, Files, Local, Outcome, Reading, Remark};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read};
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 /// The largest file that is read, in bytes. The largest secrets and configs are smaller.
@@ -145,14 +146,29 @@ impl Source {
     /// The objects that the files declare for a project or a stack of this name. Remarks are printed.
     pub fn declared(&mut self, cx: &mut Context, name: &str) -> Result<Declared> {
         self.tell_notes(cx)?;
-        self.options.name = Some(name.to_owned());
-        self.files.variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.to_owned());
-        let declared = self.complete(|files, options| match compose::read(files, options) {
-            Reading::Done(declared) => Ok(declared),
-            Reading::Needs(names) => Err(names),
-        })?;
+        let declared = self.read(name)?;
         self.tell(cx, &declared.remarks)?;
         Ok(declared)
+    }
+
+    /// The same objects, as far as they are not refused. Nothing is printed.
+    pub fn read(&mut self, name: &str) -> Result<Declared> {
+        self.options.name = Some(name.to_owned());
+        self.files.variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.to_owned());
+        self.complete(|files, options| match compose::read(files, options) {
+            Reading::Done(declared) => Ok(declared),
+            Reading::Needs(names) => Err(names),
+        })
+    }
+
+    /// Makes further readings take these objects of the cluster into account.
+    pub fn assume(&mut self, existing: Existing) {
+        self.files.existing = existing;
+    }
+
+    /// The directory to which the paths in the files are relative.
+    pub fn directory(&self) -> &Path {
+        &self.directory
     }
 
     /// The files' names, for the history of the stack.
@@ -179,17 +195,11 @@ impl Source {
                     continue;
                 }
                 is_new = true;
-                match regular(&self.directory.join(&name)) {
-                    Ok(text) => {
-                        let mode = fs::metadata(self.directory.join(&name)).map(|it| it.permissions().mode());
-                        self.files.modes.extend(mode.map(|mode| (name.clone(), mode)));
-                        self.files.contents.insert(name, text);
-                    }
-                    Err(why) => {
-                        let directory = directory(&self.directory.join(&name));
-                        self.files.directories.extend(directory.map(|it| (name.clone(), it)));
-                        self.files.missing.insert(name, why);
-                    }
+                let path = self.directory.join(&name);
+                self.files.local.extend(local(&path).map(|local| (name.clone(), local)));
+                match regular(&path) {
+                    Ok(text) => drop(self.files.contents.insert(name, text)),
+                    Err(why) => drop(self.files.missing.insert(name, why)),
                 }
             }
             if !is_new {
@@ -297,17 +307,18 @@ fn regular(path: &Path) -> Result<Vec<u8>, String> {
     File::open(path).map_err(|error| error.to_string()).and_then(bounded)
 }
 
-/// The state of a path that is a directory or absent. Placeholders that keep a directory in git do not count.
-fn directory(path: &Path) -> Option<Directory> {
-    let is_placeholder =
-        |entry: fs::DirEntry| [".gitkeep", ".gitignore", ".keep"].iter().any(|it| entry.file_name() == *it);
-    match fs::read_dir(path).map(|mut entries| entries.all(|entry| entry.is_ok_and(is_placeholder))) {
-        Ok(true) => Some(Directory::Empty),
-        Ok(false) => Some(Directory::Filled),
-        // A database's directory often belongs to another user.
-        Err(error) if error.kind() == ErrorKind::PermissionDenied && path.is_dir() => Some(Directory::Filled),
-        Err(error) if error.kind() == ErrorKind::NotFound && !path.is_symlink() => Some(Directory::Empty),
-        Err(_) => None,
+/// The kind of a path, if it can be mounted.
+fn local(path: &Path) -> Option<Local> {
+    let is_placeholder = |entry: fs::DirEntry| entry.file_name().to_str().is_some_and(is_placeholder);
+    match fs::metadata(path) {
+        Ok(it) if it.is_file() => Some(Local::File { mode: it.mode(), uid: it.uid(), gid: it.gid() }),
+        Ok(it) if it.is_dir() => {
+            let is_empty =
+                fs::read_dir(path).is_ok_and(|mut all| all.all(|entry| entry.is_ok_and(is_placeholder)));
+            Some(if is_empty { Local::Empty } else { Local::Directory })
+        }
+        Err(error) if error.kind() == ErrorKind::NotFound && !path.is_symlink() => Some(Local::Empty),
+        Ok(_) | Err(_) => None,
     }
 }
 

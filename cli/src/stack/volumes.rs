@@ -115,6 +115,7 @@ mod tests {
                 ..VolumeSpec::default()
             },
             scope: Default::default(),
+            upload: None,
         };
         assert_eq!(own(&volume("files", "shop"), "shop"), Some("files"));
         assert_eq!(own(&volume("files", "blog"), "shop"), None);

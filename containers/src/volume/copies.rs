@@ -157,8 +157,10 @@ impl Volumes {
             // Nothing that another node has sent may point to this machine's own files.
             true => read_record(&path).and_then(|record| {
                 let _ = fs::remove_file(path.join(RECORD).with_extension("tmp"));
-                if !is_real(super::SNAPSHOTS, fs::Metadata::is_dir) {
-                    let _ = fs::remove_file(path.join(super::SNAPSHOTS));
+                for directory in [super::SNAPSHOTS, super::UPLOAD] {
+                    if !is_real(directory, fs::Metadata::is_dir) {
+                        let _ = fs::remove_file(path.join(directory));
+                    }
                 }
                 write_record(
                     &path,
@@ -201,7 +203,8 @@ impl Volumes {
             if as_stale { CopyLocation::Stale } else { CopyLocation::Active },
             generation,
         );
-        let record = Record { created_at_ms: now_ms, labels, generation, ..Record::default() };
+        let record =
+            Record { created_at_ms: now_ms, labels, generation, imported: true, ..Record::default() };
         doing(
             name,
             "store the import",
@@ -254,10 +257,11 @@ impl Volumes {
             Ok(None) => {}
             Ok(Some(record)) if record.anonymous || !has_data() => {}
             Ok(Some(record)) if record.untried && record.generation == 0 && !with_untried => {}
-            Ok(Some(Record { generation, sealed_for, options, .. })) => {
+            Ok(Some(Record { generation, sealed_for, options, imported, created_at_ms, .. })) => {
                 copies.push(VolumeCopy {
                     sealed_for,
                     has_options: !options.is_empty(),
+                    imported_at_ms: if imported { created_at_ms } else { 0 },
                     ..copy(CopyLocation::Active, generation)
                 });
             }

@@ -4,6 +4,7 @@
 //! <name>/volume.json        time of creation, options, generation, and whether an image's files are yet to be copied in
 //! <name>/_data/             the files that containers see, unless they are on another file system
 //! <name>/snapshots/<name>/  copies made by `volume snapshot`
+//! <name>/upload/            the records of the last merge of a project's files
 //! .stale/<name>/<number>/   a copy that is no longer current, by its generation
 //! .incoming/<name>/<number>/  a copy that a move is writing
 //! .import/<name>/           a copy that `volume import` is writing
@@ -19,6 +20,7 @@ mod copies;
 mod copy;
 mod mount;
 pub mod sync;
+mod uploads;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -41,6 +43,7 @@ use crate::layer_tree;
 const DATA: &str = "_data";
 const RECORD: &str = "volume.json";
 const SNAPSHOTS: &str = "snapshots";
+const UPLOAD: &str = "upload";
 const TMP: &str = ".tmp";
 /// The prefix of a container's labels for its volumes; the value of each is the volume's name.
 pub const LABEL: &str = "rswarm.volume.";
@@ -70,6 +73,11 @@ pub enum Error {
     Exists(String),
     #[error("volume `{0}` is being moved to another node")]
     Sealed(String),
+    #[error(
+        "{0}; deploy with --on-conflict=keep to keep the container's version, or with --on-conflict=replace to overwrite \
+         it after a snapshot"
+    )]
+    Conflict(String),
     /// The volume's options describe nothing that can be mounted.
     #[error("volume `{volume}`: {why}")]
     Options { volume: String, why: String },
@@ -120,6 +128,9 @@ struct Record {
     /// The move for which the copy is closed to containers; 0 if it is open.
     #[serde(default)]
     sealed_for: u64,
+    /// The files came from `volume import`, at the time of creation.
+    #[serde(default)]
+    imported: bool,
 }
 
 impl Record {
@@ -137,6 +148,8 @@ pub struct Volumes {
     /// Held while volumes are created, removed or filled, so that no operation sees a partial result of
     /// another.
     changing: Mutex<()>,
+    /// Held while an upload is merged into a volume.
+    merging: Mutex<()>,
     /// Volumes of tasks in preparation, whose containers do not exist yet.
     held: Mutex<BTreeMap<String, usize>>,
     /// Notified when the result of [`Self::kept`] may have changed.
@@ -197,8 +210,8 @@ impl Volumes {
             fs::remove_dir_all(&tmp)?;
         }
         fs::create_dir_all(tmp)?;
-        let (changing, held, changes) = Default::default();
-        let volumes = Self { directory, mounts, changing, held, changes };
+        let (changing, merging, held, changes) = Default::default();
+        let volumes = Self { directory, mounts, changing, merging, held, changes };
         names(&volumes.mounts)?.iter().for_each(|container| volumes.unmount(container));
         Ok(volumes)
     }

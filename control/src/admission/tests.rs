@@ -98,6 +98,7 @@ fn volume(source: &str) -> Mount {
         no_copy: false,
         spec: VolumeSpec::default(),
         scope: Default::default(),
+        upload: None,
     }
 }
 

@@ -3,7 +3,7 @@
 use super::{Refused, files, profile};
 use crate::host_network;
 use crate::model::{
-    AffinityRule, FailureAction, Preference, RestartCondition, UpdateConfig, UpdateOrder, WEIGHT_MAX,
+    AffinityRule, FailureAction, Preference, RestartCondition, UpdateConfig, UpdateOrder, Upload, WEIGHT_MAX,
 };
 use crate::model::{
     Allow, ContainerSpec, EndpointMode, EndpointSpec, Mount, Placement, PortMode, PortSpec, Protocol,
@@ -248,6 +248,7 @@ fn is_volume(name: &str) -> bool {
 }
 
 fn mounts(mounts: &[Mount]) -> Result<(), Refused> {
+    const UPLOAD_PATH_BYTES_MAX: usize = 4095;
     let mut targets = BTreeSet::new();
     for mount in mounts {
         let target = mount.target();
@@ -278,6 +279,17 @@ fn mounts(mounts: &[Mount]) -> Result<(), Refused> {
                     "mount: `{}` is no name for a volume; write 2 to 128 letters, digits, `_`, `.` and `-`, a letter or \
                      digit first",
                     source.escape_debug()
+                ));
+            }
+            Mount::Volume { source, spec, read_only, upload: Some(upload), .. }
+                if !Upload::is_digest(&upload.digest)
+                    || upload.path.len() > UPLOAD_PATH_BYTES_MAX
+                    || !spec.options.is_empty()
+                    || source.contains("{{")
+                    || source.is_empty() && !read_only =>
+            {
+                return invalid(format!(
+                    "mount: the upload at `{target}` needs a SHA-256, and either a plain local volume or `readonly`"
                 ));
             }
             Mount::Volume { source, spec, .. } => {

@@ -17,6 +17,8 @@ pub struct TaskStorage {
     pub create_paths: BTreeSet<String>,
     /// The first half of the names of the slot's anonymous volumes; empty if they are removed with the task.
     pub anonymous_prefix: String,
+    /// The volumes for which a later upload than the task's has been deployed.
+    pub superseded: BTreeSet<String>,
 }
 
 impl TaskStorage {
@@ -24,6 +26,7 @@ impl TaskStorage {
         let mut storage = Self::default();
         let Some(service) = state.service(task.service).filter(|_| task.is_live()) else { return storage };
         storage.anonymous_prefix = volume_use::anonymous_prefix(service, task.slot).unwrap_or_default();
+        storage.superseded = crate::uploads::superseded(state, task);
         let compose = service.declaration.as_ref().and_then(|declaration| declaration.compose.as_ref());
         for used in volume_use::of_task(state, task).into_iter().filter(volume_use::Use::needs_current) {
             let is_new = state.volume(&used.name).is_some_and(|volume| {

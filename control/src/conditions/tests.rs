@@ -109,6 +109,7 @@ fn a_task_whose_volume_is_on_a_node_under_disk_pressure_is_still_replaced_there(
             no_copy: false,
             spec: VolumeSpec::default(),
             scope: Default::default(),
+            upload: None,
         });
     });
     let service = testbed.service(db.clone());

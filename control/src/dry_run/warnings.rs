@@ -32,6 +32,7 @@ mod tests {
             no_copy: false,
             spec: volume,
             scope: Default::default(),
+            upload: None,
         };
         with_task(spec(name, 1), |task| task.containers[0].mounts = vec![mount])
     }

@@ -234,6 +234,8 @@ declare! {
         pub last_round: Duration [wire last_round_ns],
         /// Why an incoming copy has failed.
         pub error: String,
+        /// When `volume import` made the active copy; 0 if it did not.
+        pub imported_at_ms: u64,
     }
 }
 

@@ -226,6 +226,8 @@ declare! {
             spec: VolumeSpec [level 5] [wire labels, options],
             /// Whether each node has its own copy.
             scope: VolumeScope [level 7],
+            /// Files of the project. They are merged into a named volume, and are all that one without a name has.
+            upload: Option<super::Upload> [level 7],
         },
         /// A file system in memory.
         Tmpfs {
@@ -276,7 +278,15 @@ impl Mount {
     /// A volume for one task, with the image's files at the target.
     pub fn anonymous(target: &str) -> Self {
         let (source, target, spec) = (String::new(), target.to_owned(), VolumeSpec::default());
-        Self::Volume { source, target, read_only: false, no_copy: false, spec, scope: Default::default() }
+        Self::Volume {
+            source,
+            target,
+            read_only: false,
+            no_copy: false,
+            spec,
+            scope: Default::default(),
+            upload: None,
+        }
     }
 
     /// The name, as the user wrote it, of a volume whose files exist only on the task's node. An anonymous
@@ -285,6 +295,12 @@ impl Mount {
         let Self::Volume { source, spec, .. } = self else { return None };
         let name = if source.is_empty() { spec.options.get("device")? } else { source };
         (!spec.is_anywhere()).then_some(name.as_str())
+    }
+
+    /// The project's files in the mount, with the name of their volume; that is empty for an immutable copy.
+    pub fn upload(&self) -> Option<(&str, &super::Upload)> {
+        let Self::Volume { source, upload, .. } = self else { return None };
+        Some((source, upload.as_ref()?))
     }
 
     /// The declared scope of the mount's data.
@@ -458,6 +474,7 @@ mod tests {
                 no_copy: false,
                 spec: volume,
                 scope: Default::default(),
+                upload: None,
             };
             let task = with_task(spec("web", 1), |task| task.containers[0].mounts.push(mount)).task;
             assert_eq!(task.volumes().next(), expected);

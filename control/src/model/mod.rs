@@ -28,6 +28,7 @@ mod subnet;
 mod task;
 mod transition;
 mod update;
+mod upload;
 mod volume;
 
 pub use access::{Allow, NotAllow};
@@ -71,6 +72,7 @@ pub use subnet::{NotASubnet, Subnet};
 pub use task::{Desired, Observed, Slot, Task, TaskStatus};
 pub use transition::{Actor, Step, Transition};
 pub use update::{FailureAction, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus};
+pub use upload::{OnConflict, Upload};
 pub use volume::{FileSystem, VOLUMES_MAX, VolumeSpec, is_volume_name};
 
 use crate::time::Timestamp;
@@ -91,6 +93,7 @@ macro_rules! each_declared {
             Rebalance Release Report Resources RestartCondition RestartPolicy Revision Role Rollback Rotation
             Seccomp Service ServiceSpec Settings Slot Step Swap Task TaskResources TaskSpec TaskStatus
             Transition Ulimit UpdateConfig UpdateOrder UpdateState UpdateStatus Userns VolumeSpec
+            OnConflict Upload
             ComposeProject CopyLocation MoveStage StaleCopy Volume VolumeCopy VolumeKind VolumeMove VolumeOrigin
             VolumeReport VolumeScope VolumeState
         }

@@ -84,6 +84,7 @@ fn a_task_with_a_local_volume_waits_until_its_node_has_booted() {
         no_copy: false,
         spec: volume,
         scope: Default::default(),
+        upload: None,
     };
     let service = testbed.service(with_task(spec("db", 1), |task| task.containers[0].mounts = vec![mount]));
     testbed.settle();

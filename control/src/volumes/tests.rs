@@ -16,6 +16,7 @@ fn mounting(name: &str, replicas: u32, volume: &str) -> ServiceSpec {
             no_copy: false,
             spec: VolumeSpec::default(),
             scope: Default::default(),
+            upload: None,
         });
     })
 }

@@ -104,7 +104,15 @@ mod tests {
         task.slot = Slot::Replica(slot);
         let (source, target) = ("data".to_owned(), "/data".to_owned());
         let (read_only, no_copy, spec) = (false, false, VolumeSpec::default());
-        let mount = Mount::Volume { source, target, read_only, no_copy, spec, scope: Default::default() };
+        let mount = Mount::Volume {
+            source,
+            target,
+            read_only,
+            no_copy,
+            spec,
+            scope: Default::default(),
+            upload: None,
+        };
         Arc::make_mut(&mut task.spec).containers[0].mounts = vec![mount];
         task
     }

@@ -282,6 +282,7 @@ pub fn described(words: &[&str], mut spec: ServiceSpec) -> ServiceSpec {
                     no_copy: false,
                     spec: VolumeSpec::default(),
                     scope: VolumeScope::Auto,
+                    upload: None,
                 };
                 task.containers[0].mounts.push(mount);
             }

@@ -176,7 +176,10 @@ fn docker_mount(mount: &Mount) -> Struct {
                 .maybe("ReadOnly", *read_only)
                 .maybe("BindOptions", spreads)
         }
-        Mount::Volume { source, target, read_only, no_copy, spec, .. } => {
+        Mount::Volume { source, target, read_only, no_copy, spec, upload, .. } => {
+            let upload = upload
+                .as_ref()
+                .map(|it| Struct::new("Upload").with("Path", &it.path).with("Digest", &it.digest));
             let driver = Struct::new("DriverConfig").with("Name", "local").with("Options", &spec.options);
             let driver = Some(driver).filter(|_| !spec.options.is_empty());
             let options = Struct::new("VolumeOptions")
@@ -189,6 +192,7 @@ fn docker_mount(mount: &Mount) -> Struct {
                 .with("Target", target)
                 .maybe("ReadOnly", *read_only)
                 .maybe("VolumeOptions", options)
+                .maybe("Upload", upload)
         }
         Mount::Tmpfs { target, size_bytes, mode, exec } => {
             let flags: Vec<Vec<&str>> = exec.then(|| vec!["exec"]).into_iter().collect();

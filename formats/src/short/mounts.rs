@@ -74,7 +74,7 @@ pub fn mount(text: &str) -> Result<Mount, String> {
                 return Err(format!("`{source}` is no name of a volume; a path needs type=bind"));
             }
             spec.file_system()?;
-            Mount::Volume { source, target, read_only, no_copy, spec, scope }
+            Mount::Volume { source, target, read_only, no_copy, spec, scope, upload: None }
         }
         Some("bind") => {
             let source = source.ok_or("source= is missing: the path on the node")?;
@@ -163,6 +163,7 @@ pub fn volume(text: &str) -> Result<Mount, String> {
             no_copy,
             spec: VolumeSpec::default(),
             scope: Default::default(),
+            upload: None,
         });
     }
     absolute(&source).map_err(|why| format!("{why} of the node that runs the container"))?;
@@ -213,6 +214,7 @@ mod tests {
             no_copy,
             spec: VolumeSpec::default(),
             scope: Default::default(),
+            upload: None,
         };
         let tmpfs = |size_bytes, mode, exec| Mount::Tmpfs { target: "/tmp".into(), size_bytes, mode, exec };
         for (text, is) in [
@@ -247,6 +249,7 @@ mod tests {
                 options: pairs(&[("type", "nfs"), ("device", ":/www"), ("o", "addr=192.0.2.1,ro")]),
             },
             scope: Default::default(),
+            upload: None,
         };
         let text = "src=www,dst=/srv,volume-driver=local,volume-label=tier=front,volume-opt=type=nfs,\
                     volume-opt=device=:/www,\"volume-opt=o=addr=192.0.2.1,ro\"";

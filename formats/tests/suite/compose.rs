@@ -115,6 +115,7 @@ fn volume(name: &str, read_only: bool) -> Mount {
         no_copy: false,
         spec,
         scope: Default::default(),
+        upload: None,
     }
 }
 
@@ -371,8 +372,7 @@ fn refusals_say_what_to_do() {
         ("ports: [80/sctp]", "there are tcp and udp"),
         ("volumes: ['dta:/data']", "add it under `volumes:`; did you mean `data`?"),
         ("volumes: [data]", "write `data:/PATH`"),
-        ("volumes: ['.:/src']", "an absolute path that exists on all nodes"),
-        ("volumes: ['./src:/src']", "(no such file)"),
+        ("volumes: ['./src:/src']", "into the cluster: no such file"),
         ("volumes: [{type: cluster, source: data, target: /data}]", "there are volume, bind and tmpfs"),
         ("networks: [back]", "add it under `networks:`"),
         ("networks: {front: {ipv4_address: 10.0.0.5}}", "others find the service by its name"),
@@ -658,47 +658,4 @@ fn names() -> Vec<String> {
     let keys = keys();
     let names = keys.iter().filter_map(|key| key.path.strip_prefix("services.*."));
     names.filter(|name| !name.contains('.')).map(str::to_owned).collect()
-}
-
-#[test]
-fn a_relative_directory_becomes_a_volume_that_starts_empty_or_is_imported() {
-    use rswarm_formats::files::Directory::{Empty, Filled};
-    let declare = |mounts: &str| {
-        let mut files = files(&project(&format!("volumes: [{mounts}]")));
-        files.contents.insert("key.txt".into(), "key".into());
-        files.missing.insert(".env".into(), "no such file".into());
-        for (name, directory) in [("./data", Empty), ("./data/db", Empty), ("./pgdata", Filled)] {
-            files.missing.insert(name.into(), "it is not a file".into());
-            files.directories.insert(name.into(), directory);
-        }
-        let Reading::Done(declared) = read(&files, &options()) else { panic!("it needs more files") };
-        declared
-    };
-    let declared = declare("'./data:/a', './pgdata:/b'");
-    let volumes: Vec<&str> = declared.services["shop_web"].spec.task.volumes().collect();
-    assert_eq!(volumes, ["shop_path.data", "shop_path.pgdata"]);
-    assert_eq!(declared.external, [("volume", "shop_path.pgdata".to_owned())].into());
-    for (mounts, why) in
-        [("'./pgdata:/b:ro'", "read-only directory"), ("'./data:/a', './data/db:/b'", "separate")]
-    {
-        let refused = remarks(&declare(mounts), Outcome::Refused);
-        assert!(refused.len() == 1 && refused[0].contains(why), "{refused:?}");
-    }
-}
-
-#[test]
-fn a_mounted_file_stays_executable_and_a_private_one_becomes_a_secret() {
-    let mut files = files(&project("volumes: ['./tool:/tool', './key.pem:/key.pem']"));
-    files.missing.insert(".env".into(), "no such file".into());
-    for (name, mode) in [("key.txt", 0o644), ("./tool", 0o755), ("./key.pem", 0o600)] {
-        files.contents.insert(name.into(), "bytes".into());
-        files.modes.insert(name.into(), mode);
-    }
-    let Reading::Done(declared) = read(&files, &options()) else { panic!("it needs more files") };
-    let profile = &declared.services["shop_web"].spec.task.containers[0].profile;
-    let ([tool], [key]) = (&profile.configs[..], &profile.secrets[..]) else { panic!("{profile:?}") };
-    assert_eq!(
-        [(&*tool.target, tool.mode), (&*key.target, key.mode)],
-        [("/tool", 0o555), ("/key.pem", 0o444)]
-    );
 }

@@ -2,6 +2,7 @@
 
 mod compose;
 mod compose_load;
+mod compose_paths;
 mod manual_keys;
 mod round_trip;
 mod short_forms;

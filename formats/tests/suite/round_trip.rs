@@ -205,6 +205,9 @@ fn container(container: &mut ContainerSpec) {
         if let Mount::Bind { scope, .. } | Mount::Volume { scope, .. } = mount {
             *scope = declared.unwrap_or_default();
         }
+        if let Mount::Volume { upload, .. } = mount {
+            *upload = None;
+        }
         if let Mount::Tmpfs { size_bytes, mode, .. } = mount {
             size_bytes.iter_mut().for_each(signed);
             some(size_bytes);

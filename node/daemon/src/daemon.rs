@@ -76,6 +76,8 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
         .with_context(|| format!("cannot open the image store in {}", config.state_dir.display()))?;
     let volumes = Volumes::open(config.state_dir.join("volumes"), config.run_dir.join("mounts"))
         .with_context(|| format!("cannot open the volumes in {}", config.state_dir.display()))?;
+    let uploads = rswarm_containers::upload::Store::open(config.state_dir.join("uploads"))
+        .with_context(|| format!("cannot open the uploads in {}", config.state_dir.display()))?;
     let executor = open_executor(&config, "/sys/fs/cgroup").await?;
     let (task_sockets, from_containers) = TaskSockets::new(sockets);
     let host_services = HostServices {
@@ -84,6 +86,7 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
         images: Arc::new(images),
         registries: Arc::new(registries(&config)),
         volumes: Arc::new(volumes),
+        uploads: Arc::new(uploads),
         task_sockets: Arc::new(task_sockets),
     };
     let daemon = Arc::new(Daemon::new(host_services, api::port::serve));
@@ -112,6 +115,10 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
             daemon.clone(),
         )))
         .add_service(pb::control_server::ControlServer::new(control).max_encoding_message_size(64 << 20))
+        .add_service(crate::uploads::Uploads::for_clients({
+            let daemon = daemon.clone();
+            move || daemon.member()
+        }))
         .add_service(pb::local_server::LocalServer::new(api::local::Local::new(daemon.clone())));
     let served = crate::background::spawn(router.serve_with_incoming(arrivals.merge(from_containers)));
     tracing::info!(socket = %config.socket.display(), state = %config.state_dir.display(), "ready");

@@ -4,6 +4,7 @@ use crate::config::Config;
 use crate::task_sockets::TaskSockets;
 use rswarm_containers::executor::Executor;
 use rswarm_containers::image::{Registries, Store};
+use rswarm_containers::upload;
 use rswarm_containers::volume::Volumes;
 use std::sync::Arc;
 
@@ -16,5 +17,6 @@ pub struct HostServices {
     pub images: Arc<Store>,
     pub registries: Arc<Registries>,
     pub volumes: Arc<Volumes>,
+    pub uploads: Arc<upload::Store>,
     pub task_sockets: Arc<TaskSockets>,
 }

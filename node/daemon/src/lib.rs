@@ -31,3 +31,4 @@ mod supervisor;
 pub mod systemd;
 pub mod task_sockets;
 pub mod telemetry;
+mod uploads;

@@ -184,6 +184,7 @@ impl Member {
         member.tracker.spawn(keeper.run(member.stop.clone()));
         member.keep("conditions", conditions::monitor);
         member.keep("image garbage collector", image_gc::run);
+        member.keep("uploads", crate::uploads::keep);
         member.keep("role", Self::follow_role);
         member.keep("manager's log", Self::watch_over);
         member.keep("certificate", Self::renew);

@@ -87,6 +87,8 @@ fn up_keeps_data_as_compose_does() {
         |path: &str| run(&node, &format!("cp shop_db.1:{path} {}", room.path("copy").display())).code == 0;
     up(1).done();
     up(2).done();
+    let swarm = run(&node, &format!("service create --name plain {IMAGE} /data/1"));
+    assert!(swarm.err.contains("plain loses the files in /data, a VOLUME of its image"), "{}", swarm.err);
     assert!(host.is_dir() && ["/data/1", "/data/2", "/uploads/1"].into_iter().all(has));
 
     // A directory that has disappeared may be a disk that is not mounted.

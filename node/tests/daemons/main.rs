@@ -25,6 +25,7 @@ mod page;
 mod patience;
 mod pid_limit;
 mod refusals;
+mod relative_mounts;
 mod released;
 #[path = "../room/mod.rs"]
 mod room;

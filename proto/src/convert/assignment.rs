@@ -17,7 +17,7 @@ messages! {
         tasks, removed_tasks, networks, removed_networks, payloads, removed_payloads, certificates,
         removed_certificates, gateway, volumes, removed_volumes
     }
-    TaskStorage = pb::TaskStorage [unless default] { current, create_paths, anonymous_prefix }
+    TaskStorage = pb::TaskStorage [unless default] { current, create_paths, anonymous_prefix, superseded }
     AssignedVolume = pb::AssignedVolume {
         name, role, generation, origin, source_generation, aborted, discard, transfer
     }

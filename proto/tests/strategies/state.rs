@@ -28,7 +28,7 @@ structs! {
         tasks, removed_tasks, networks, removed_networks, payloads, removed_payloads, certificates,
         removed_certificates, gateway, volumes, removed_volumes
     }
-    TaskStorage { current, create_paths, anonymous_prefix }
+    TaskStorage { current, create_paths, anonymous_prefix, superseded }
     AssignedVolume { name, role, generation, origin, source_generation, aborted, discard, transfer }
     AssignedMove { generation, peer, peer_addr, finalizing, base, images }
     MoveImage { image, digest, credential }

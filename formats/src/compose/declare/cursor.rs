@@ -1,6 +1,7 @@
 //! A walk through the tree of a project: values that know their places, and the remarks about them.
 
 use super::numbers::as_docker_reads;
+use super::path_layout::{Layout, Uses};
 use super::shown;
 use crate::compose::tree::{At, Key, Node, Value};
 use crate::compose::{Project, load};
@@ -15,14 +16,16 @@ use std::time::Duration;
 
 /// One reading of a project: its sources, and the results beside the objects.
 pub(super) struct Scope<'a> {
-    files: &'a Files,
+    pub(super) files: &'a Files,
     project: &'a Project,
     /// The name of the stack, with which the names of its objects begin.
     stack: Option<String>,
     /// The variables in `.env`, if that file is known.
     defaults: BTreeMap<String, String>,
-    /// The relative directories that have become volumes, as their components.
-    pub(super) directories: RefCell<BTreeSet<Vec<String>>>,
+    /// The relative paths that services mount.
+    pub(super) uses: RefCell<Uses>,
+    /// The storage for these paths. It depends on all services, so it is known only in a second reading.
+    pub(super) layout: Layout,
     remarks: RefCell<Vec<Remark>>,
     needs: RefCell<BTreeSet<String>>,
 }
@@ -38,11 +41,11 @@ pub(super) enum Found<'a> {
 }
 
 impl<'a> Scope<'a> {
-    pub(super) fn new(files: &'a Files, project: &'a Project, stack: Option<String>) -> Self {
+    pub(super) fn new(files: &'a Files, project: &'a Project, stack: Option<String>, layout: Layout) -> Self {
         let defaults =
             files.contents.get(".env").and_then(|text| load::variables(text).ok()).unwrap_or_default();
         let (remarks, needs) = (RefCell::default(), RefCell::default());
-        Self { files, project, stack, defaults, directories: RefCell::default(), remarks, needs }
+        Self { files, project, stack, defaults, uses: RefCell::default(), layout, remarks, needs }
     }
 
     pub(super) fn root(&'a self) -> Cursor<'a> {
@@ -71,14 +74,6 @@ impl<'a> Scope<'a> {
         let mut all = self.defaults.clone();
         all.extend(self.files.variables.clone());
         all
-    }
-
-    pub(super) fn mode(&self, path: &str) -> Option<u32> {
-        self.files.modes.get(path).copied()
-    }
-
-    pub(super) fn directory(&self, path: &str) -> Option<crate::files::Directory> {
-        self.files.directories.get(path).copied()
     }
 
     pub(super) fn find(&self, path: &str) -> Found<'a> {

@@ -17,8 +17,10 @@ mod mounts;
 mod names;
 mod numbers;
 mod objects;
+mod path_layout;
+mod path_mounts;
+mod path_names;
 mod ports;
-mod project_volumes;
 mod rights;
 mod service;
 mod table;
@@ -30,6 +32,7 @@ use crate::files::{Declared, Files, Outcome, Reading};
 use cursor::{Cursor, Scope};
 use names::shown;
 use objects::Objects;
+use path_layout::Layout;
 use rswarm_control::model::{Condition, ContentKind, Mount, circle_through};
 use service::Draft;
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,8 +63,13 @@ pub fn read(files: &Files, options: &Options) -> Reading {
         Loading::Refused(remarks) => return Reading::Done(Declared { remarks, ..Declared::default() }),
     };
     let stack = options.name.clone().or_else(|| project.name.clone());
-    let scope = Scope::new(files, &project, stack);
-    let declared = declare(&scope);
+    let mut scope = Scope::new(files, &project, stack.clone(), Layout::default());
+    let mut declared = declare(&scope);
+    let uses = scope.uses.take();
+    if !uses.is_empty() {
+        scope = Scope::new(files, &project, stack, Layout::new(&uses, files, &scope.scoped("")));
+        declared = Declared { paths: scope.layout.paths(), ..declare(&scope) };
+    }
     let (found, needs) = scope.into_results();
     if !needs.is_empty() {
         return Reading::Needs(needs);

@@ -1,14 +1,13 @@
 //! Volumes, paths of the nodes, and file systems in memory.
 
 use super::container::text;
-use super::cursor::{Cursor, Found};
-use super::names::{CONTENT_MAX, shown};
-use super::objects::{find, labels};
+use super::cursor::Cursor;
+use super::names::shown;
+use super::objects::find;
+use super::path_mounts::Relative;
 use super::{Applied, Draft, Key, Noted, Only, Refused, object};
-use super::{contents, project_volumes};
-use crate::draft::ContentDraft;
 use crate::short::{self, ShortMount};
-use rswarm_control::model::{ContentFile, ContentKind, Labels, Mount, Propagation, VolumeScope, VolumeSpec};
+use rswarm_control::model::{Labels, Mount, Propagation, VolumeScope, VolumeSpec};
 use std::rc::Rc;
 
 pub(super) const KEYS: &[Key<Draft>] = &[
@@ -16,7 +15,7 @@ pub(super) const KEYS: &[Key<Draft>] = &[
     (
         "volumes",
         Applied(volumes),
-        "volumes and absolute paths of the nodes; relative files become configs, and relative directories volumes",
+        "volumes and absolute paths of the nodes; relative paths are copied into the cluster",
     ),
     ("volumes_from", Refused, "name the volumes themselves under `volumes`"),
 ];
@@ -89,7 +88,7 @@ fn propagation(text: &str) -> Result<Propagation, String> {
 }
 
 fn volumes(from: &Cursor<'_>, into: &mut Draft) {
-    for item in from.items() {
+    for (index, item) in from.items().into_iter().enumerate() {
         let entry = if item.is_map() {
             let mut entry = Entry::default();
             object(&item, &[ENTRY], &mut entry);
@@ -108,7 +107,7 @@ fn volumes(from: &Cursor<'_>, into: &mut Draft) {
             continue;
         }
         match entry.kind.as_str() {
-            "bind" => bind(&item, entry, into),
+            "bind" => bind(&item, index, entry, into),
             "volume" | "" => volume(&item, entry, into),
             "tmpfs" => {
                 let Entry { target, size_bytes, mode, .. } = entry;
@@ -142,10 +141,18 @@ fn volume(from: &Cursor<'_>, entry: Entry, into: &mut Draft) {
         into.external.extend(volume.is_external.then(|| ("volume", name.clone())));
     }
     spec.labels.extend(own);
-    into.container.mounts.push(Mount::Volume { source: name, target, read_only, no_copy, spec, scope });
+    into.container.mounts.push(Mount::Volume {
+        source: name,
+        target,
+        read_only,
+        no_copy,
+        spec,
+        scope,
+        upload: None,
+    });
 }
 
-fn bind(from: &Cursor<'_>, entry: Entry, into: &mut Draft) {
+fn bind(from: &Cursor<'_>, index: usize, entry: Entry, into: &mut Draft) {
     let Entry { source, target, read_only, propagation, scope, creates, .. } = entry;
     let source = from.path(&source);
     if source.starts_with('/') {
@@ -153,71 +160,13 @@ fn bind(from: &Cursor<'_>, entry: Entry, into: &mut Draft) {
         into.container.mounts.push(Mount::Bind { source, target, read_only, propagation, scope });
         return;
     }
-    let found =
-        if source.is_empty() { Found::Missing("it is a directory") } else { from.scope.find(&source) };
-    let why = match (found, from.scope.directory(&source)) {
-        (Found::Bytes(bytes), _) => return config(from, &source, &target, bytes, into),
-        (Found::Wanted, _) => return,
-        (Found::Missing(_), Some(directory)) => {
-            let Some((source, must_exist)) = project_volumes::volume(from, &source, directory, read_only)
-            else {
-                return;
-            };
-            into.external.extend(must_exist.then(|| ("volume", source.clone())));
-            // Without the stack's label, `down --volumes` keeps it, as Compose keeps the directory.
-            let spec = VolumeSpec::default();
-            return into.container.mounts.push(Mount::Volume {
-                source,
-                target,
-                read_only,
-                no_copy: true,
-                spec,
-                scope,
-            });
-        }
-        (Found::Missing(why), None) => why,
-    };
-    from.refuse(format!(
-        "`{}` is on the machine that deploys, and tasks run on any node ({why}); make single files configs, keep data in \
-         a volume, or name an absolute path that exists on all nodes",
-        shown(&source)
-    ));
-}
-
-/// A file of the machine that deploys travels as a config, or as a secret if only its owner can read it.
-fn config(from: &Cursor<'_>, source: &str, target: &str, bytes: &[u8], into: &mut Draft) {
-    let (name, local_mode) = (config_name(&from.scope.scoped(""), source), from.scope.mode(source));
-    let is_private =
-        local_mode.is_some_and(|mode| mode & 0o044 == 0) && bytes.len() <= ContentKind::Secret.bytes_max();
-    let (kind, bytes) =
-        (if is_private { ContentKind::Secret } else { ContentKind::Config }, contents::opaque(bytes));
-    let draft = ContentDraft { kind, name: name.clone(), labels: labels(from), template: false, bytes };
-    if let Err(why) = contents::check(&draft) {
-        return from.refuse(why);
+    if source.is_empty() {
+        return from.refuse("`source` is missing: the path to mount");
     }
-    from.note(format!(
-        "the file is copied into the cluster as {kind} {name}, and is read-only; another deployment brings its changes"
-    ));
-    let is_program = draft.bytes.0.starts_with(b"#!") || local_mode.is_some_and(|mode| mode & 0o100 != 0);
-    let mode = if is_program { 0o555 } else { ContentFile::MODE };
-    let file = ContentFile { name, target: target.to_owned(), mode, ..ContentFile::default() };
-    let profile = &mut into.container.profile;
-    let (files, field) =
-        if is_private { (&mut profile.secrets, "secrets") } else { (&mut profile.configs, "configs") };
-    files.push(file);
-    into.contents.push(draft);
-    into.fields.insert(field);
-    // An earlier deployment may have made the same file a config.
-    into.fields.insert("configs");
-}
-
-/// The name of a config for a file: that of the stack with the end of the path.
-fn config_name(prefix: &str, path: &str) -> String {
-    let plain = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '-' };
-    let path: String = path.chars().map(plain).collect();
-    let room = CONTENT_MAX.saturating_sub(prefix.len());
-    let end = path.get(path.len().saturating_sub(room)..).unwrap_or_default();
-    format!("{prefix}{}", end.trim_matches(|c: char| !c.is_ascii_alphanumeric()))
+    if propagation != Propagation::default() {
+        from.note("the path is copied into the cluster, so no mounts propagate");
+    }
+    into.relative.push(Relative { index, source, target, read_only, scope });
 }
 
 /// `TARGET[:size=64m,mode=1777]`

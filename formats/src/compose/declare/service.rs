@@ -4,6 +4,7 @@ use super::deploy::Kind;
 use super::limits::Older;
 use super::names::check_label;
 use super::objects::{Objects, labels};
+use super::path_mounts;
 use super::{
     Cursor, Key, api_socket, container, contents, deploy, elsewhere, env, http, joined, limits, mounts,
     object, ports, rights, waits,
@@ -72,6 +73,8 @@ pub(super) struct Draft {
     pub(super) contents: Vec<ContentDraft>,
     pub(super) external: BTreeSet<(&'static str, String)>,
     pub(super) create_paths: BTreeSet<String>,
+    /// Bind mounts of relative paths, which wait for the other keys.
+    pub(super) relative: Vec<path_mounts::Relative>,
     on_node_loss: Option<OnNodeLoss>,
     /// The declared fields.
     pub(super) fields: BTreeSet<&'static str>,
@@ -172,6 +175,7 @@ pub(super) fn read(from: &Cursor<'_>, objects: &Rc<Objects>) -> Draft {
         contents: Vec::new(),
         external: BTreeSet::new(),
         create_paths: BTreeSet::new(),
+        relative: Vec::new(),
         on_node_loss: from.get("x-on-node-loss").and_then(|policy| policy.named(&NODE_LOSS_POLICIES)),
         fields: given.map(|(field, _)| *field).chain(ALWAYS).collect(),
     };
@@ -180,6 +184,7 @@ pub(super) fn read(from: &Cursor<'_>, objects: &Rc<Objects>) -> Draft {
         from.refuse("`image` is missing: the image to run");
     }
     joined::complete(from, &mut draft);
+    path_mounts::complete(from, &mut draft);
     http::routes(from, &mut draft);
     api_socket::role(from, &mut draft);
     draft

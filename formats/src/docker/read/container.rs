@@ -77,7 +77,13 @@ fn mount(from: &mut Fields, before: &[Mount]) -> Option<Mount> {
         }
         Some("volume") => {
             let (no_copy, spec) = from.object("VolumeOptions", volume);
-            Some(Mount::Volume { source, target, read_only, no_copy, spec, scope })
+            let former = before.iter().filter(|former| former.target() == target).find_map(Mount::upload);
+            let upload = former.filter(|(volume, _)| *volume == source).map(|(_, upload)| upload.clone());
+            let digest = from.object("Upload", |from| from.text("Path").and(from.text("Digest")));
+            if digest.is_some_and(|digest| upload.as_ref().is_none_or(|upload| upload.digest != digest)) {
+                from.refuse("Upload", "only `rswarm up` and `rswarm stack deploy` upload files");
+            }
+            Some(Mount::Volume { source, target, read_only, no_copy, spec, scope, upload })
         }
         Some("tmpfs") => {
             if !source.is_empty() || read_only {

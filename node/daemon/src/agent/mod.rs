@@ -24,6 +24,7 @@ mod table_cache;
 mod tables;
 mod task_runner;
 mod template;
+mod uploads;
 mod usage;
 mod volume_reports;
 mod volumes;
@@ -34,6 +35,9 @@ use crate::identity::tls::Credentials;
 use crate::identity::{Identity, ManagerAddr, ca};
 use crate::rpc::dial::Dialer;
 use crate::supervisor::Supervised;
+pub use task_runner::image_lease;
+
+use crate::uploads::Fetcher;
 use anyhow::{Context, Result};
 #[cfg(test)]
 pub(crate) use directory_replica::DirectoryReplica;
@@ -147,6 +151,7 @@ pub struct Agent {
     images: Arc<Store>,
     volumes: Arc<Volumes>,
     copies: NodeVolumes,
+    uploads: Arc<Fetcher>,
     history: Arc<History>,
     overlay: Overlay,
     session: CancellationToken,
@@ -219,7 +224,21 @@ impl Agent {
             roots: roots_sender,
             elsewhere: elsewhere.clone(),
         };
+        let listed = managers.clone();
+        let leader_first = move || {
+            let managers = listed.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut known = managers.known.clone();
+            known.sort_by_key(|manager| Some(&manager.node) != managers.leader.as_ref());
+            known
+        };
+        let uploads = Arc::new(Fetcher::new(
+            host_services.uploads.clone(),
+            node.to_string(),
+            dialer.clone(),
+            leader_first,
+        ));
         let runner = TaskRunner {
+            uploads: uploads.clone(),
             executor: executor.clone(),
             images: host_services.images.clone(),
             registries: host_services.registries.clone(),
@@ -306,6 +325,7 @@ impl Agent {
             images,
             volumes,
             copies,
+            uploads,
             history,
             overlay,
             session: session_stop,
@@ -443,6 +463,11 @@ impl Agent {
             things,
             self.copies.clone(),
         )
+    }
+
+    /// The source of uploaded files for this node.
+    pub fn uploads(&self) -> &Fetcher {
+        &self.uploads
     }
 
     /// The gRPC service `VolumeTransfer`.

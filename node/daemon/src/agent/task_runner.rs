@@ -6,6 +6,7 @@ use super::payloads::Payloads;
 use super::volumes::NodeVolumes;
 use super::{accept_queue, volume_reports};
 use crate::task_sockets::{self, TaskSockets};
+use crate::uploads::{self, Fetcher};
 use anyhow::{Context, Result, anyhow, bail};
 use rswarm_containers::cdi::Devices;
 use rswarm_containers::executor::{self, ContainerRequest, Executor};
@@ -25,8 +26,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The prefix of a lease on an image that a task's container needs.
-const LEASE: &str = "task-";
+/// The holder of the lease on a container's image.
+pub fn image_lease(container: &str) -> String {
+    format!("task-{container}")
+}
 
 /// The services with which steps are carried out.
 #[derive(Clone)]
@@ -37,6 +40,7 @@ pub struct TaskRunner {
     pub registries: Arc<Registries>,
     pub volumes: Arc<Volumes>,
     pub copies: NodeVolumes,
+    pub uploads: Arc<Fetcher>,
     /// The overlay, which connects containers to networks.
     pub overlay: Overlay,
     /// This node's id, which is passed on to containers.
@@ -92,7 +96,7 @@ impl TaskRunner {
         // An update may take them from the assignment while the image is fetched.
         let payloads = self.payloads_of(task)?;
         let image = self.pull(&spec.image, spec.image_digest.as_deref(), task.credential).await?;
-        let (store, holder, held) = (self.images.clone(), format!("{LEASE}{id}"), image.clone());
+        let (store, holder, held) = (self.images.clone(), image_lease(&id), image.clone());
         let (config, lower) = blocking(move || {
             store.lease(&holder, &held)?;
             Ok((store.config(&held)?, store.layers(&held)?))
@@ -173,6 +177,9 @@ impl TaskRunner {
             let needs_current = assigned.is_some_and(|task| task.storage.current.contains(name));
             permits.push(self.copies.permit(name, needs_current, progress).await?);
         }
+        if let Some(assigned) = assigned {
+            self.merge_uploads(assigned, progress).await?;
+        }
         // Volumes on other file systems are mounted on the node only until the container has its own mounts.
         let mounted = Mounted::mount(&self.volumes, &id, names, progress).await?;
         let (executor, volumes) = (self.executor.clone(), self.volumes.clone());
@@ -237,7 +244,7 @@ impl TaskRunner {
         unmounted.await.context("the volume store has panicked")?;
         self.remove_anonymous_volumes(Some(id.clone())).await?;
         self.overlay.detach(&id).await.context("cannot remove the task's network")?;
-        let (store, holder) = (self.images.clone(), format!("{LEASE}{id}"));
+        let (store, holder) = (self.images.clone(), image_lease(&id));
         blocking(move || store.release(&holder)).await
     }
 
@@ -350,7 +357,15 @@ impl TaskRunner {
         let declared = declared_volumes(config, spec, request)?;
         let mut holds = Vec::new();
         for mount in spec.mounts.iter().chain(&declared) {
-            let Mount::Volume { source, target, read_only, no_copy, spec, .. } = mount else { continue };
+            let Mount::Volume { source, target, read_only, no_copy, spec, upload, .. } = mount else {
+                continue;
+            };
+            if let Some(upload) = upload.as_ref().filter(|_| source.is_empty()) {
+                let source = self.immutable_copy(upload, progress).await?;
+                request.labels.insert(format!("{}{}", uploads::LABEL, upload.digest), String::new());
+                request.mounts.push(executor::Mount::Bind { source, target: target.clone(), readonly: true });
+                continue;
+            }
             let (volumes, at) = (self.volumes.clone(), target.clone());
             let prefix = &task.storage.anonymous_prefix;
             let is_kept = source.is_empty() && !prefix.is_empty() && spec.options.is_empty() && !read_only;
@@ -386,7 +401,10 @@ impl TaskRunner {
                     }
                 }
             });
-            let (name, source, hold) = ready.await.context("the volume store has panicked")??;
+            let (name, mut source, hold) = ready.await.context("the volume store has panicked")??;
+            if let Some(upload) = upload {
+                source = self.prepare_merge(task, (&name, upload), source, progress).await?;
+            }
             let (target, readonly) = (target.clone(), *read_only);
             request.labels.insert(format!("{}{:03}", volume::LABEL, holds.len()), name);
             request.mounts.push(executor::Mount::Bind { source, target, readonly });

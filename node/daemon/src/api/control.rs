@@ -124,8 +124,17 @@ impl Control {
         ask: Ask,
     ) -> Result<(Answer, Arc<State>), Status> {
         let cluster = self.cluster()?;
+        if !is_repeated(&cluster.state(), once) {
+            self.check_uploads(&cluster.state(), &ask).await?;
+        }
         let (answer, _) = cluster.admit_once(once, &ask).await?;
         Ok((answer, cluster.state()))
+    }
+
+    pub(super) async fn check_uploads(&self, state: &State, ask: &Ask) -> Result<(), Status> {
+        let member =
+            (self.member)().ok_or_else(|| Status::unavailable("this node is leaving the cluster"))?;
+        crate::uploads::check(&member, state, ask).await
     }
 }
 

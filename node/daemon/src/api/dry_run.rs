@@ -30,6 +30,7 @@ impl Control {
         let (index, at_ms) = (moment.state.index(), moment.now.0);
         let cluster = moment.state.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default();
         let ask = self.ask(request.clone())?;
+        self.check_uploads(&moment.state, &ask).await?;
         warnings.extend(dry_run::warnings(&moment.state, &ask, moment.now));
         let (outcome, _) = play(moment, ask).await?;
         let told = pb::Rehearsal::from(&outcome);

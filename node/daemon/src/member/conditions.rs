@@ -40,6 +40,11 @@ impl Member {
         self.conditions.findings().by_source.values().flatten().cloned().collect()
     }
 
+    /// Replaces the conditions of one source.
+    pub(crate) fn set_conditions(&self, source: &'static str, conditions: Vec<NodeCondition>) {
+        publish(self, source, conditions);
+    }
+
     /// The networks that overlap the routes of this machine.
     pub fn subnet_overlaps(&self) -> Vec<NodeCondition> {
         let routes = self.conditions.findings().routes.clone();

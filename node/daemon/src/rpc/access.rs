@@ -49,7 +49,7 @@ enum Allow {
 }
 
 /// The clients for each call. Paths that end in `*` cover a whole service.
-const TABLE: [(&str, Allow); 13] = [
+const TABLE: [(&str, Allow); 17] = [
     ("/rswarm.v1.Agent/*", Allow::Manager),
     ("/rswarm.v1.Blobs/*", Allow::Node),
     ("/rswarm.v1.Containers/*", Allow::Local),
@@ -62,6 +62,11 @@ const TABLE: [(&str, Allow); 13] = [
     ("/rswarm.v1.Raft/*", Allow::Seated),
     ("/rswarm.v1.Registries/*", Allow::Operator),
     ("/rswarm.v1.Tasks/*", Allow::Operator),
+    ("/rswarm.v1.UploadTransfer/Compare", Allow::Manager),
+    // Its handler serves only managers, and nodes with a task that mounts the files.
+    ("/rswarm.v1.UploadTransfer/Fetch", Allow::Node),
+    ("/rswarm.v1.UploadTransfer/Pull", Allow::Manager),
+    ("/rswarm.v1.Uploads/*", Allow::Local),
     // Its handler serves only the node to which the managers move a volume.
     ("/rswarm.v1.VolumeTransfer/*", Allow::Node),
 ];

@@ -1,0 +1,81 @@
+//! Warnings about anonymous volumes whose files will be lost. Only the image says which those are, and each manager has
+//! the images of all services.
+
+use crate::{Client, Context, pb};
+use anyhow::Result;
+use rswarm_client::checked;
+use rswarm_containers::volume::declared;
+use rswarm_control::model::{ContainerSpec, Mount, Service};
+use serde_json::Value;
+
+/// Warns about the `VOLUME` paths of these services' images, which are emptied with each task.
+pub async fn warn_of_discarded(cx: &mut Context, client: &mut Client, names: &[String]) -> Result<()> {
+    for service in services(client, names).await.iter().filter(|service| !keeps_volumes(service)) {
+        for container in &service.spec.task.containers {
+            let (name, paths) = (&service.spec.name, of_image(client, container).await);
+            let warning = |path: &String| {
+                format!(
+                    "{name} loses the files in {path}, a VOLUME of its image, with each task; mount a named volume there"
+                )
+            };
+            cx.warn(&paths.iter().map(warning).collect::<Vec<_>>())?;
+        }
+    }
+    Ok(())
+}
+
+/// Warns about the anonymous volumes of services that `up` takes over, because it can keep only those of later tasks.
+pub async fn warn_of_takeover(cx: &mut Context, client: &mut Client, names: &[String]) -> Result<()> {
+    for service in services(client, names).await.iter().filter(|service| !keeps_volumes(service)) {
+        for container in &service.spec.task.containers {
+            let is_anonymous = |mount: &&Mount| matches!(mount, Mount::Volume { source, read_only: false, spec, .. } if source.is_empty() && spec.options.is_empty());
+            let mut paths = of_image(client, container).await;
+            paths.extend(container.mounts.iter().filter(is_anonymous).map(|mount| mount.target().to_owned()));
+            let name = &service.spec.name;
+            let warning = |path: &String| {
+                format!(
+                    "the present tasks of {name} were not started with persistent anonymous volumes, so their successors \
+                     get an empty {path}; save the files with `rswarm cp TASK:{path} DIRECTORY`"
+                )
+            };
+            cx.warn(&paths.iter().map(warning).collect::<Vec<_>>())?;
+        }
+    }
+    Ok(())
+}
+
+fn keeps_volumes(service: &Service) -> bool {
+    service.declaration.as_ref().is_some_and(|declaration| declaration.compose.is_some())
+}
+
+/// The services that exist. A warning is no reason for the command to fail.
+async fn services(client: &mut Client, names: &[String]) -> Vec<Service> {
+    let mut found = Vec::new();
+    for name in names {
+        let listed = client
+            .services(std::slice::from_ref(name))
+            .await
+            .and_then(|it| checked::<_, Service>(it.services));
+        found.extend(listed.into_iter().flatten().filter(|service| service.spec.name == *name));
+    }
+    found
+}
+
+/// The image's volumes that no mount covers, if this machine has the image.
+async fn of_image(client: &mut Client, container: &ContainerSpec) -> Vec<String> {
+    let request = pb::InspectImagesRequest { names: vec![container.pinned_image()] };
+    let Ok(response) = client.local.inspect_images(request).await else { return Vec::new() };
+    let config = response
+        .get_ref()
+        .images
+        .first()
+        .and_then(|image| serde_json::from_slice::<Value>(&image.config).ok());
+    let volumes = config.as_ref().and_then(|config| config.pointer("/config/Volumes")?.as_object());
+    let volumes: Vec<String> = volumes.into_iter().flat_map(|paths| paths.keys().cloned()).collect();
+    let mounted: Vec<&str> = container.mounts.iter().map(Mount::target).collect();
+    declared(&volumes, &mounted)
+        .unwrap_or_default()
+        .into_iter()
+        .map(|path| path.escape_debug().to_string())
+        .collect()
+}

@@ -1,0 +1,199 @@
+//! Lists the local files of a relative bind mount.
+
+use anyhow::{Context as _, Result, anyhow, bail};
+use ignore::{DirEntry, WalkBuilder};
+use rswarm_containers::upload::{BYTES_MAX, Content, Entry, FILES_MAX, Manifest, hash};
+use rswarm_control::model::Upload;
+use std::collections::BTreeMap;
+use std::fs::{self, File, Metadata};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+/// The files with patterns of paths that are not uploaded, in the syntax of `.gitignore`.
+const IGNORE_FILE: &str = ".rswarmignore";
+/// A directory that exists only in the cluster.
+const DIRECTORY: Entry = Entry { content: Content::Directory, mode: 0o755, owner: (0, 0) };
+
+/// The files of one path.
+#[derive(Default)]
+pub(super) struct Scanned {
+    pub(super) manifest: Manifest,
+    /// A local file for each digest.
+    pub(super) files: BTreeMap<String, PathBuf>,
+    /// Pipes, sockets and devices, which are left out.
+    pub(super) special: Vec<String>,
+}
+
+/// A path exceeds the limits of an upload.
+#[derive(Debug, thiserror::Error)]
+#[error("it has more than {} GiB or {FILES_MAX} files", BYTES_MAX >> 30)]
+pub(super) struct TooLarge;
+
+impl Scanned {
+    /// Reads a file or a directory, without the paths that are `mount_points` of other volumes. `report` gets the number
+    /// of files that are done, and of all.
+    pub(super) fn read(
+        root: &Path,
+        mount_points: &BTreeMap<String, bool>,
+        mut report: impl FnMut(usize, usize),
+    ) -> Result<Self> {
+        let (mut scanned, mut listed, mut bytes) = (Self::default(), Vec::new(), 0_u64);
+        scanned.manifest.entries.insert(String::new(), DIRECTORY);
+        let root = match root.canonicalize() {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+            root => Some(root?),
+        };
+        // Nothing is read until the sizes are known.
+        for entry in root.iter().flat_map(|root| walk(root, mount_points)) {
+            let (path, name, metadata) = entry?;
+            bytes = bytes.saturating_add(if metadata.is_file() { metadata.len() } else { 0 });
+            if bytes > BYTES_MAX || listed.len() > FILES_MAX {
+                return Err(TooLarge.into());
+            }
+            listed.push((path, name, metadata));
+        }
+        for (done, (path, name, metadata)) in listed.iter().enumerate() {
+            report(done, listed.len());
+            scanned.add(path, name, metadata).with_context(|| format!("cannot read {}", path.display()))?;
+        }
+        scanned.manifest.drop_placeholders();
+        scanned.add_mount_points(mount_points)?;
+        Ok(scanned)
+    }
+
+    fn add(&mut self, path: &Path, name: &str, metadata: &Metadata) -> Result<()> {
+        let content = if metadata.is_dir() {
+            Content::Directory
+        } else if metadata.is_symlink() {
+            Content::Link { target: text(&fs::read_link(path)?)?.to_owned() }
+        } else if metadata.is_file() {
+            hash(File::open(path)?)?
+        } else {
+            self.special.push(name.to_owned());
+            return Ok(());
+        };
+        if let Content::File { digest, .. } = &content {
+            self.files.insert(digest.clone(), path.to_owned());
+        }
+        let name = if name.is_empty() && metadata.is_file() { Upload::FILE } else { name };
+        let entry =
+            Entry { content, mode: metadata.mode() & 0o7777, owner: (metadata.uid(), metadata.gid()) };
+        self.manifest.entries.insert(name.to_owned(), entry);
+        Ok(())
+    }
+
+    /// Adds an empty file or directory for each mount point, since none can be created in a read-only mount.
+    fn add_mount_points(&mut self, mount_points: &BTreeMap<String, bool>) -> Result<()> {
+        for (path, is_file) in mount_points {
+            let parents = || path.match_indices('/').map(|(end, _)| &path[..end]);
+            if parents().any(|parent| mount_points.contains_key(parent)) {
+                continue;
+            }
+            for parent in parents() {
+                if self.manifest.entries.entry(parent.to_owned()).or_insert(DIRECTORY).content
+                    != Content::Directory
+                {
+                    bail!(
+                        "{path} is mounted too, but {parent} is not a directory; mount the path that it links to"
+                    );
+                }
+            }
+            let content = if *is_file { hash(&[][..])? } else { Content::Directory };
+            self.manifest.entries.insert(path.clone(), Entry { content, ..DIRECTORY });
+        }
+        Ok(())
+    }
+}
+
+/// A file below `root` that was modified after this time, in milliseconds since the Unix epoch.
+pub(super) fn modified_after(
+    root: &Path,
+    mount_points: &BTreeMap<String, bool>,
+    time_ms: u64,
+) -> Option<String> {
+    let millis = |it: &Metadata| i128::from(it.mtime()) * 1000 + i128::from(it.mtime_nsec()) / 1_000_000;
+    let root = root.canonicalize().ok()?;
+    let mut files = walk(&root, mount_points).take(FILES_MAX).flatten();
+    files.find(|(_, _, it)| it.is_file() && millis(it) > time_ms.into()).map(|(_, name, _)| name)
+}
+
+/// The files that are not ignored, each with its path below `root`.
+fn walk(
+    root: &Path,
+    mount_points: &BTreeMap<String, bool>,
+) -> impl Iterator<Item = Result<(PathBuf, String, Metadata)>> {
+    let excluded: Vec<PathBuf> = mount_points.keys().map(|path| root.join(path)).collect();
+    let mut builder = WalkBuilder::new(root);
+    builder.standard_filters(false).parents(true).add_custom_ignore_filename(IGNORE_FILE);
+    builder.filter_entry(move |entry| !excluded.iter().any(|path| path == entry.path()));
+    let describe = move |entry: DirEntry| {
+        // A pattern that cannot be read may have been meant for private files.
+        if let Some(error) = entry.error() {
+            bail!("{error}");
+        }
+        let name = text(entry.path().strip_prefix(root)?)
+            .with_context(|| entry.path().display().to_string())?
+            .to_owned();
+        let metadata = entry.metadata()?;
+        Ok((entry.into_path(), name, metadata))
+    };
+    builder.build().map(move |entry| describe(entry.map_err(|error| anyhow!("{error}"))?))
+}
+
+fn text(path: &Path) -> Result<&str> {
+    path.to_str()
+        .with_context(|| format!("the name is not UTF-8; rename the file, or list it in {IGNORE_FILE}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ignored_files_and_nested_volumes_are_left_out() {
+        let project = tempfile::tempdir().expect("a directory");
+        let files = [
+            "app/main.py",
+            "app/.env",
+            "app/x.log",
+            "app/build/a",
+            "app/lib/build/a",
+            "app/data/db",
+            "empty/.gitkeep",
+        ];
+        for (name, text) in
+            files.map(|name| (name, "x")).into_iter().chain([(IGNORE_FILE, "*.log\n/app/build\n")])
+        {
+            let path = project.path().join(name);
+            fs::create_dir_all(path.parent().expect("a parent"))
+                .and_then(|()| fs::write(path, text))
+                .expect("a file");
+        }
+        let names = |path: &str, mount_points: &[&str]| {
+            let mount_points = mount_points.iter().map(|path| ((*path).to_owned(), false)).collect();
+            let scanned =
+                Scanned::read(&project.path().join(path), &mount_points, |_, _| ()).expect("it is readable");
+            Manifest::decode(&scanned.manifest.encode())
+                .expect("it is valid")
+                .entries
+                .into_keys()
+                .collect::<Vec<_>>()
+                .join(" ")
+        };
+        assert_eq!(
+            names("app", &["data", "new/inner"]),
+            " .env data lib lib/build lib/build/a main.py new new/inner"
+        );
+        assert_eq!([names("app/main.py", &[]), names("empty", &[]), names("absent", &[])], [" file", "", ""]);
+    }
+
+    #[test]
+    fn a_large_directory_is_rejected_without_being_read() {
+        let project = tempfile::tempdir().expect("a directory");
+        File::create(project.path().join("table"))
+            .and_then(|file| file.set_len(20 << 30))
+            .expect("a sparse file");
+        let scanned = Scanned::read(project.path(), &BTreeMap::new(), |_, _| panic!("it is read"));
+        assert!(scanned.is_err_and(|error| error.is::<TooLarge>()));
+    }
+}

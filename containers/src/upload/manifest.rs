@@ -1,0 +1,166 @@
+//! The list of an upload's files. It has no timestamps, so that a fresh checkout has the same digest.
+
+use ring::digest::{Context, SHA256};
+use rswarm_control::model::Upload;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+
+/// The most bytes in one upload.
+pub const BYTES_MAX: u64 = 1 << 30;
+/// The most files, directories and links in one upload.
+pub const FILES_MAX: usize = 100_000;
+/// The largest encoded manifest, in bytes.
+pub const MANIFEST_BYTES_MAX: usize = 48 << 20;
+const PLACEHOLDERS: [&str; 3] = [".gitignore", ".gitkeep", ".keep"];
+
+/// A tree of files, by their paths. The path of the root is empty.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "the names and types say it")]
+pub struct Manifest {
+    pub entries: BTreeMap<String, Entry>,
+}
+
+/// A file, a directory or a symbolic link.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "the names and types say it")]
+pub struct Entry {
+    pub content: Content,
+    /// The permission bits.
+    pub mode: u32,
+    /// The user and the group.
+    pub owner: (u32, u32),
+}
+
+/// The part of an entry in which both sides of a merge can conflict.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[allow(missing_docs, reason = "the names and types say it")]
+pub enum Content {
+    Directory,
+    File { digest: String, size: u64 },
+    Link { target: String },
+}
+
+impl Entry {
+    pub(super) fn is_directory(&self) -> bool {
+        self.content == Content::Directory
+    }
+}
+
+impl Manifest {
+    /// The bytes whose digest names the upload.
+    pub fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("its keys are strings")
+    }
+
+    /// Reads a manifest that need not be trusted. No path of the result leads out of the tree or through a link.
+    pub fn decode(bytes: &[u8]) -> io::Result<Self> {
+        let invalid =
+            |why: &str| io::Error::new(io::ErrorKind::InvalidData, format!("invalid manifest: {why}"));
+        if bytes.len() > MANIFEST_BYTES_MAX {
+            return Err(invalid("it is too large"));
+        }
+        let manifest: Self = serde_json::from_slice(bytes).map_err(|error| invalid(&error.to_string()))?;
+        for (path, entry) in &manifest.entries {
+            let is_inside = match path.as_str() {
+                "" => entry.is_directory(),
+                path => {
+                    path.split('/').all(|name| !matches!(name, "" | "." | ".."))
+                        && manifest.has_directory(split(path).0)
+                }
+            };
+            let has_digest =
+                !matches!(&entry.content, Content::File { digest, .. } if !Upload::is_digest(digest));
+            if !is_inside
+                || !has_digest
+                || entry.mode > 0o7777
+                || entry.owner.0.max(entry.owner.1) == u32::MAX
+            {
+                return Err(invalid(&format!("entry `{}`", path.escape_debug())));
+            }
+        }
+        Ok(manifest)
+    }
+
+    /// The sizes of the files' contents, by digest.
+    pub fn blobs(&self) -> BTreeMap<&str, u64> {
+        let blobs = self.entries.values().filter_map(|entry| match &entry.content {
+            Content::File { digest, size } => Some((digest.as_str(), *size)),
+            Content::Directory | Content::Link { .. } => None,
+        });
+        blobs.collect()
+    }
+
+    /// The size of all files and links, without placeholders. A tree with 0 is empty.
+    pub fn bytes(&self) -> u64 {
+        let sizes = self.entries.iter().map(|(path, entry)| match &entry.content {
+            Content::File { size, .. } if !is_placeholder(path) => *size,
+            Content::Link { target } => target.len() as u64,
+            Content::File { .. } | Content::Directory => 0,
+        });
+        sizes.fold(0, u64::saturating_add)
+    }
+
+    /// Removes the placeholders of an empty tree, since databases only initialize an empty directory.
+    pub fn drop_placeholders(&mut self) {
+        if self.bytes() == 0 {
+            self.entries.retain(|path, entry| entry.is_directory() || !is_placeholder(path));
+        }
+    }
+
+    /// The tree that a volume with `base` should get. An empty upload neither deletes nor empties a file.
+    pub(super) fn over(&self, base: &Self) -> Self {
+        if self.bytes() > 0 {
+            return self.clone();
+        }
+        let mut merged = base.clone();
+        for (path, entry) in &self.entries {
+            let is_compatible = merged.entries.get(path).is_none_or(|known| known.content == entry.content);
+            if is_compatible && (path.is_empty() || merged.has_directory(split(path).0)) {
+                merged.entries.insert(path.clone(), entry.clone());
+            }
+        }
+        merged
+    }
+
+    fn has_directory(&self, path: &str) -> bool {
+        self.entries.get(path).is_some_and(Entry::is_directory)
+    }
+}
+
+/// Whether a file only keeps its directory in git.
+pub fn is_placeholder(path: &str) -> bool {
+    PLACEHOLDERS.contains(&split(path).1)
+}
+
+/// The directory and the name of a path.
+pub(super) fn split(path: &str) -> (&str, &str) {
+    path.rsplit_once('/').unwrap_or(("", path))
+}
+
+/// The SHA-256 of some bytes, in hexadecimal.
+pub fn digest(bytes: &[u8]) -> String {
+    hex(ring::digest::digest(&SHA256, bytes))
+}
+
+/// The content of a file.
+pub fn hash(mut file: impl Read) -> io::Result<Content> {
+    let (mut context, mut size, mut buffer) = (Context::new(&SHA256), 0, [0; 32 << 10]);
+    loop {
+        match file.read(&mut buffer) {
+            Ok(0) => return Ok(Content::File { digest: hex(context.finish()), size }),
+            Ok(length) => {
+                context.update(&buffer[..length]);
+                size += length as u64;
+            }
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+pub(super) fn hex(digest: ring::digest::Digest) -> String {
+    let digits = digest.as_ref().iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
+}

@@ -1,0 +1,19 @@
+//! The files of relative bind mounts, which a deployment copies into the cluster.
+//!
+//! A [`Manifest`] lists a tree, and the [`Store`] has manifests and file contents by their SHA-256. A read-only mount
+//! gets an immutable tree from the store. A writable one is [merged](Target) into its volume.
+
+mod manifest;
+mod merge;
+mod plan;
+mod store;
+mod tree;
+
+pub use manifest::{
+    BYTES_MAX, Content, Entry, FILES_MAX, MANIFEST_BYTES_MAX, Manifest, digest, hash, is_placeholder,
+};
+pub use merge::{Conflicts, Target};
+pub use store::{Receiver, Store};
+
+#[cfg(test)]
+mod tests;

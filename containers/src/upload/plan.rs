@@ -1,0 +1,173 @@
+//! The three-way comparison of the previous upload, the new upload and the files of a volume.
+//!
+//! A change of the project applies where the container has changed nothing. Only contents conflict: a mode or an owner
+//! that the container has set stays, because many images change the owner of their data at every start.
+
+use super::manifest::{Content, Entry, Manifest};
+use super::tree::Tree;
+use std::collections::BTreeSet;
+use std::io;
+
+/// The steps of a merge, in the order in which they are applied.
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    /// Files and directories that get another mode or owner.
+    pub(super) updates: Vec<(String, Entry)>,
+    /// Paths to remove, from the last to the first, and whether a directory goes with its contents.
+    pub(super) removals: Vec<(String, bool)>,
+    /// Entries to write. Directories come before their contents.
+    pub(super) writes: Vec<(String, Entry)>,
+    /// The paths that both sides have changed differently.
+    pub(super) conflicts: Vec<String>,
+}
+
+struct Planner<'a> {
+    tree: &'a Tree,
+    base: &'a Manifest,
+    new: &'a Manifest,
+    replaces: bool,
+    plan: Plan,
+    /// The directories that the plan creates.
+    created: BTreeSet<&'a str>,
+    /// The conflicts that stay as they are, with everything below them.
+    kept: BTreeSet<&'a str>,
+}
+
+impl Plan {
+    /// With `replaces`, the new upload wins conflicts. Otherwise the plan leaves them alone.
+    pub(super) fn new(tree: &Tree, base: &Manifest, new: &Manifest, replaces: bool) -> io::Result<Self> {
+        let (plan, created, kept) = Default::default();
+        let mut planner = Planner { tree, base, new, replaces, plan, created, kept };
+        let paths: BTreeSet<&String> = base.entries.keys().chain(new.entries.keys()).collect();
+        for path in paths.into_iter().filter(|path| base.entries.get(*path) != new.entries.get(*path)) {
+            planner.compare(path).map_err(|error| at(path, &error))?;
+        }
+        Ok(planner.plan)
+    }
+}
+
+impl<'a> Planner<'a> {
+    fn compare(&mut self, path: &'a str) -> io::Result<()> {
+        if ancestors(path).any(|ancestor| self.kept.contains(ancestor)) {
+            return Ok(());
+        }
+        let (before, wanted) = (self.base.entries.get(path), self.new.entries.get(path));
+        let present = self.find(path, &[before, wanted])?;
+        let present = present.as_ref();
+        if content(present) == content(wanted) {
+            return present
+                .zip(wanted)
+                .map_or(Ok(()), |(present, wanted)| self.update(path, before, present, wanted));
+        }
+        if content(before) == content(wanted) {
+            // Only the mode or the owner is new, and the container has changed the file.
+            let files = [before, present].iter().all(|it| matches!(content(*it), Some(Content::File { .. })));
+            let both = present.zip(wanted).filter(|_| files);
+            return both.map_or(Ok(()), |(present, wanted)| self.update(path, before, present, wanted));
+        }
+        if wanted.is_none() && before.is_some_and(Entry::is_directory) {
+            self.plan.removals.push((path.to_owned(), false));
+            return Ok(());
+        }
+        let mut is_changed = content(present) != content(before);
+        if !is_changed && present.is_some_and(Entry::is_directory) {
+            self.tree.written(self.base, path, &mut |_| is_changed = true)?;
+        }
+        if is_changed && !self.wins_conflict(path) {
+            return Ok(());
+        }
+        match wanted {
+            None => self.plan.removals.push((path.to_owned(), true)),
+            Some(wanted) if self.make_parents(path)? => {
+                self.write(path, present, merged(before, present, wanted))
+            }
+            Some(_) => {}
+        }
+        Ok(())
+    }
+
+    fn update(
+        &mut self,
+        path: &str,
+        before: Option<&Entry>,
+        present: &Entry,
+        wanted: &Entry,
+    ) -> io::Result<()> {
+        // The root of a new volume, or a mount point.
+        let is_unused = before.is_none() && present.is_directory() && self.tree.names(path)?.is_empty();
+        let entry = if is_unused { wanted.clone() } else { merged(before, Some(present), wanted) };
+        let is_other = (entry.mode, entry.owner) != (present.mode, present.owner);
+        if is_other && (before.is_some() || is_unused) && !matches!(entry.content, Content::Link { .. }) {
+            self.plan.updates.push((path.to_owned(), entry));
+        }
+        Ok(())
+    }
+
+    /// Recreates the directories above a path that the container has removed. Returns false if a file is in the way.
+    fn make_parents(&mut self, path: &'a str) -> io::Result<bool> {
+        for ancestor in ancestors(path) {
+            if self.created.contains(ancestor) {
+                continue;
+            }
+            let present = self.find(ancestor, &[])?;
+            match (&present, self.new.entries.get(ancestor)) {
+                (Some(present), _) if present.is_directory() => {}
+                (Some(_), _) if !self.wins_conflict(ancestor) => return Ok(false),
+                (_, Some(wanted)) => self.write(ancestor, present.as_ref(), wanted.clone()),
+                (_, None) => return Ok(false),
+            }
+        }
+        Ok(true)
+    }
+
+    fn write(&mut self, path: &'a str, present: Option<&Entry>, entry: Entry) {
+        // A rename replaces a file, but not with a directory, and no directory.
+        if present.is_some_and(|present| present.is_directory() || entry.is_directory()) {
+            self.plan.removals.push((path.to_owned(), true));
+        }
+        self.created.extend(entry.is_directory().then_some(path));
+        self.plan.writes.push((path.to_owned(), entry));
+    }
+
+    fn wins_conflict(&mut self, path: &'a str) -> bool {
+        self.plan.conflicts.push(path.to_owned());
+        self.kept.extend((!self.replaces).then_some(path));
+        self.replaces
+    }
+
+    fn find(&self, path: &str, expected: &[Option<&Entry>]) -> io::Result<Option<Entry>> {
+        match ancestors(path).any(|ancestor| self.created.contains(ancestor)) {
+            true => Ok(None),
+            false => self.tree.find(path, expected),
+        }
+    }
+}
+
+/// The wanted entry, with the mode and the owner that the container has set.
+fn merged(before: Option<&Entry>, present: Option<&Entry>, wanted: &Entry) -> Entry {
+    let is_alike =
+        |entry: &Entry| std::mem::discriminant(&entry.content) == std::mem::discriminant(&wanted.content);
+    let Some((before, present)) = before.zip(present).filter(|(one, other)| is_alike(one) && is_alike(other))
+    else {
+        return wanted.clone();
+    };
+    Entry {
+        content: wanted.content.clone(),
+        mode: if present.mode == before.mode { wanted.mode } else { present.mode },
+        owner: if present.owner == before.owner { wanted.owner } else { present.owner },
+    }
+}
+
+pub(super) fn content(entry: Option<&Entry>) -> Option<&Content> {
+    entry.map(|entry| &entry.content)
+}
+
+/// The directories between the root and a path, outermost first.
+fn ancestors(path: &str) -> impl Iterator<Item = &str> {
+    path.match_indices('/').map(|(end, _)| &path[..end])
+}
+
+/// An error with the path at which it occurred.
+pub(super) fn at(path: &str, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("./{}: {error}", path.escape_debug()))
+}

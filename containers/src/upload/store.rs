@@ -1,0 +1,256 @@
+//! The uploads on this machine, readable only by root. Methods block on the disk.
+//!
+//! ```text
+//! manifests/<digest>  stored before its blobs, which it protects from garbage collection
+//! blobs/<digest>      the contents of files; renamed into place once they are on disk
+//! trees/<digest>/     the files of a read-only mount
+//! tmp/                unfinished blobs and trees
+//! ```
+
+use super::manifest::{BYTES_MAX, FILES_MAX, Manifest, digest, hex};
+use super::merge::{Target, remove};
+use ring::digest::{Context, SHA256};
+use rswarm_control::model::{OnConflict, Upload};
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime};
+
+const MANIFESTS: &str = "manifests";
+const BLOBS: &str = "blobs";
+const TREES: &str = "trees";
+const TMP: &str = "tmp";
+/// An upload leaves a twentieth of the disk free, or this many bytes if that is less.
+const RESERVE_BYTES: u64 = 1 << 30;
+/// Received blobs are stored after this many bytes, so that an interrupted transfer keeps most of its progress.
+const COMMIT_BYTES: u64 = 128 << 20;
+
+/// Manifests, blobs and immutable trees.
+pub struct Store {
+    directory: PathBuf,
+    serial: AtomicU64,
+    /// Held while a manifest is added, and during garbage collection.
+    roots: Mutex<()>,
+    /// Held while a tree is built.
+    building: Mutex<()>,
+}
+
+/// Stores a stream of blobs. Those that are incomplete or not committed are discarded when it is dropped.
+pub struct Receiver {
+    store: Arc<Store>,
+    directory: PathBuf,
+    open: Option<Incoming>,
+    received: BTreeSet<String>,
+    bytes: u64,
+}
+
+struct Incoming {
+    digest: String,
+    file: File,
+    hash: Context,
+    bytes: u64,
+}
+
+impl Store {
+    /// Opens the store in `directory`, which is created with the first upload.
+    pub fn open(directory: PathBuf) -> io::Result<Self> {
+        remove(&directory.join(TMP))?;
+        Ok(Self { directory, serial: AtomicU64::new(0), roots: Mutex::default(), building: Mutex::default() })
+    }
+
+    /// Stores a manifest, or renews its protection, and returns its digest.
+    pub fn add_manifest(&self, bytes: &[u8]) -> io::Result<String> {
+        let (manifest, digest) = (Manifest::decode(bytes)?, digest(bytes));
+        // Mount points come in addition to the user's files.
+        if manifest.entries.len() > 2 * FILES_MAX || manifest.bytes() > BYTES_MAX {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the upload is too large"));
+        }
+        let _roots = lock(&self.roots);
+        let (staged, path) = (self.tmp()?, self.path(MANIFESTS, &digest)?);
+        let written = File::create_new(&staged).and_then(|mut file| {
+            file.write_all(bytes)?;
+            file.sync_all()?;
+            fs::rename(&staged, path)?;
+            File::open(self.directory.join(MANIFESTS))?.sync_all()
+        });
+        written.map(|()| digest).inspect_err(|_| drop(remove(&staged)))
+    }
+
+    /// A manifest as it was stored.
+    pub fn manifest_bytes(&self, digest: &str) -> io::Result<Vec<u8>> {
+        fs::read(self.path(MANIFESTS, digest)?)
+    }
+
+    /// A stored manifest.
+    pub fn manifest(&self, digest: &str) -> io::Result<Manifest> {
+        Manifest::decode(&self.manifest_bytes(digest)?)
+    }
+
+    /// The blobs of a stored manifest that are not here. Fails if they would not fit.
+    pub fn missing(&self, digest: &str) -> io::Result<Vec<String>> {
+        let (manifest, blobs) = (self.manifest(digest)?, self.directory.join(BLOBS));
+        let mut missing = manifest.blobs();
+        missing.retain(|blob, _| !blobs.join(blob).exists());
+        let disk = rustix::fs::statvfs(&self.directory)?;
+        let [free, all] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
+        let (needed, room) = (
+            missing.values().copied().fold(0, u64::saturating_add),
+            free.saturating_sub(RESERVE_BYTES.min(all / 20)),
+        );
+        if needed > room {
+            let (needed, room, path) = (needed.div_ceil(1 << 20), room >> 20, self.directory.display());
+            let why = format!("the files need {needed} MiB, and {path} has room for {room} MiB");
+            return Err(io::Error::new(io::ErrorKind::StorageFull, why));
+        }
+        Ok(missing.into_keys().map(str::to_owned).collect())
+    }
+
+    /// Opens a blob.
+    pub fn blob(&self, digest: &str) -> io::Result<File> {
+        File::open(self.path(BLOBS, digest)?)
+    }
+
+    /// Begins to receive blobs.
+    pub fn receive(self: &Arc<Self>) -> io::Result<Receiver> {
+        let directory = self.tmp()?;
+        fs::create_dir(&directory)?;
+        Ok(Receiver { store: self.clone(), directory, open: None, received: BTreeSet::new(), bytes: 0 })
+    }
+
+    /// The immutable tree of an upload that is here. It is built at the first call.
+    pub fn tree(&self, digest: &str) -> io::Result<PathBuf> {
+        let (path, _building) = (self.path(TREES, digest)?, lock(&self.building));
+        if !path.exists() {
+            let staged = self.tmp()?;
+            let target = Target { data: staged.join("data"), records: staged.join("records") };
+            let built = fs::create_dir_all(&target.data).and_then(|()| {
+                target.merge(self, digest, OnConflict::Reject, || Ok(()))?;
+                fs::rename(&target.data, &path)?;
+                File::open(self.directory.join(TREES))?.sync_all()
+            });
+            remove(&staged)?;
+            built?;
+        }
+        Ok(path)
+    }
+
+    /// Removes the uploads that are not `retained` and have not been added within `grace`, and the trees that are not
+    /// `mounted` and are as old.
+    pub fn collect(
+        &self,
+        retained: &BTreeSet<String>,
+        mounted: &BTreeSet<String>,
+        grace: Duration,
+    ) -> io::Result<()> {
+        let _roots = lock(&self.roots);
+        let is_recent = |digest: &str| {
+            let added = self.directory.join(MANIFESTS).join(digest).metadata().and_then(|it| it.modified());
+            added.is_ok_and(|added| SystemTime::now().duration_since(added).is_ok_and(|age| age < grace))
+        };
+        for (digest, path) in self.list(TREES)? {
+            if !mounted.contains(&digest) && !is_recent(&digest) {
+                let going = self.tmp()?;
+                fs::rename(path, &going).and_then(|()| remove(&going))?;
+            }
+        }
+        let (kept, unused): (Vec<_>, Vec<_>) = self
+            .list(MANIFESTS)?
+            .into_iter()
+            .partition(|(digest, _)| retained.contains(digest) || is_recent(digest));
+        if unused.is_empty() {
+            return Ok(());
+        }
+        let mut needed = BTreeSet::new();
+        for (digest, _) in kept {
+            needed.extend(self.manifest(&digest)?.blobs().into_keys().map(str::to_owned));
+        }
+        let blobs = self.list(BLOBS)?.into_iter().filter(|(digest, _)| !needed.contains(digest));
+        blobs.chain(unused).try_for_each(|(_, path)| remove(&path))
+    }
+
+    fn list(&self, kind: &str) -> io::Result<Vec<(String, PathBuf)>> {
+        let entries = match fs::read_dir(self.directory.join(kind)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries?,
+        };
+        entries
+            .map(|entry| entry.map(|it| (it.file_name().to_string_lossy().into_owned(), it.path())))
+            .collect()
+    }
+
+    fn path(&self, kind: &str, digest: &str) -> io::Result<PathBuf> {
+        match Upload::is_digest(digest) {
+            true => Ok(self.directory.join(kind).join(digest)),
+            false => Err(io::Error::new(io::ErrorKind::InvalidInput, "a digest is not a SHA-256")),
+        }
+    }
+
+    fn tmp(&self) -> io::Result<PathBuf> {
+        for kind in [MANIFESTS, BLOBS, TREES, TMP] {
+            fs::DirBuilder::new().recursive(true).mode(0o700).create(self.directory.join(kind))?;
+        }
+        Ok(self.directory.join(TMP).join(self.serial.fetch_add(1, Ordering::Relaxed).to_string()))
+    }
+}
+
+impl Receiver {
+    /// Adds the next bytes of a blob. The last ones complete it, if it matches its digest.
+    pub fn add(&mut self, digest: &str, bytes: &[u8], is_last: bool) -> io::Result<()> {
+        let invalid = |why: &str| io::Error::new(io::ErrorKind::InvalidData, format!("blob {digest} {why}"));
+        self.store.path(BLOBS, digest)?;
+        let mut blob = match self.open.take() {
+            Some(blob) if blob.digest == digest => blob,
+            Some(_) => return Err(invalid("interrupts another")),
+            None => {
+                self.received.remove(digest);
+                let file = File::create(self.directory.join(digest))?;
+                Incoming { digest: digest.to_owned(), file, hash: Context::new(&SHA256), bytes: 0 }
+            }
+        };
+        blob.bytes += bytes.len() as u64;
+        if blob.bytes > BYTES_MAX {
+            return Err(invalid("is too large"));
+        }
+        blob.file.write_all(bytes)?;
+        blob.hash.update(bytes);
+        if !is_last {
+            self.open = Some(blob);
+            return Ok(());
+        }
+        if hex(blob.hash.finish()) != digest {
+            return Err(invalid("does not match its digest"));
+        }
+        self.received.insert(blob.digest);
+        self.bytes += blob.bytes;
+        if self.bytes >= COMMIT_BYTES { self.commit() } else { Ok(()) }
+    }
+
+    /// Puts the complete blobs into the store, durably.
+    pub fn commit(&mut self) -> io::Result<()> {
+        sync(&self.directory)?;
+        for digest in std::mem::take(&mut self.received) {
+            fs::rename(self.directory.join(&digest), self.store.path(BLOBS, &digest)?)?;
+        }
+        self.bytes = 0;
+        sync(&self.directory)
+    }
+}
+
+impl Drop for Receiver {
+    fn drop(&mut self) {
+        // If this fails, the next start removes the files.
+        let _ = fs::remove_dir_all(&self.directory);
+    }
+}
+
+fn sync(directory: &Path) -> io::Result<()> {
+    Ok(rustix::fs::syncfs(File::open(directory)?)?)
+}
+
+fn lock(mutex: &Mutex<()>) -> MutexGuard<'_, ()> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

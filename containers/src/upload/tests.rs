@@ -1,0 +1,229 @@
+use super::*;
+use proptest::prelude::*;
+use rswarm_control::model::OnConflict;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+struct Volume {
+    directory: tempfile::TempDir,
+    store: Arc<Store>,
+    target: Target,
+}
+
+impl Volume {
+    fn new() -> Self {
+        let directory =
+            tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a directory");
+        let store = Arc::new(Store::open(directory.path().join("store")).expect("a store"));
+        let target =
+            Target { data: directory.path().join("data"), records: directory.path().join("records") };
+        fs::create_dir(&target.data).expect("a directory");
+        Self { directory, store, target }
+    }
+
+    /// Stores a tree such as `a=1 sub/b=2`, and returns its digest.
+    fn upload(&self, files: &str, mode: u32) -> String {
+        let metadata = self.directory.path().metadata().expect("it exists");
+        let owner = (metadata.uid(), metadata.gid());
+        let (mut manifest, mut receiver) = (Manifest::default(), self.store.receive().expect("a receiver"));
+        let directory = Entry { content: Content::Directory, mode: 0o755, owner };
+        manifest.entries.insert(String::new(), directory.clone());
+        for (path, text) in files.split_whitespace().filter_map(|file| file.split_once('=')) {
+            manifest
+                .entries
+                .extend(path.match_indices('/').map(|(end, _)| (path[..end].to_owned(), directory.clone())));
+            let content = hash(text.as_bytes()).expect("it is in memory");
+            manifest.entries.insert(path.to_owned(), Entry { content, mode, owner });
+            receiver.add(&digest(text.as_bytes()), text.as_bytes(), true).expect("it matches");
+        }
+        receiver.commit().expect("it is stored");
+        self.store.add_manifest(&manifest.encode()).expect("it is valid")
+    }
+
+    /// Merges a tree, and returns the conflicts.
+    fn deploy(&self, files: &str, policy: OnConflict) -> String {
+        self.target
+            .merge(&self.store, &self.upload(files, 0o644), policy, || Ok(()))
+            .expect("no error")
+            .to_string()
+    }
+
+    /// Changes files as a container would: `path=text` writes one, and `path` removes it.
+    fn write(&self, changes: &str) {
+        for change in changes.split_whitespace() {
+            let (name, text) =
+                change.split_once('=').map_or((change, None), |(name, text)| (name, Some(text)));
+            let path = self.target.data.join(name);
+            let _ = merge::remove(&path);
+            if let Some(text) = text {
+                let _ = path.parent().map(fs::create_dir_all);
+                let _ = fs::write(path, text);
+            }
+        }
+    }
+
+    fn files(&self) -> String {
+        fn list(root: &Path, directory: &Path, found: &mut BTreeSet<String>) {
+            for path in
+                fs::read_dir(directory).expect("a directory").map(|entry| entry.expect("an entry").path())
+            {
+                match path.symlink_metadata().expect("it exists").is_dir() {
+                    true => list(root, &path, found),
+                    false => {
+                        let text = fs::read_to_string(&path).unwrap_or_else(|_| "link".into());
+                        found.insert(format!(
+                            "{}={text}",
+                            path.strip_prefix(root).expect("it is inside").display()
+                        ));
+                    }
+                }
+            }
+        }
+        let mut found = BTreeSet::new();
+        list(&self.target.data, &self.target.data, &mut found);
+        Vec::from_iter(found).join(" ")
+    }
+}
+
+#[test]
+fn changes_of_the_project_apply_where_the_container_has_made_none() {
+    for (first, container, second, conflicts, kept, replaced) in [
+        ("a=1 b=1 c=1", "b=2 new=2", "a=3 b=1 d/e=3", "", "a=3 b=2 d/e=3 new=2", None),
+        ("a=1 b=1", "a=2", "a=2 b=3", "", "a=2 b=3", None),
+        ("a=1 b=1", "a=2", "a=3 b=3", "a", "a=2 b=3", Some("a=3 b=3")),
+        ("a=1 b=1", "a=2", "b=1", "a", "a=2 b=1", Some("b=1")),
+        ("a=1 b=1", "a", "a=3 b=1", "a", "b=1", Some("a=3 b=1")),
+        ("b=1", "a=2", "a=3 b=1", "a", "a=2 b=1", Some("a=3 b=1")),
+        ("b=1 d/a=1", "d/cache=2", "b=1", "", "b=1 d/cache=2", None),
+        ("d/a=1", "d", "d/a=1 d/b=3", "", "d/b=3", None),
+        ("d/a=1", "d=2", "d/a=1 d/b=3", "d", "d=2", Some("d/b=3")),
+        ("d=1", "", "d/a=3", "", "d/a=3", None),
+        ("d/a=1", "", "d=3", "", "d=3", None),
+        ("d/a=1", "d/a=2", "d=3", "d", "d/a=2", Some("d=3")),
+        ("a=1 d/b=1", "c=2", "a= d/.gitkeep=", "", "a=1 c=2 d/.gitkeep= d/b=1", None),
+        ("file=", "file=2", "file=", "", "file=2", None),
+    ] {
+        for policy in [OnConflict::Reject, OnConflict::Keep, OnConflict::Replace] {
+            let (volume, case) = (Volume::new(), format!("{first}, {container}, {second}, {policy:?}"));
+            volume.deploy(first, OnConflict::Reject);
+            volume.write(container);
+            let before = volume.files();
+            assert_eq!(volume.deploy(second, policy).split(',').next(), Some(conflicts), "{case}");
+            let expected = match (policy, replaced) {
+                (OnConflict::Reject, Some(_)) => &before,
+                (OnConflict::Replace, Some(replaced)) => replaced,
+                _ => kept,
+            };
+            assert_eq!(volume.files(), expected, "{case}");
+        }
+    }
+}
+
+#[test]
+fn a_mode_follows_the_project_until_the_container_sets_one() {
+    let volume = Volume::new();
+    let deploy = |files: &str, mode| {
+        let conflicts =
+            volume.target.merge(&volume.store, &volume.upload(files, mode), OnConflict::Reject, || Ok(()));
+        assert_eq!(conflicts.expect("no error").count, 0);
+        volume.target.data.join("a").metadata().expect("a file").mode() & 0o777
+    };
+    assert_eq!([deploy("a=1", 0o755), deploy("a=1", 0o600)], [0o755, 0o600]);
+    fs::set_permissions(volume.target.data.join("a"), fs::Permissions::from_mode(0o640)).expect("a mode");
+    assert_eq!(deploy("a=2", 0o755), 0o640);
+}
+
+#[test]
+fn a_link_of_the_container_is_not_followed() {
+    for policy in [OnConflict::Keep, OnConflict::Replace] {
+        let volume = Volume::new();
+        let outside = volume.directory.path().join("outside");
+        fs::create_dir(&outside).and_then(|()| fs::write(outside.join("a"), "1")).expect("a file");
+        volume.deploy("d/a=1", OnConflict::Reject);
+        volume.write("d");
+        symlink(&outside, volume.target.data.join("d")).expect("a link");
+        assert_eq!(volume.deploy("d/b=2", policy), "d");
+        assert!(outside.join("a").exists() && !outside.join("b").exists());
+    }
+}
+
+#[test]
+fn an_interrupted_merge_can_be_completed_or_undone() {
+    let (old, new) = ("a=1 b=1 c=1 d/e=1", "a=2 b=2 d=2 f=2");
+    for next in [old, new] {
+        let volume = Volume::new();
+        volume.deploy(old, OnConflict::Reject);
+        let journal = volume.store.manifest_bytes(&volume.upload(new, 0o644)).expect("it is stored");
+        fs::write(volume.target.records.join("journal"), journal).expect("a file");
+        volume.write("c d a=2");
+        assert_eq!(
+            (volume.deploy(next, OnConflict::Reject), volume.files()),
+            (String::new(), next.to_owned())
+        );
+    }
+}
+
+#[test]
+fn garbage_collection_keeps_retained_and_recent_uploads() {
+    let volume = Volume::new();
+    let [kept, unused] = ["a=1 b=2", "a=1 b=3"].map(|files| volume.upload(files, 0o644));
+    let (tree, retained) = (volume.store.tree(&unused).expect("a tree"), BTreeSet::from([kept.clone()]));
+    volume.store.collect(&retained, &BTreeSet::new(), Duration::from_secs(60)).expect("no error");
+    assert_eq!(fs::read_to_string(tree.join("b")).expect("a file"), "3");
+    volume.store.collect(&retained, &BTreeSet::new(), Duration::ZERO).expect("no error");
+    assert!(volume.store.missing(&kept).expect("a manifest").is_empty());
+    assert!(
+        !tree.exists()
+            && volume.store.manifest(&unused).is_err()
+            && volume.store.blob(&digest(b"3")).is_err()
+    );
+}
+
+#[test]
+fn invalid_manifests_and_blobs_are_rejected() {
+    let entry = |content| Entry { content, mode: 0o755, owner: (0, 0) };
+    for path in ["..", "/etc", "link/passwd", "a//b", "absent/a"] {
+        let link = ("link".to_owned(), entry(Content::Link { target: "/etc".into() }));
+        let directories = ["", "a", path].map(|path| (path.to_owned(), entry(Content::Directory)));
+        let manifest = Manifest { entries: directories.into_iter().chain([link]).collect() };
+        assert!(Manifest::decode(&manifest.encode()).is_err(), "{path}");
+    }
+    let volume = Volume::new();
+    for digest in [digest(b"other"), "../name".to_owned()] {
+        assert!(volume.store.receive().expect("a receiver").add(&digest, b"text", true).is_err());
+    }
+}
+
+/// Trees of a few paths that can be files or directories.
+fn trees() -> impl Strategy<Value = String> {
+    let path = prop::sample::select(&["a", "a/a", "a/b", "a/b/a", "b", "b/a"][..]);
+    prop::collection::btree_map(path, 1..3_u8, 1..4).prop_map(|files: BTreeMap<&str, u8>| {
+        let is_file = |path: &str| !files.keys().any(|other| other.starts_with(&format!("{path}/")));
+        let files: BTreeSet<_> =
+            files.iter().filter(|(it, _)| is_file(it)).map(|(it, text)| format!("{it}={text}")).collect();
+        Vec::from_iter(files).join(" ")
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..Default::default() })]
+
+    #[test]
+    fn a_merge_never_loses_a_file_of_the_container(first in trees(), written in trees(), second in trees()) {
+        let (untouched, volume) = (Volume::new(), Volume::new());
+        untouched.deploy(&first, OnConflict::Reject);
+        prop_assert_eq!((untouched.deploy(&second, OnConflict::Reject), untouched.files()), (String::new(), second.clone()));
+
+        volume.deploy(&first, OnConflict::Reject);
+        volume.write(&written.replace(['1', '2'], "own"));
+        let own = |files: String| files.split(' ').filter(|file| file.ends_with("own")).collect::<Vec<_>>().join(" ");
+        let before = own(volume.files());
+        volume.deploy(&second, OnConflict::Keep);
+        prop_assert_eq!(own(volume.files()), before);
+        volume.deploy(&first, OnConflict::Replace);
+    }
+}

@@ -1,0 +1,137 @@
+//! Reads and changes the files of a volume without following symbolic links, which a container controls.
+
+use super::manifest::{Content, Entry, Manifest, hash, split};
+use rustix::fs::{
+    AtFlags, CWD, Dir, FileType, Gid, Mode, OFlags, ResolveFlags, Uid, fchmod, fchown, open, openat, openat2,
+    readlinkat, renameat, statat, syncfs, unlinkat,
+};
+use rustix::io::Errno;
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
+use std::path::Path;
+
+/// The deepest directory that is searched.
+const DEPTH_MAX: usize = 400;
+const DIRECTORY: OFlags =
+    OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
+/// Non-blocking, in case a pipe has taken a file's place.
+const FILE: OFlags = OFlags::RDONLY.union(OFlags::NOFOLLOW).union(OFlags::NONBLOCK).union(OFlags::CLOEXEC);
+
+pub(super) struct Tree(OwnedFd);
+
+impl Tree {
+    pub(super) fn open(root: &Path) -> io::Result<Self> {
+        Ok(Self(open(root, DIRECTORY, Mode::empty())?))
+    }
+
+    /// The entry at a path. A file is only read if it has the size of one of the `expected` ones; any other, and
+    /// any special file, gets a content that no manifest has.
+    pub(super) fn find(&self, path: &str, expected: &[Option<&Entry>]) -> io::Result<Option<Entry>> {
+        let Some((parent, name)) = self.parent(path)? else { return Ok(None) };
+        let stat = match statat(&parent, name, AtFlags::SYMLINK_NOFOLLOW) {
+            Err(Errno::NOENT) => return Ok(None),
+            stat => stat?,
+        };
+        let size = stat.st_size.cast_unsigned();
+        let has_size =
+            |entry: &&Entry| matches!(entry.content, Content::File { size: known, .. } if known == size);
+        let content = match FileType::from_raw_mode(stat.st_mode) {
+            FileType::Directory => Content::Directory,
+            FileType::Symlink => Content::Link {
+                target: readlinkat(&parent, name, Vec::new())?.to_string_lossy().into_owned(),
+            },
+            FileType::RegularFile if expected.iter().flatten().any(has_size) => {
+                hash(io::Read::take(File::from(openat(&parent, name, FILE, Mode::empty())?), size + 1))?
+            }
+            _ => Content::File { digest: String::new(), size },
+        };
+        Ok(Some(Entry { content, mode: stat.st_mode & 0o7777, owner: (stat.st_uid, stat.st_gid) }))
+    }
+
+    /// The names in a directory.
+    pub(super) fn names(&self, path: &str) -> io::Result<Vec<String>> {
+        let Some(directory) = self.directory(path)? else { return Ok(Vec::new()) };
+        let names = Dir::new(directory)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+        let mut names = names.collect::<io::Result<Vec<String>>>()?;
+        names.retain(|name| name != "." && name != "..");
+        names.sort();
+        Ok(names)
+    }
+
+    /// Calls `found` for each file at or below `path` that is not as `base` has it.
+    pub(super) fn written(&self, base: &Manifest, path: &str, found: &mut dyn FnMut(&str)) -> io::Result<()> {
+        let known = base.entries.get(path);
+        match self.find(path, &[known])? {
+            Some(entry) if entry.is_directory() && path.split('/').count() < DEPTH_MAX => {
+                for name in self.names(path)? {
+                    self.written(base, format!("{path}/{name}").trim_start_matches('/'), found)?;
+                }
+            }
+            Some(entry) if known.is_none_or(|known| known.content != entry.content) => found(path),
+            // A name that is not UTF-8 is listed, and not found again.
+            None if path.contains(char::REPLACEMENT_CHARACTER) => found(path),
+            Some(_) | None => {}
+        }
+        Ok(())
+    }
+
+    /// Removes a file, or a directory with its contents.
+    pub(super) fn remove(&self, path: &str) -> io::Result<()> {
+        let Some((parent, name)) = self.parent(path)? else { return Ok(()) };
+        match unlinkat(&parent, name, AtFlags::empty()) {
+            Ok(()) | Err(Errno::NOENT) => Ok(()),
+            Err(Errno::ISDIR) => {
+                std::fs::remove_dir_all(format!("/proc/self/fd/{}/{name}", parent.as_raw_fd()))
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Removes a directory unless it still has files.
+    pub(super) fn remove_if_empty(&self, path: &str) -> io::Result<()> {
+        let Some((parent, name)) = self.parent(path)? else { return Ok(()) };
+        match unlinkat(&parent, name, AtFlags::REMOVEDIR) {
+            Ok(()) | Err(Errno::NOENT | Errno::NOTEMPTY | Errno::NOTDIR) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Moves a file of the same file system to `path`.
+    pub(super) fn place(&self, staged: &Path, path: &str) -> io::Result<()> {
+        let (parent, name) = self.parent(path)?.ok_or(Errno::NOENT)?;
+        Ok(renameat(CWD, staged, parent, name)?)
+    }
+
+    /// Gives a file or a directory the entry's mode and owner.
+    pub(super) fn update(&self, path: &str, entry: &Entry) -> io::Result<()> {
+        let (parent, name) = self.parent(path)?.ok_or(Errno::NOENT)?;
+        set_metadata(openat(parent, name, FILE, Mode::empty())?, entry)
+    }
+
+    pub(super) fn sync(&self) -> io::Result<()> {
+        Ok(syncfs(&self.0)?)
+    }
+
+    fn parent<'a>(&self, path: &'a str) -> io::Result<Option<(OwnedFd, &'a str)>> {
+        let (parent, name) = if path.is_empty() { ("", ".") } else { split(path) };
+        Ok(self.directory(parent)?.map(|parent| (parent, name)))
+    }
+
+    fn directory(&self, path: &str) -> io::Result<Option<OwnedFd>> {
+        let (path, how) =
+            (if path.is_empty() { "." } else { path }, ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS);
+        match openat2(&self.0, path, DIRECTORY, Mode::empty(), how) {
+            Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => Ok(None),
+            opened => Ok(Some(opened?)),
+        }
+    }
+}
+
+pub(super) fn set_metadata(file: impl AsFd, entry: &Entry) -> io::Result<()> {
+    match fchown(&file, Some(Uid::from_raw(entry.owner.0)), Some(Gid::from_raw(entry.owner.1))) {
+        // A daemon in a user namespace has only some ids.
+        Ok(()) | Err(Errno::INVAL) => Ok(fchmod(file, Mode::from_raw_mode(entry.mode))?),
+        Err(error) => Err(error.into()),
+    }
+}

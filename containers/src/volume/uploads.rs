@@ -1,0 +1,54 @@
+//! Merges the files of a project into a volume.
+
+use super::{DATA, Error, Result, UPLOAD, Volumes, check, doing};
+use crate::upload::{Store, Target};
+use rswarm_control::model::{OnConflict, Upload};
+use std::io;
+use std::sync::{Arc, PoisonError};
+
+impl Volumes {
+    /// The place for the uploads of a volume. An imported volume has none, since its files are the user's choice.
+    pub fn upload_target(&self, name: &str) -> Result<Option<Target>> {
+        check(name)?;
+        let takes_uploads =
+            self.record(name)?.is_some_and(|record| !record.imported && record.options.is_empty());
+        Ok(takes_uploads
+            .then(|| Target { data: self.path(name).join(DATA), records: self.path(name).join(UPLOAD) }))
+    }
+
+    /// Merges an upload that `store` has, unless it was merged last.
+    ///
+    /// # Errors
+    /// [`Error::Conflict`], after which nothing has changed.
+    pub fn merge(self: &Arc<Self>, name: &str, store: &Store, upload: &Upload, now_ms: u64) -> Result<()> {
+        let _merging = self.merging.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(target) = self.upload_target(name)?.filter(|target| !target.has(&upload.digest)) else {
+            return Ok(());
+        };
+        let snapshot = || self.snapshot(name, &format!("before-upload-{now_ms}")).map_err(io::Error::other);
+        let merged = target.merge(store, &upload.digest, upload.on_conflict, snapshot);
+        let conflicts = doing(name, &format!("copy {} into it", upload.path), merged)?;
+        match (conflicts.count, upload.on_conflict) {
+            (0, _) => Ok(()),
+            (_, OnConflict::Reject) => Err(Error::conflict(name, upload, &conflicts)),
+            (_, policy) => {
+                tracing::info!(volume = name, ?policy, %conflicts, "resolved conflicts with an upload");
+                Ok(())
+            }
+        }
+    }
+}
+
+impl Error {
+    /// The error for files that have changed both in the project and in the volume.
+    pub fn conflict(volume: &str, upload: &Upload, conflicts: &crate::upload::Conflicts) -> Self {
+        let path = upload.path.escape_debug();
+        let what = match upload.is_file {
+            true => format!("{path} has changed both in the project and in volume {volume}"),
+            false => format!(
+                "files in {path} have changed both in the project and in volume {volume}: {conflicts}"
+            ),
+        };
+        Self::Conflict(what)
+    }
+}

@@ -1,0 +1,42 @@
+//! Files that a deployment has copied from its project directory into the cluster.
+
+declare! {
+    /// The files of one relative bind mount. Only their digest is in the log.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct Upload [level 7] [wire Upload] {
+        /// The path in the project, for messages.
+        pub path: String,
+        /// The SHA-256 of the manifest, in hexadecimal.
+        pub digest: String,
+        /// The size of the files, without placeholders such as `.gitkeep`.
+        pub bytes: u64,
+        /// Whether the mount is a single file, which the manifest lists as [`Upload::FILE`].
+        pub is_file: bool,
+        /// The treatment of files that have changed both in the project and in the volume.
+        pub on_conflict: OnConflict,
+    }
+}
+
+impl Upload {
+    /// The name of a single file in its manifest and in its volume.
+    pub const FILE: &str = "file";
+
+    /// Whether a text is a SHA-256 in lower-case hexadecimal.
+    pub fn is_digest(text: &str) -> bool {
+        text.len() == 64 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+    }
+}
+
+declare! {
+    /// The treatment of a file that has changed both in the project and in the volume.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub enum OnConflict [level 7] [wire OnConflict, or default] {
+        /// Nothing is merged.
+        #[default]
+        Reject,
+        /// The volume's file stays.
+        Keep,
+        /// The project's file replaces it, after a snapshot of the volume.
+        Replace,
+    }
+}

@@ -1,0 +1,162 @@
+//! Decides how the cluster stores each relative path that the services of a project mount.
+
+use super::path_names::{self, Components, display, inside};
+use crate::files::{Files, Local, MountedPath};
+use rswarm_control::model::ContentKind;
+use std::collections::BTreeMap;
+
+/// The mounts of each path.
+pub(super) type Uses = BTreeMap<Components, Vec<Use>>;
+
+/// One mount of a path.
+pub(super) struct Use {
+    /// The path as it was written.
+    pub(super) source: String,
+    pub(super) writes: bool,
+    /// Whether the service is global, or has several replicas.
+    pub(super) is_spread: bool,
+    pub(super) has_constraints: bool,
+}
+
+/// The storage for a path.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Storage {
+    /// A config or a secret.
+    Content,
+    /// An immutable copy on any node. It may replace the volume of an earlier deployment.
+    Immutable { is_file: bool, former: Option<String> },
+    /// A volume. Uploads are merged into it unless it was imported.
+    Volume { name: String, is_file: bool, is_imported: bool },
+    /// None, for this reason.
+    Refused(String),
+}
+
+/// The storage for all paths.
+#[derive(Default)]
+pub(super) struct Layout {
+    prefix: String,
+    storage: BTreeMap<Components, Storage>,
+    surrounding: BTreeMap<Components, Vec<(String, String)>>,
+}
+
+impl Layout {
+    /// `prefix` is that of the stack's objects.
+    pub(super) fn new(uses: &Uses, files: &Files, prefix: &str) -> Self {
+        let (mut layout, existing) =
+            (Self { prefix: prefix.to_owned(), ..Self::default() }, &files.existing.volumes);
+        // A directory comes before the paths inside it.
+        for (path, uses) in uses {
+            let storage = decide(path, uses, files, prefix, layout.is_in_volume(path));
+            layout.storage.insert(path.clone(), storage);
+        }
+        // The files of a directory stay visible in the one around it when its own mount is gone.
+        for (name, is_imported) in existing {
+            if let Some(path) = path_names::directory(prefix, name).filter(|path| layout.is_in_volume(path)) {
+                let storage =
+                    Storage::Volume { name: name.clone(), is_file: false, is_imported: *is_imported };
+                layout.storage.entry(path).or_insert(storage);
+            }
+        }
+        for (path, storage) in &layout.storage {
+            if matches!(storage, Storage::Volume { name, .. } if !existing.contains_key(name)) {
+                let around = (0..path.len()).filter_map(|end| {
+                    let name = path_names::volume(prefix, &path[..end], false);
+                    inside(&path[..end], path)
+                        .filter(|_| existing.contains_key(&name))
+                        .map(|rest| (name, rest))
+                });
+                layout.surrounding.insert(path.clone(), around.collect());
+            }
+        }
+        layout
+    }
+
+    pub(super) fn get(&self, path: &Components) -> Option<&Storage> {
+        self.storage.get(path)
+    }
+
+    /// The paths inside a directory that have volumes, each with the rest of its path.
+    pub(super) fn nested<'a>(
+        &'a self,
+        outer: &'a [String],
+    ) -> impl Iterator<Item = (&'a Components, String, &'a Storage)> {
+        let volumes = self.storage.iter().filter(|(_, storage)| matches!(storage, Storage::Volume { .. }));
+        volumes.filter_map(move |(path, storage)| Some((path, inside(outer, path)?, storage)))
+    }
+
+    pub(super) fn paths(&self) -> BTreeMap<String, MountedPath> {
+        let mounted = |(path, storage): (&Components, &Storage)| {
+            let (volume, is_uploaded) = match storage {
+                Storage::Content | Storage::Refused(_) => (None, false),
+                Storage::Immutable { .. } => (None, true),
+                Storage::Volume { name, is_imported, .. } => (Some(name.clone()), !is_imported),
+            };
+            let mount_points = self.nested(path).map(|(_, rest, inner)| (rest, inner.is_file())).collect();
+            let surrounding = self.surrounding.get(path).cloned().unwrap_or_default();
+            let (name, is_file) =
+                (path_names::volume(&self.prefix, path, storage.is_file()), storage.is_file());
+            (display(path), MountedPath { name, volume, is_uploaded, is_file, mount_points, surrounding })
+        };
+        self.storage.iter().map(mounted).collect()
+    }
+
+    fn is_in_volume(&self, path: &[String]) -> bool {
+        let is_volume = |end: &usize| {
+            matches!(self.storage.get(&path[..*end]), Some(Storage::Volume { is_file: false, .. }))
+        };
+        (0..path.len()).filter(is_volume).any(|end| inside(&path[..end], path).is_some())
+    }
+}
+
+impl Storage {
+    pub(super) fn is_file(&self) -> bool {
+        match self {
+            Self::Content => true,
+            Self::Immutable { is_file, .. } | Self::Volume { is_file, .. } => *is_file,
+            Self::Refused(_) => false,
+        }
+    }
+}
+
+/// Whether only the owner of a file can read it.
+pub(super) fn is_private(local: Option<&Local>) -> bool {
+    matches!(local, Some(Local::File { mode, .. }) if mode & 0o044 == 0)
+}
+
+fn decide(path: &[String], uses: &[Use], files: &Files, prefix: &str, is_in_volume: bool) -> Storage {
+    let (existing, source) = (&files.existing, uses.first().map_or("", |first| &first.source));
+    let is_written = uses.iter().any(|it| it.writes);
+    let name = |is_file| path_names::volume(prefix, path, is_file);
+    let former = |is_file| Some(name(is_file)).filter(|name| existing.volumes.contains_key(name));
+    let is_imported = |is_file| existing.volumes.get(&name(is_file)) == Some(&true);
+    let volume =
+        |is_file| Storage::Volume { name: name(is_file), is_file, is_imported: is_imported(is_file) };
+    let content = existing.contents.get(&path_names::content(prefix, source));
+    match (files.local.get(source), files.contents.get(source)) {
+        (None, Some(_)) => Storage::Content,
+        (None, None) => Storage::Refused(files.missing.get(source).cloned().unwrap_or_default()),
+        (local @ Some(Local::File { .. }), bytes) => {
+            // Earlier versions made every file a read-only config, which any service could share on any node.
+            let is_as_before = !existing.takes_uploads || content == Some(&false);
+            let kind =
+                if is_private(local) && !is_as_before { ContentKind::Secret } else { ContentKind::Config };
+            let fits = bytes.is_some_and(|bytes| (1..=kind.bytes_max()).contains(&bytes.len()));
+            let needs_any_node = uses.iter().any(|it| it.is_spread || it.has_constraints && uses.len() > 1);
+            match is_written {
+                true if fits && former(true).is_none() && (is_as_before || needs_any_node) => {
+                    Storage::Content
+                }
+                true => volume(true),
+                false if fits => Storage::Content,
+                false => Storage::Immutable { is_file: true, former: former(true) },
+            }
+        }
+        (Some(Local::Empty), _) if former(true).is_some() => volume(true),
+        (Some(Local::Empty), _) if content.is_some() && former(false).is_none() => {
+            Storage::Refused("it was deployed as a file, which is missing now".to_owned())
+        }
+        (Some(Local::Empty), _) if former(false).is_some() => volume(false),
+        (Some(_), _) if is_written || is_in_volume || is_imported(false) => volume(false),
+        (Some(_), _) => Storage::Immutable { is_file: false, former: former(false) },
+    }
+}

@@ -1,0 +1,94 @@
+//! The names in the cluster for relative paths of a project. They identify stored data, so they must never change.
+
+use super::names::CONTENT_MAX;
+
+/// The longest part of a volume's name that comes from the path, in bytes.
+const PATH_BYTES_MAX: usize = 48;
+
+/// A path in the project, without `.`, and with `..` only at its beginning.
+pub(super) type Components = Vec<String>;
+
+/// The volume of a directory or a file. `prefix` is that of the stack's objects.
+pub(super) fn volume(prefix: &str, path: &[String], is_file: bool) -> String {
+    format!("{prefix}{}.{}", if is_file { "file" } else { "path" }, key(path))
+}
+
+/// The directory of a volume, if its name shows it.
+pub(super) fn directory(prefix: &str, name: &str) -> Option<Components> {
+    let path: Components =
+        name.strip_prefix(prefix)?.strip_prefix("path.")?.split('.').map(str::to_owned).collect();
+    (!path.contains(&String::new()) && volume(prefix, &path, false) == name).then_some(path)
+}
+
+/// The config or secret of a file: the stack's prefix with the end of the path as it was written.
+pub(super) fn content(prefix: &str, path: &str) -> String {
+    let plain = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '-' };
+    let path: String = path.chars().map(plain).collect();
+    let room = CONTENT_MAX.saturating_sub(prefix.len());
+    let end = path.get(path.len().saturating_sub(room)..).unwrap_or_default();
+    format!("{prefix}{}", end.trim_matches(|c: char| !c.is_ascii_alphanumeric()))
+}
+
+/// The path as users write it: `.`, `./data` or `../data`.
+pub(super) fn display(path: &[String]) -> String {
+    match path.first().map(String::as_str) {
+        None => ".".to_owned(),
+        Some("..") => path.join("/"),
+        Some(_) => format!("./{}", path.join("/")),
+    }
+}
+
+/// The rest of `inner`, if it lies within `outer`.
+pub(super) fn inside(outer: &[String], inner: &[String]) -> Option<String> {
+    inner
+        .strip_prefix(outer)
+        .filter(|rest| rest.first().is_some_and(|first| first != ".."))
+        .map(|rest| rest.join("/"))
+}
+
+pub(super) fn components(path: &str) -> Components {
+    let mut components: Vec<String> = Vec::new();
+    for component in path.split('/').filter(|component| !matches!(*component, "" | ".")) {
+        match components.last() {
+            Some(last) if component == ".." && last != ".." => drop(components.pop()),
+            _ => components.push(component.to_owned()),
+        }
+    }
+    components
+}
+
+/// A name that no other path has.
+fn key(path: &[String]) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
+    let joined = path.join(".");
+    if !path.is_empty() && joined.len() <= PATH_BYTES_MAX && path.iter().all(|it| it.chars().all(is_plain)) {
+        return joined;
+    }
+    let fnv1a = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
+    let hash = path.join("/").bytes().fold(0xcbf2_9ce4_8422_2325, fnv1a);
+    let last: String =
+        path.last().into_iter().flat_map(|it| it.chars()).filter(|c| is_plain(*c)).take(24).collect();
+    format!("{last}..{hash:016x}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_directory_has_one_name_of_its_own() {
+        let name = |path: &str| volume("", &components(path), false);
+        for same in ["./data/db", "data/db/", "./data//x/../db/."] {
+            assert_eq!(name(same), "path.data.db");
+        }
+        assert_eq!(name("."), "path...cbf29ce484222325");
+        assert_eq!(
+            [directory("", "path.data.db"), directory("", &name("."))],
+            [Some(components("data/db")), None]
+        );
+        let paths = ["data/db", "data.db", "data-db", "../data/db", "data/d b", "dätä", &"x".repeat(200)];
+        let names: std::collections::BTreeSet<String> = paths.map(name).into();
+        assert_eq!(names.len(), paths.len());
+        assert!(names.iter().all(|name| rswarm_control::model::is_volume_name(name)), "{names:?}");
+    }
+}

@@ -1,0 +1,119 @@
+//! Gives a task the files that its deployment has uploaded.
+
+use super::host_paths::Progress;
+use super::task_runner::TaskRunner;
+use crate::background::spawn_blocking;
+use anyhow::{Context as _, Result, ensure};
+use rswarm_control::assignment::AssignedTask;
+use rswarm_control::model::Upload;
+use rswarm_control::uploads;
+use rswarm_control::worker::WAITING_FOR;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// How long a task waits for its files before its status says so.
+const WAIT_NOTICE: Duration = Duration::from_secs(2);
+/// The pauses between attempts to fetch files. They outlast an election.
+const RETRIES: [Duration; 3] = [Duration::from_millis(500), Duration::from_secs(2), Duration::from_secs(5)];
+
+impl TaskRunner {
+    /// The source for a read-only mount of an upload.
+    pub(super) async fn immutable_copy(&self, upload: &Upload, progress: Progress<'_>) -> Result<PathBuf> {
+        self.fetch(upload, progress).await?;
+        let (store, digest) = (self.uploads.store().clone(), upload.digest.clone());
+        let tree =
+            spawn_blocking(move || store.tree(&digest)).await.context("the upload store has panicked")?;
+        mount_source(tree.with_context(|| format!("cannot write the files of {}", upload.path))?, upload)
+            .await
+    }
+
+    /// Fetches an upload for a volume with its files at `data`, and returns the source for the mount. The merge waits for
+    /// the start, when the slot's previous task has stopped; only a single file has to exist before.
+    pub(super) async fn prepare_merge(
+        &self,
+        task: &AssignedTask,
+        (volume, upload): (&str, &Upload),
+        data: PathBuf,
+        progress: Progress<'_>,
+    ) -> Result<PathBuf> {
+        match self.pending(task, volume, upload).await? {
+            Some(Pending::First) if upload.is_file => self.merge(volume, upload, progress).await?,
+            Some(_) => self.fetch(upload, progress).await?,
+            None => {}
+        }
+        mount_source(data, upload).await
+    }
+
+    /// Merges the task's uploads into their volumes, for which the caller holds permits.
+    pub(super) async fn merge_uploads(&self, task: &AssignedTask, progress: Progress<'_>) -> Result<()> {
+        for (volume, upload) in uploads::of_spec(&task.spec).filter(|(volume, _)| !volume.is_empty()) {
+            if self.pending(task, volume, upload).await?.is_some() {
+                self.merge(volume, upload, progress).await?;
+            }
+            mount_source(self.volumes.data_path(volume)?, upload).await?;
+        }
+        Ok(())
+    }
+
+    async fn pending(&self, task: &AssignedTask, volume: &str, upload: &Upload) -> Result<Option<Pending>> {
+        let (volumes, name, digest) = (self.volumes.clone(), volume.to_owned(), upload.digest.clone());
+        let is_superseded = task.storage.superseded.contains(volume);
+        let pending = spawn_blocking(move || {
+            anyhow::Ok(match volumes.upload_target(&name)? {
+                Some(target) if !target.has_base() => Some(Pending::First),
+                Some(target) if !target.has(&digest) && !is_superseded => Some(Pending::Later),
+                _ => None,
+            })
+        });
+        pending.await.context("the volume store has panicked")?
+    }
+
+    async fn merge(&self, volume: &str, upload: &Upload, progress: Progress<'_>) -> Result<()> {
+        self.fetch(upload, progress).await?;
+        let (volumes, store) = (self.volumes.clone(), self.uploads.store().clone());
+        // The merge goes on if the task is removed, and the volume must not move meanwhile.
+        let (hold, name, upload) = (volumes.hold(volume), volume.to_owned(), upload.clone());
+        let merged = spawn_blocking(move || {
+            let _hold = hold;
+            volumes.merge(&name, &store, &upload, crate::clock::now().0)
+        });
+        Ok(merged.await.context("the volume store has panicked")??)
+    }
+
+    async fn fetch(&self, upload: &Upload, progress: Progress<'_>) -> Result<()> {
+        let mut fetched = std::pin::pin!(async {
+            for pause in RETRIES {
+                match self.uploads.ensure(&upload.digest).await {
+                    Ok(()) => return Ok(()),
+                    Err(_) => tokio::time::sleep(pause).await,
+                }
+            }
+            self.uploads.ensure(&upload.digest).await
+        });
+        let result = match tokio::time::timeout(WAIT_NOTICE, &mut fetched).await {
+            Ok(result) => result,
+            Err(_) => {
+                progress(format!("{WAITING_FOR}the files of {}", upload.path));
+                fetched.await.inspect(|()| progress(String::new()))
+            }
+        };
+        result.with_context(|| format!("cannot get {}", upload.path))
+    }
+}
+
+/// A merge that is due.
+enum Pending {
+    First,
+    Later,
+}
+
+/// The path to mount for an upload in `directory`. A link there would lead to a file of the node.
+async fn mount_source(directory: PathBuf, upload: &Upload) -> Result<PathBuf> {
+    if !upload.is_file {
+        return Ok(directory);
+    }
+    let file = directory.join(Upload::FILE);
+    let is_regular = tokio::fs::symlink_metadata(&file).await.is_ok_and(|metadata| metadata.is_file());
+    ensure!(is_regular, "the copy of {} is missing: {} is not a regular file", upload.path, file.display());
+    Ok(file)
+}

@@ -1,0 +1,101 @@
+//! The checks before a request with uploads is committed: a majority of the managers has the files, and they do not
+//! conflict with those of containers.
+
+use super::fetch::client;
+use super::{blocking, failed, remote};
+use crate::member::Member;
+use anyhow::{Context as _, Result, bail};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use rswarm_containers::upload::Conflicts;
+use rswarm_containers::volume;
+use rswarm_control::admission::{Request, has_level};
+use rswarm_control::model::{Node, OnConflict, Role};
+use rswarm_control::state::State;
+use rswarm_control::{level, uploads};
+use rswarm_proto::v1 as pb;
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::{Code, Status};
+
+/// How long a node may take to compare files, and a manager to fetch them.
+const COMPARE_TIMEOUT: Duration = Duration::from_secs(120);
+const PULL_TIMEOUT: Duration = Duration::from_secs(1800);
+
+/// Checks the uploads that a request would introduce.
+pub async fn check(member: &Arc<Member>, state: &State, request: &Request) -> Result<(), Status> {
+    for (volume, upload) in uploads::introduced(state, request) {
+        has_level(state, level::VOLUME_OBJECTS)
+            .map_err(|error| Status::failed_precondition(error.to_string()))?;
+        let path = upload.path.escape_debug().to_string();
+        let stored = replicate(member, state, &upload.digest).await;
+        stored.with_context(|| format!("cannot store the files of {path}")).map_err(failed)?;
+        if volume.is_empty() || upload.on_conflict != OnConflict::Reject {
+            continue;
+        }
+        let (store, digest) = (member.host_services().uploads.clone(), upload.digest.clone());
+        let manifest = blocking(move || store.manifest_bytes(&digest)).await.map_err(failed)?.into();
+        let request = pb::CompareRequest { volume: volume.clone(), manifest, path: String::new() };
+        let conflicts = compare(member, state, request).await.map_err(failed)?;
+        if conflicts.count > 0 {
+            return Err(failed(volume::Error::conflict(&volume, &upload, &conflicts).into()));
+        }
+    }
+    Ok(())
+}
+
+/// Returns when this manager and a majority of all have an upload. The others go on fetching it.
+pub(super) async fn replicate(member: &Arc<Member>, state: &State, digest: &str) -> Result<()> {
+    member.agent().uploads().ensure(digest).await?;
+    let others: Vec<&Arc<Node>> = state
+        .nodes()
+        .filter(|node| node.role == Role::Manager && node.raft.is_some() && node.id != member.node)
+        .collect();
+    let pull = |node: &&Arc<Node>| {
+        let (node, dialer, digest) = (Arc::clone(node), member.dialer().clone(), digest.to_owned());
+        crate::background::spawn(async move {
+            let pulled = async {
+                let mut client = client(&dialer, &node.id.to_string(), &node.addr).await?;
+                let pulled = tokio::time::timeout(PULL_TIMEOUT, client.pull(pb::UploadName { digest })).await;
+                pulled.context("it does not respond")?.map_err(remote)
+            };
+            pulled.await.map(drop).map_err(|error| format!("{}: {error:#}", node.hostname))
+        })
+    };
+    let mut pulls: FuturesUnordered<_> = others.iter().map(pull).collect();
+    let (mut needed, mut reasons) = (others.len().div_ceil(2), Vec::new());
+    while needed > 0 {
+        match pulls.next().await {
+            Some(Ok(Ok(()))) => needed -= 1,
+            Some(Ok(Err(reason))) => reasons.push(reason),
+            Some(Err(error)) => reasons.push(error.to_string()),
+            None => bail!("a majority of the managers must have them ({})", reasons.join("; ")),
+        }
+    }
+    Ok(())
+}
+
+/// The first result with paths among the nodes that have the volume. A node that cannot be reached repeats the check
+/// before it merges.
+pub(super) async fn compare(
+    member: &Member,
+    state: &State,
+    request: pb::CompareRequest,
+) -> Result<Conflicts> {
+    for node in uploads::holders(state, &request.volume) {
+        let Ok(mut client) = client(member.dialer(), &node.id.to_string(), &node.addr).await else {
+            continue;
+        };
+        match tokio::time::timeout(COMPARE_TIMEOUT, client.compare(request.clone())).await {
+            Ok(Ok(response)) if response.get_ref().count > 0 => {
+                let pb::CompareResponse { paths, count } = response.into_inner();
+                return Ok(Conflicts { paths, count });
+            }
+            Ok(Err(status)) if status.code() == Code::FailedPrecondition => {
+                bail!("cannot read volume {} on {}: {}", request.volume, node.hostname, status.message())
+            }
+            Ok(_) | Err(_) => {}
+        }
+    }
+    Ok(Conflicts::default())
+}

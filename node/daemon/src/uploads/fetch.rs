@@ -1,0 +1,118 @@
+//! Fetches uploads from the managers.
+
+use super::{MESSAGE_MAX, SILENCE_MAX, blocking, next, receive, remote};
+use crate::identity::ManagerAddr;
+use crate::rpc::dial::{Dialer, Purpose};
+use anyhow::{Context as _, Result, bail, ensure};
+use pb::upload_transfer_client::UploadTransferClient;
+use rswarm_containers::upload::{self, MANIFEST_BYTES_MAX, Store};
+use rswarm_proto::v1 as pb;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use tonic::Streaming;
+use tonic::transport::Channel;
+
+/// Completes this node's store from those of the managers.
+pub struct Fetcher {
+    store: Arc<Store>,
+    me: String,
+    dialer: Arc<Dialer>,
+    managers: Box<dyn Fn() -> Vec<ManagerAddr> + Send + Sync>,
+    /// One transfer for each upload at a time.
+    turns: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
+}
+
+impl Fetcher {
+    /// A fetcher for node `me`. `managers` are tried in their order.
+    pub fn new(
+        store: Arc<Store>,
+        me: String,
+        dialer: Arc<Dialer>,
+        managers: impl Fn() -> Vec<ManagerAddr> + Send + Sync + 'static,
+    ) -> Self {
+        Self { store, me, dialer, managers: Box::new(managers), turns: Mutex::default() }
+    }
+
+    /// This node's store.
+    pub fn store(&self) -> &Arc<Store> {
+        &self.store
+    }
+
+    /// Returns when this node has all files of an upload.
+    pub async fn ensure(&self, digest: &str) -> Result<()> {
+        let turn = self.turn(digest);
+        let _turn = turn.lock().await;
+        let (store, name) = (self.store.clone(), digest.to_owned());
+        // Storing the manifest again protects an upload that nothing has used for a while.
+        let renew =
+            move || store.manifest_bytes(&name).and_then(|bytes| store.missing(&store.add_manifest(&bytes)?));
+        if blocking(renew).await.is_ok_and(|missing| missing.is_empty()) {
+            return Ok(());
+        }
+        let mut reasons = Vec::new();
+        for manager in (self.managers)().iter().filter(|manager| manager.node != self.me) {
+            match self.fetch_from(manager, digest).await {
+                Ok(()) => return Ok(()),
+                Err(error) => reasons.push(format!("{}: {error:#}", manager.addr)),
+            }
+        }
+        match reasons.is_empty() {
+            true => bail!("no manager has the files"),
+            false => bail!("no manager has sent the files ({})", reasons.join("; ")),
+        }
+    }
+
+    async fn fetch_from(&self, manager: &ManagerAddr, digest: &str) -> Result<()> {
+        let mut client = client(&self.dialer, &manager.node, &manager.addr).await?;
+        let (mut batches, mut bytes) = (request(&mut client, digest, Vec::new()).await?, Vec::new());
+        while let Some(batch) = next(&mut batches).await? {
+            batch.chunks.iter().for_each(|chunk| bytes.extend_from_slice(&chunk.data));
+            ensure!(bytes.len() <= MANIFEST_BYTES_MAX, "its manifest is too large");
+        }
+        ensure!(upload::digest(&bytes) == digest, "its manifest is damaged");
+        let store = self.store.clone();
+        let (missing, manifest) = blocking(move || {
+            let digest = store.add_manifest(&bytes)?;
+            Ok((store.missing(&digest)?, store.manifest(&digest)?))
+        })
+        .await?;
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let sizes = manifest.blobs();
+        let mut due: BTreeMap<String, u64> =
+            missing.iter().filter_map(|blob| Some((blob.clone(), *sizes.get(blob.as_str())?))).collect();
+        let batches = request(&mut client, digest, missing).await?;
+        receive(self.store.clone(), batches, |chunk| {
+            let rest = due.remove(&chunk.digest).and_then(|rest| rest.checked_sub(chunk.data.len() as u64));
+            due.extend(rest.filter(|_| !chunk.is_last).map(|rest| (chunk.digest.clone(), rest)));
+            rest.is_some()
+        })
+        .await?;
+        ensure!(due.is_empty(), "it has sent only some of the files");
+        Ok(())
+    }
+
+    fn turn(&self, digest: &str) -> Arc<tokio::sync::Mutex<()>> {
+        let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+        turns.retain(|_, turn| turn.strong_count() > 0);
+        let turn = turns.get(digest).and_then(Weak::upgrade).unwrap_or_default();
+        turns.insert(digest.to_owned(), Arc::downgrade(&turn));
+        turn
+    }
+}
+
+pub(super) async fn client(dialer: &Dialer, node: &str, addr: &str) -> Result<UploadTransferClient<Channel>> {
+    let channel = dialer.live(node, addr, Purpose::Volumes).await?;
+    Ok(UploadTransferClient::new(channel).max_decoding_message_size(MESSAGE_MAX))
+}
+
+async fn request(
+    client: &mut UploadTransferClient<Channel>,
+    digest: &str,
+    blobs: Vec<String>,
+) -> Result<Streaming<pb::UploadBatch>> {
+    let fetch = client.fetch(pb::FetchUploadRequest { digest: digest.to_owned(), blobs });
+    let response = tokio::time::timeout(SILENCE_MAX, fetch).await.context("it does not respond")?;
+    Ok(response.map_err(remote)?.into_inner())
+}

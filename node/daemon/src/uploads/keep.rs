@@ -1,0 +1,96 @@
+//! Keeps all retained uploads on every manager, and removes those that a node no longer needs.
+
+use super::{LABEL, blocking};
+use crate::member::Member;
+use anyhow::Result;
+use rswarm_control::model::NodeCondition;
+use rswarm_control::problems::Kind;
+use rswarm_control::uploads;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How often a manager looks for uploads that it lacks, and the pause after it could not get one.
+const INTERVAL: Duration = Duration::from_secs(3);
+const RETRY_INTERVAL: Duration = Duration::from_secs(15);
+const COLLECT_INTERVAL: Duration = Duration::from_secs(300);
+/// How long an upload stays without a user: a deployment or a plan may be about to name it.
+const GRACE: Duration = Duration::from_secs(3600);
+
+/// Runs until the member stops.
+pub async fn keep(member: Arc<Member>) {
+    let work = async {
+        let (mut known, mut collected) = (Known::default(), Instant::now());
+        loop {
+            sleep(INTERVAL).await;
+            member.set_conditions("uploads", known.complete(&member).await);
+            if collected.elapsed() >= COLLECT_INTERVAL {
+                collected = Instant::now();
+                if let Err(error) = collect(&member).await {
+                    tracing::warn!("cannot remove unused uploads: {error:#}");
+                }
+            }
+        }
+    };
+    member.stopping().run_until_cancelled(work).await;
+}
+
+/// The retained uploads that this manager has looked for: `None` if it has one, or else the failure and its time.
+#[derive(Default)]
+struct Known(BTreeMap<String, Option<(Instant, String)>>);
+
+impl Known {
+    /// Fetches the uploads that are new, and returns a condition for each that a service needs and this manager lacks.
+    async fn complete(&mut self, member: &Member) -> Vec<NodeCondition> {
+        let Some(state) = member.manager().map(|manager| manager.cluster().state()) else {
+            self.0.clear();
+            return Vec::new();
+        };
+        let retained = uploads::retained(&state);
+        self.0.retain(|digest, _| retained.contains(digest));
+        for digest in retained {
+            let is_due = |failure: &Option<(Instant, String)>| {
+                failure.as_ref().is_some_and(|(at, _)| at.elapsed() >= RETRY_INTERVAL)
+            };
+            if self.0.get(&digest).is_none_or(is_due) {
+                let failure = member.agent().uploads().ensure(&digest).await.err();
+                self.0.insert(digest, failure.map(|error| (Instant::now(), format!("{error:#}"))));
+            }
+        }
+        let missing: BTreeMap<&str, &str> = uploads::current(&state)
+            .filter_map(|(_, upload)| {
+                Some((upload.path.as_str(), self.0.get(&upload.digest)?.as_ref()?.1.as_str()))
+            })
+            .collect();
+        let condition = |(path, why): (&str, &str)| {
+            let message =
+                format!("the uploaded files of {} are missing on this manager: {why}", path.escape_debug());
+            NodeCondition::new(Kind::Host, message, "deploy the project again from its directory")
+        };
+        missing.into_iter().take(1).map(condition).collect()
+    }
+}
+
+async fn collect(member: &Member) -> Result<()> {
+    let mut retained = match member.manager() {
+        Some(manager) => uploads::retained(&*manager.cluster().fresh().await.map_err(super::remote)?),
+        // A manager that has lost its log may still have the last copy of an upload.
+        None if member.identity().raft_id.is_some() => return Ok(()),
+        None => BTreeSet::new(),
+    };
+    let (host, assignment) = (member.host_services(), member.agent().assignment());
+    let assigned = assignment
+        .tasks
+        .values()
+        .filter(|task| task.is_wanted())
+        .flat_map(|task| uploads::of_spec(&task.spec));
+    let mut mounted: BTreeSet<String> = assigned.map(|(_, upload)| upload.digest.clone()).collect();
+    retained.extend(mounted.iter().cloned());
+    for container in host.executor.list() {
+        mounted
+            .extend(container.labels.keys().filter_map(|label| label.strip_prefix(LABEL)).map(str::to_owned));
+    }
+    let store = host.uploads.clone();
+    blocking(move || store.collect(&retained, &mounted, GRACE)).await
+}

@@ -1,0 +1,67 @@
+//! Moves the files of relative bind mounts from clients to managers, and from managers to the nodes that mount them.
+//! `rswarm_control::uploads` decides who needs which.
+
+mod admit;
+mod fetch;
+mod keep;
+mod serve;
+
+pub use admit::check;
+pub use fetch::Fetcher;
+pub use keep::keep;
+pub use serve::Uploads;
+
+use anyhow::{Context as _, Result};
+use rswarm_containers::upload::{MANIFEST_BYTES_MAX, Store};
+use rswarm_proto::v1 as pb;
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::{Status, Streaming};
+
+/// The prefix of a container's labels for the immutable trees that it mounts; the rest is the digest.
+pub const LABEL: &str = "rswarm.upload.";
+/// The largest message, in bytes.
+const MESSAGE_MAX: usize = MANIFEST_BYTES_MAX + (1 << 20);
+/// How long the sender of blobs may be silent.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
+
+/// Stores the blobs of a stream that `is_wanted` accepts.
+async fn receive(
+    store: Arc<Store>,
+    mut batches: Streaming<pb::UploadBatch>,
+    mut is_wanted: impl FnMut(&pb::upload_batch::Chunk) -> bool,
+) -> Result<()> {
+    let mut receiver = blocking(move || store.receive()).await?;
+    while let Some(batch) = next(&mut batches).await? {
+        anyhow::ensure!(batch.chunks.iter().all(&mut is_wanted), "it has sent other files");
+        let add = move || {
+            batch
+                .chunks
+                .iter()
+                .try_for_each(|chunk| receiver.add(&chunk.digest, &chunk.data, chunk.is_last))?;
+            Ok(receiver)
+        };
+        receiver = blocking(add).await?;
+    }
+    blocking(move || receiver.commit()).await
+}
+
+async fn next(batches: &mut Streaming<pb::UploadBatch>) -> Result<Option<pb::UploadBatch>> {
+    let batch =
+        tokio::time::timeout(SILENCE_MAX, batches.message()).await.context("the transfer has stalled")?;
+    batch.map_err(remote)
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
+) -> Result<T> {
+    Ok(crate::background::spawn_blocking(work).await.context("the upload store has panicked")??)
+}
+
+fn remote(status: Status) -> anyhow::Error {
+    anyhow::anyhow!("{}", status.message())
+}
+
+fn failed(error: anyhow::Error) -> Status {
+    Status::failed_precondition(format!("{error:#}"))
+}

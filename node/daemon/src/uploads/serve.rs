@@ -1,0 +1,145 @@
+//! The gRPC services `Uploads` and `UploadTransfer`.
+
+use super::admit::{compare, replicate};
+use super::{MESSAGE_MAX, blocking, failed, receive};
+use crate::member::Member;
+use crate::rpc::access::{self, Roles as _};
+use crate::rpc::{Reply, Stream, streamed};
+use pb::upload_transfer_server::{UploadTransfer, UploadTransferServer};
+use pb::uploads_server::UploadsServer;
+use rswarm_containers::host_path;
+use rswarm_containers::upload::{Conflicts, Manifest, Store};
+use rswarm_control::state::State;
+use rswarm_proto::upload::Batcher;
+use rswarm_proto::v1 as pb;
+use std::io;
+use std::sync::Arc;
+use tokio::sync::mpsc;
+use tonic::{Request, Response, Status, Streaming};
+
+/// The batches that may wait for the network.
+const QUEUE: usize = 4;
+
+/// Serves the uploads of whatever member this machine is at each call.
+pub struct Uploads(Box<dyn Fn() -> Result<Arc<Member>, Status> + Send + Sync>);
+
+impl Uploads {
+    /// The service for clients.
+    pub fn for_clients(
+        member: impl Fn() -> Result<Arc<Member>, Status> + Send + Sync + 'static,
+    ) -> UploadsServer<Self> {
+        UploadsServer::new(Self(Box::new(member))).max_decoding_message_size(MESSAGE_MAX)
+    }
+
+    /// The service for other nodes.
+    pub fn for_nodes(member: Arc<Member>) -> UploadTransferServer<Self> {
+        UploadTransferServer::new(Self(Box::new(move || Ok(member.clone()))))
+            .max_decoding_message_size(MESSAGE_MAX)
+    }
+
+    fn store(&self) -> Result<Arc<Store>, Status> {
+        Ok(self.0()?.host_services().uploads.clone())
+    }
+
+    async fn state(&self) -> Result<Arc<State>, Status> {
+        let manager =
+            self.0()?.manager().ok_or_else(|| Status::failed_precondition("this node is not a manager"))?;
+        manager.cluster().fresh().await
+    }
+}
+
+#[tonic::async_trait]
+impl pb::uploads_server::Uploads for Uploads {
+    async fn put_manifest(&self, request: Request<pb::PutManifestRequest>) -> Reply<pb::PutManifestResponse> {
+        let (store, manifest) = (self.store()?, request.into_inner().manifest);
+        let missing =
+            blocking(move || store.missing(&store.add_manifest(&manifest)?)).await.map_err(failed)?;
+        Ok(Response::new(pb::PutManifestResponse { missing }))
+    }
+
+    async fn put_blobs(&self, request: Request<Streaming<pb::UploadBatch>>) -> Reply<pb::PutBlobsResponse> {
+        receive(self.store()?, request.into_inner(), |_| true).await.map_err(failed)?;
+        Ok(Response::new(pb::PutBlobsResponse {}))
+    }
+
+    async fn replicate(&self, request: Request<pb::UploadName>) -> Reply<pb::ReplicateResponse> {
+        let (member, state) = (self.0()?, self.state().await?);
+        replicate(&member, &state, &request.into_inner().digest).await.map_err(failed)?;
+        Ok(Response::new(pb::ReplicateResponse {}))
+    }
+
+    async fn list_written(&self, request: Request<pb::CompareRequest>) -> Reply<pb::CompareResponse> {
+        let (member, state) = (self.0()?, self.state().await?);
+        let Conflicts { paths, count } =
+            compare(&member, &state, request.into_inner()).await.map_err(failed)?;
+        Ok(Response::new(pb::CompareResponse { paths, count }))
+    }
+}
+
+#[tonic::async_trait]
+impl UploadTransfer for Uploads {
+    type FetchStream = Stream<pb::UploadBatch>;
+
+    async fn fetch(&self, request: Request<pb::FetchUploadRequest>) -> Reply<Self::FetchStream> {
+        let (node, store) = (access::node(&request)?, self.store()?);
+        let request = request.into_inner();
+        if !self.0()?.is_manager(node)
+            && !rswarm_control::uploads::is_assigned(&*self.state().await?, node, &request.digest)
+        {
+            return Err(Status::permission_denied("no task of this node mounts these files"));
+        }
+        let (sink, batches) = mpsc::channel(QUEUE);
+        crate::background::spawn_blocking(move || {
+            let mut batcher = Batcher::new(|batch| sink.blocking_send(Ok(batch)).is_ok());
+            let status = match send(&store, &request, &mut batcher).and_then(|()| batcher.flush()) {
+                Ok(()) => return,
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                    Status::not_found("it does not have them")
+                }
+                Err(error) => failed(error.into()),
+            };
+            let _ = sink.blocking_send(Err(status));
+        });
+        Ok(Response::new(streamed(batches)))
+    }
+
+    async fn pull(&self, request: Request<pb::UploadName>) -> Reply<pb::ReplicateResponse> {
+        self.0()?.agent().uploads().ensure(&request.into_inner().digest).await.map_err(failed)?;
+        Ok(Response::new(pb::ReplicateResponse {}))
+    }
+
+    async fn compare(&self, request: Request<pb::CompareRequest>) -> Reply<pb::CompareResponse> {
+        let volumes = self.0()?.host_services().volumes.clone();
+        let pb::CompareRequest { volume, manifest, path } = request.into_inner();
+        // An administrator may have mounted something below a volume.
+        let compared = host_path::run("the volume store", move || {
+            anyhow::Ok(match volumes.upload_target(&volume)?.filter(|target| target.data.exists()) {
+                None => Conflicts::default(),
+                Some(target) if manifest.is_empty() => target.written(&path)?,
+                Some(target) => target.conflicts(&Manifest::decode(&manifest)?)?,
+            })
+        });
+        let Conflicts { paths, count } = compared.await.map_err(Into::into).flatten().map_err(failed)?;
+        Ok(Response::new(pb::CompareResponse { paths, count }))
+    }
+}
+
+/// Sends the manifest, or the requested blobs if they belong to it.
+fn send(
+    store: &Store,
+    request: &pb::FetchUploadRequest,
+    batcher: &mut Batcher<impl FnMut(pb::UploadBatch) -> bool>,
+) -> io::Result<()> {
+    if request.blobs.is_empty() {
+        return batcher.add(&request.digest, &store.manifest_bytes(&request.digest)?[..]);
+    }
+    let manifest = store.manifest(&request.digest)?;
+    let mut blobs = manifest.blobs();
+    for blob in &request.blobs {
+        blobs
+            .remove(blob.as_str())
+            .ok_or_else(|| io::Error::other("a blob does not belong to the upload"))?;
+        batcher.add(blob, store.blob(blob)?)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,211 @@
+//! Relative bind mounts on real daemons: uploads, merges, conflicts and imports.
+
+use crate::room::{Node, Ran, Room, cluster};
+use std::fs::{self, File};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, chown};
+use std::path::{Path, PathBuf};
+
+/// The project `shop` with the service `web`, which runs on one node and is deployed on another.
+struct Project<'node, 'room> {
+    manager: &'node Node<'room>,
+    runner: &'node Node<'room>,
+    directory: PathBuf,
+}
+
+impl<'node, 'room> Project<'node, 'room> {
+    fn new(manager: &'node Node<'room>, runner: &'node Node<'room>, mounts: &str) -> Self {
+        let project = Self { manager, runner, directory: manager.room.path("shop") };
+        let placement = format!("placement: {{constraints: ['node.id=={}']}}", runner.node_id());
+        let deploy = format!("deploy: {{update_config: {{monitor: 100ms}}, {placement}}}");
+        project.write(
+            "compose.yaml",
+            &format!("services:\n  web: {{image: rswarm/demo, volumes: [{mounts}], {deploy}}}"),
+        );
+        project
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        let path = self.directory.join(name);
+        fs::create_dir_all(path.parent().expect("a parent"))
+            .and_then(|()| fs::write(path, text))
+            .expect("a file");
+    }
+
+    fn chmod(&self, name: &str, mode: u32) {
+        fs::set_permissions(self.directory.join(name), fs::Permissions::from_mode(mode)).expect("a mode");
+    }
+
+    fn run(&self, command: &str) -> Ran {
+        let file = self.directory.join("compose.yaml");
+        let words = command.split(' ').chain(["-f", file.to_str().expect("a path")]);
+        self.manager.rswarm(&words.collect::<Vec<_>>())
+    }
+
+    /// A path as the running container has it.
+    fn inside(&self, path: &str) -> PathBuf {
+        let format =
+            ["service", "ps", "--filter", "desired-state=running", "--format", "{{.ID}}", "shop_web"];
+        let task = self.manager.rswarm(&format).done();
+        let pid = self
+            .manager
+            .rswarm(&["inspect", "--format", "{{.Status.ContainerStatus.PID}}", task.trim()])
+            .done();
+        PathBuf::from(format!("/proc/{}/root{path}", pid.trim()))
+    }
+
+    fn read(&self, path: &str) -> String {
+        fs::read_to_string(self.inside(path)).unwrap_or_else(|error| format!("{:?}", error.kind()))
+    }
+
+    fn write_inside(&self, path: &str, text: &str) {
+        fs::write(self.inside(path), text).expect("it is writable");
+    }
+}
+
+#[test]
+fn edits_arrive_generated_files_survive_and_a_conflict_changes_nothing() {
+    let Some(room) = Room::open() else { return };
+    let nodes = cluster(&room, 1, 1);
+    let shop = Project::new(&nodes[0], &nodes[1], "'.:/code', './data:/data'");
+    for (name, text) in
+        [("app.py", "1"), ("old.py", "1"), ("settings", "1"), ("data/seed", "1"), ("x.log", "1")]
+    {
+        shop.write(name, text);
+    }
+    shop.write(".rswarmignore", "*.log\n");
+    shop.run("up").done();
+    assert_eq!(
+        ["/code/app.py", "/code/data/seed", "/code/x.log"].map(|it| shop.read(it)),
+        ["1", "1", "NotFound"]
+    );
+    assert!(shop.run("up").done().contains("service shop_web unchanged"));
+
+    shop.write_inside("/code/cache", "generated");
+    shop.write_inside("/code/settings", "container");
+    shop.write_inside("/code/data/row", "1");
+    shop.write("app.py", "2");
+    fs::remove_file(shop.directory.join("old.py")).expect("a file");
+    shop.run("up").done();
+    let files = || {
+        ["/code/app.py", "/code/old.py", "/code/cache", "/code/settings", "/data/row"].map(|it| shop.read(it))
+    };
+    assert_eq!(files(), ["2", "NotFound", "generated", "container", "1"]);
+
+    shop.write("app.py", "3");
+    shop.write("settings", "project");
+    let process = shop.inside("/");
+    for command in ["up --dry-run", "up"] {
+        shop.run(command).refused(1, &["changed both", ": settings;", "--on-conflict=keep"]);
+    }
+    assert_eq!((shop.inside("/"), shop.read("/code/app.py")), (process, "2".to_owned()));
+    shop.run("up --on-conflict=keep").done();
+    assert_eq!(files(), ["3", "NotFound", "generated", "container", "1"]);
+    assert!(shop.run("up").done().contains("service shop_web unchanged"));
+
+    shop.manager.rswarm(&["stack", "rollback", "shop"]).refused(1, &["changed both", ": settings;"]);
+    shop.write("settings", "again");
+    shop.run("up --on-conflict=replace").done();
+    assert_eq!(shop.read("/code/settings"), "again");
+    let snapshots = shop.runner.state.join("volumes/shop_path...cbf29ce484222325/snapshots");
+    let snapshot = fs::read_dir(snapshots).expect("a directory").flatten().next().expect("a snapshot");
+    assert_eq!(fs::read_to_string(snapshot.path().join("settings")).expect("a file"), "container");
+
+    // A fresh checkout has no data directory.
+    fs::remove_dir_all(shop.directory.join("data")).expect("a directory");
+    assert!(shop.run("up").done().contains("service shop_web unchanged"));
+    shop.run("down --volumes").done();
+    shop.run("up").done();
+    assert_eq!(["/data/seed", "/data/row"].map(|it| shop.read(it)), ["1", "1"]);
+}
+
+#[test]
+fn modes_and_owners_survive_and_an_empty_file_keeps_the_containers_writes() {
+    let Some(room) = Room::open() else { return };
+    let nodes = cluster(&room, 1, 1);
+    let mounts = "'./acme.json:/acme.json', './conf:/conf:ro', './key:/key:ro', './empty:/empty:ro'";
+    let shop = Project::new(&nodes[0], &nodes[1], mounts);
+    for (name, text, mode) in
+        [("acme.json", "", 0o600), ("conf/run", "1", 0o755), ("key", "1", 0o600), ("empty", "", 0o644)]
+    {
+        shop.write(name, text);
+        shop.chmod(name, mode);
+        chown(shop.directory.join(name), Some(70), Some(71)).expect("an owner");
+    }
+    shop.run("up").done();
+    let metadata =
+        |path| shop.inside(path).metadata().map(|it| (it.mode() & 0o777, it.uid(), it.gid())).expect(path);
+    let expected = [0o600, 0o755, 0o600, 0o644].map(|mode| (mode, 70, 71));
+    assert_eq!(["/acme.json", "/conf/run", "/key", "/empty"].map(metadata), expected);
+    assert!(fs::write(shop.inside("/conf/run"), "2").is_err());
+
+    shop.write_inside("/acme.json", "certificate");
+    shop.write("conf/run", "2");
+    shop.run("up").done();
+    assert_eq!(["/acme.json", "/conf/run"].map(|it| shop.read(it)), ["certificate", "2"]);
+    shop.manager.rswarm(&["stack", "rollback", "shop"]).done();
+    assert_eq!(["/acme.json", "/conf/run"].map(|it| shop.read(it)), ["certificate", "1"]);
+}
+
+#[test]
+fn uploads_outlive_the_manager_that_received_them() {
+    let Some(room) = Room::open() else { return };
+    let mut nodes = cluster(&room, 3, 1);
+    let first = Project::new(&nodes[0], &nodes[0], "'./conf:/conf:ro'");
+    first.write("conf/site", "1");
+    first.run("up").done();
+    let (directory, here) = (first.directory, format!("--constraint-rm=node.id=={}", nodes[0].node_id()));
+    nodes[0].stop();
+    let there = format!("--constraint-add=node.id=={}", nodes[3].node_id());
+    let (shop, update) =
+        (Project { manager: &nodes[1], runner: &nodes[3], directory }, ["service", "update", &here, &there]);
+    shop.manager.until("a leader accepts the update", |node| {
+        node.rswarm(&[&update[..], &["shop_web"]].concat()).code == 0
+    });
+    assert_eq!(shop.read("/conf/site"), "1");
+}
+
+#[test]
+fn a_large_directory_is_imported_once_and_adds_little_to_the_log() {
+    let Some(room) = Room::open() else { return };
+    let node = room.manager("n1");
+    let shop = Project::new(&node, &node, "'./pgdata:/pgdata'");
+    shop.write("pgdata/PG_VERSION", "17");
+    let table = File::create(shop.directory.join("pgdata/table")).expect("a file");
+    table.write_all_at(b"row", 20 << 30).expect("a sparse file");
+    drop(table);
+    shop.run("up").refused(1, &["more than 1 GiB", "`rswarm volume import shop_path.pgdata ./pgdata`"]);
+
+    // An interrupted import has left a part of the files.
+    let partial = node.state.join("volumes/.import/shop_path.pgdata/_data");
+    fs::create_dir_all(&partial).and_then(|()| fs::write(partial.join("table"), "part")).expect("a file");
+    let before = written(&node.state.join("raft"));
+    node.rswarm(&[
+        "volume",
+        "import",
+        "shop_path.pgdata",
+        shop.directory.join("pgdata").to_str().expect("a path"),
+    ])
+    .done();
+    assert_eq!(shop.run("up").err.matches("imported").count(), 0);
+    let mut row = [1; 3];
+    for (offset, expected) in [(0, &[0; 3]), (20 << 30, b"row")] {
+        File::open(shop.inside("/pgdata/table"))
+            .and_then(|it| it.read_exact_at(&mut row, offset))
+            .expect("a file");
+        assert_eq!(&row, expected);
+    }
+    assert!(written(&node.state.join("raft")).saturating_sub(before) < 64 << 10);
+
+    shop.write("pgdata/PG_VERSION", "18");
+    assert!(shop.run("up").err.contains("PG_VERSION has changed since it was imported"));
+    assert_eq!(shop.read("/pgdata/PG_VERSION"), "17");
+}
+
+/// The bytes in the files of a directory, without the zeros of preallocated segments.
+fn written(directory: &Path) -> usize {
+    let of = |path: PathBuf| match fs::read(&path) {
+        Ok(bytes) => bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0),
+        Err(_) => written(&path),
+    };
+    fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| of(entry.path())).sum()
+}
