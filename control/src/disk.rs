@@ -76,6 +76,11 @@ impl Thresholds {
         (usage.inode_percent() >= threshold).then_some(Pressure::Inodes)
     }
 
+    /// Whether unused images are ever removed.
+    pub fn has_gc(self) -> bool {
+        self.image_gc != Some(100)
+    }
+
     /// Whether an image should be removed. Once `is_collecting`, removal continues to some way below the threshold.
     pub fn needs_gc(self, usage: DiskUsage, is_collecting: bool) -> bool {
         let threshold = u64::from(self.image_gc.unwrap_or(GC_DEFAULT));

@@ -3,7 +3,7 @@
 //! The registry's answer takes precedence. Without one, the image of the manager on which the command was
 //! typed is used, then another manager's. The result does not depend on which manager leads.
 
-use crate::model::Platform;
+use crate::model::{Platform, ServiceSpec};
 use crate::state::State;
 use crate::time::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
@@ -168,15 +168,27 @@ pub fn retained(state: &State) -> Vec<RetainedImage> {
     images
 }
 
-/// The images that no node may remove to free disk space, by name and digest: those that services use, and those that
-/// a rollback of a service or a stack would use.
-pub fn needed(state: &State) -> BTreeSet<(&str, Option<&str>)> {
-    let services = state
-        .services()
-        .flat_map(|service| service.previous.iter().map(|revision| &revision.spec).chain([&service.spec]));
-    let releases = state.releases().flat_map(|release| &release.set.services).map(|service| &service.spec);
-    let containers = services.chain(releases).flat_map(|spec| &spec.task.containers);
-    containers.map(|container| (container.image.as_str(), container.image_digest.as_deref())).collect()
+/// The images that a node may not remove to free disk space, by name and digest: those that services use, and those
+/// that a rollback of a service or a stack would use. Workers leave the images of revisions before the previous one to
+/// the managers, which [retain](retained) them.
+pub fn needed(state: &State, is_manager: bool) -> BTreeSet<(&str, Option<&str>)> {
+    fn images(spec: &ServiceSpec) -> impl Iterator<Item = (&str, Option<&str>)> {
+        spec.task.containers.iter().map(|it| (it.image.as_str(), it.image_digest.as_deref()))
+    }
+    let releases = state.releases().flat_map(|release| &release.set.services);
+    let mut needed: BTreeSet<_> = releases.flat_map(|service| images(&service.spec)).collect();
+    for image in state.services().flat_map(|service| &service.previous).flat_map(|old| images(&old.spec)) {
+        if is_manager {
+            needed.insert(image);
+        } else {
+            needed.remove(&image);
+        }
+    }
+    for service in state.services() {
+        needed.extend(service.previous.last().into_iter().flat_map(|previous| images(&previous.spec)));
+        needed.extend(images(&service.spec));
+    }
+    needed
 }
 
 #[cfg(test)]
@@ -280,5 +292,15 @@ mod tests {
             app@3 of {"web"}: asked for
             pg@2 of {"db"}: asked for, newest"#]]
         .assert_eq(&told(&testbed));
+
+        testbed.update(of("db", "pg", "4"));
+        testbed.update(of("db", "pg", "5"));
+        let digests = |is_manager| {
+            needed(&testbed.state, is_manager)
+                .into_iter()
+                .filter_map(|(_, digest)| digest)
+                .collect::<String>()
+        };
+        assert_eq!([digests(true), digests(false)], ["13245", "1345"]);
     }
 }

@@ -19,6 +19,11 @@ pub struct Evictable {
 }
 
 impl Store {
+    /// The last image that could not be fetched because the disk was full, if there was one since the previous call.
+    pub fn take_unfitting(&self) -> Option<Reference> {
+        self.inner.did_not_fit.swap(None).map(|reference| (*reference).clone())
+    }
+
     /// The images that no container uses and that are not `needed`, oldest first. Images that were only ever loaded are
     /// never among them.
     pub fn evictable(&self, needed: &[Reference]) -> Result<Vec<Evictable>> {

@@ -165,6 +165,10 @@ impl Store {
             }
         }
         workers.finish().await;
+        if matches!(&result, Err(Error::Io { source, .. }) if source.kind() == std::io::ErrorKind::StorageFull)
+        {
+            self.inner.did_not_fit.store(Some(Arc::new(reference.clone())));
+        }
         if result.is_err() {
             let store = self.clone();
             Workers::default().run(move || store.sweep()).await?;

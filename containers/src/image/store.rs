@@ -100,6 +100,8 @@ pub(super) struct Inner {
     pub(super) neighbourhood: ArcSwapOption<Neighbourhood>,
     pub(super) services: ArcSwapOption<Services>,
     pub(super) arrivals: Arc<IncomingBlobs>,
+    /// The last image that could not be fetched because the disk was full.
+    pub(super) did_not_fit: ArcSwapOption<Reference>,
 }
 
 /// An image that this store has under a name.
@@ -149,6 +151,7 @@ impl Store {
                 neighbourhood: ArcSwapOption::empty(),
                 services: ArcSwapOption::empty(),
                 arrivals: Arc::default(),
+                did_not_fit: ArcSwapOption::empty(),
             }),
         };
         store.sweep()?;

@@ -10,16 +10,21 @@ fn has(node: &Node<'_>, image: &str) -> bool {
     node.rswarm(&["image", "inspect", image]).code == 0
 }
 
-#[test]
-fn a_filling_disk_loses_unused_images_and_then_receives_no_tasks() {
-    let Some(room) = Room::open() else { return };
-    let registry = room.netns.run(Registry::start).expect("the namespace is there");
-    let (manager, mut worker) = (room.manager("n1"), room.machine("n2"));
+fn join_with_small_disk<'a>(manager: &Node<'_>, mut worker: Node<'a>) -> Node<'a> {
     fs::create_dir(&worker.state).expect("a directory");
     mount(Some("tmpfs"), &worker.state, Some("tmpfs"), MsFlags::empty(), Some("size=100m"))
         .expect("a small disk");
     worker.start();
     worker.join(&manager.token("worker"), "127.0.0.1:2377", "127.0.0.2").done();
+    worker
+}
+
+#[test]
+fn a_filling_disk_loses_unused_images_and_then_receives_no_tasks() {
+    let Some(room) = Room::open() else { return };
+    let registry = room.netns.run(Registry::start).expect("the namespace is there");
+    let (manager, worker) = (room.manager("n1"), room.machine("n2"));
+    let worker = join_with_small_disk(&manager, worker);
     let there = format!("node.id=={}", worker.node_id());
     let create = |name: &str, image: &str| {
         let options = ["--restart-condition", "none", "--constraint", &there];
@@ -61,4 +66,33 @@ fn a_filling_disk_loses_unused_images_and_then_receives_no_tasks() {
     manager.until("the task runs", |node| {
         node.rswarm(&["service", "ps", "--format", "{{.CurrentState}}", "web"]).out.starts_with("Running")
     });
+}
+
+#[test]
+fn a_pull_that_runs_out_of_space_removes_old_revisions_or_is_reported() {
+    let Some(room) = Room::open() else { return };
+    let registry = room.netns.run(Registry::start).expect("the namespace is there");
+    let (manager, worker) = (room.manager("n1"), room.machine("n2"));
+    let worker = join_with_small_disk(&manager, worker);
+    let there = format!("node.id=={}", worker.node_id());
+    let offer = |tag: &str, mib: usize| {
+        let (digest, _) =
+            registry.offer("app", tag, &[Layer::new().file("data", &tag.repeat(mib << 20)).end()]);
+        (format!("{}/app:{tag}", registry.address), digest.to_string())
+    };
+    let deploy = |image: &str| manager.rswarm(&["service", "update", "-d", "--image", image, "app"]).done();
+    // The images have no program, so the tasks fail and pull again.
+    let options = ["--restart-delay", "1s", "--update-failure-action", "continue", "--constraint", &there];
+    let oldest = offer("1", 30);
+    manager
+        .rswarm(&[&["service", "create", "-d", "--name", "app"], &options[..], &[&oldest.0]].concat())
+        .done();
+    worker.until("it has pulled the image", |node| has(node, &oldest.1));
+    deploy(&offer("2", 1).0);
+    let (name, digest) = offer("3", 75);
+    deploy(&name);
+    worker.until("the oldest image has made room", |node| has(node, &digest) && !has(node, &oldest.1));
+    deploy(&offer("4", 60).0);
+    manager
+        .until("status reports the disk", |node| node.rswarm(&["status"]).out.contains("no room for image"));
 }

@@ -210,11 +210,14 @@ impl pb::dispatcher_server::Dispatcher for Dispatcher {
 
     async fn list_needed_images(
         &self,
-        _: Request<pb::ListNeededImagesRequest>,
+        request: Request<pb::ListNeededImagesRequest>,
     ) -> Reply<pb::ListNeededImagesResponse> {
+        let node = access::node(&request)?;
         let manager = (self.manager)().ok_or_else(|| Status::unavailable("this node is not a manager"))?;
         let state = manager.cluster().fresh().await?;
-        let images = rswarm_control::images::needed(&state).into_iter().map(|(name, digest)| {
+        let is_manager =
+            state.node(node).is_none_or(|node| node.role == rswarm_control::model::Role::Manager);
+        let images = rswarm_control::images::needed(&state, is_manager).into_iter().map(|(name, digest)| {
             pb::list_needed_images_response::Image {
                 name: name.into(),
                 digest: digest.unwrap_or_default().into(),

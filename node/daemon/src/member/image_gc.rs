@@ -2,16 +2,18 @@
 //! service or a rollback needs. Without a manager to name those, nothing is removed.
 
 use super::Member;
+use crate::agent::image_lease;
 use crate::background::spawn_blocking;
 use crate::doctor::disk;
 use crate::rpc::dial::Purpose;
 use anyhow::{Context as _, Result};
+use rswarm_containers::executor::State;
 use rswarm_containers::image::{Evictable, Reference};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::dispatcher_client::DispatcherClient;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// How often the disk is measured.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -19,21 +21,33 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const BACKOFF: Duration = Duration::from_secs(25);
 /// An image that a user has pulled stays at least this long, since a service for it may be about to follow.
 const USER_IMAGE_AGE_MIN: Duration = Duration::from_secs(120);
+/// How long a node counts as full after an image did not fit. It then receives tasks again, and so tries again.
+const REPORT_FOR: Duration = Duration::from_secs(60);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs until the member stops.
 pub async fn run(member: Arc<Member>) {
     let watch = async {
+        let (mut next_pass, mut reported) = (Instant::now(), None);
         loop {
             sleep(INTERVAL).await;
-            if !needs_gc(&member, false).await {
+            let unfitting = member.host_services().images.take_unfitting();
+            if reported.take_if(|at: &mut Instant| at.elapsed() >= REPORT_FOR).is_some() {
+                member.set_conditions("images", Vec::new());
+            }
+            if unfitting.is_none() && (Instant::now() < next_pass || !needs_gc(&member, false).await) {
                 continue;
             }
-            if let Err(error) = collect(&member).await {
+            let removed = collect(&member, unfitting.is_some()).await.unwrap_or_else(|error| {
                 tracing::warn!("cannot remove unused images: {error:#}");
+                0
+            });
+            if let Some(image) = unfitting.filter(|_| removed == 0) {
+                member.set_conditions("images", vec![disk::no_room_for(&image.familiar())]);
+                reported = Some(Instant::now());
             }
             if needs_gc(&member, false).await {
-                sleep(BACKOFF).await;
+                next_pass = Instant::now() + BACKOFF;
             }
         }
     };
@@ -47,13 +61,26 @@ async fn needs_gc(member: &Member, is_collecting: bool) -> bool {
     usage.is_some_and(|usage| host.config.disk_thresholds.needs_gc(usage, is_collecting))
 }
 
-async fn collect(member: &Member) -> Result<()> {
+/// Removes images until the disk is below its threshold, or all that are unused after a pull has run out of space.
+/// Returns their number.
+async fn collect(member: &Member, is_out_of_space: bool) -> Result<usize> {
+    if !member.host_services().config.disk_thresholds.has_gc() {
+        return Ok(0);
+    }
+    let mut removed = 0;
     let store = member.host_services().images.clone();
     let needed =
         timeout(LEADER_TIMEOUT, needed_images(member)).await.context("the leader does not respond")??;
-    let images = store.clone();
-    for candidate in spawn_blocking(move || images.evictable(&needed)).await?? {
-        if !needs_gc(member, true).await {
+    let (images, containers) = (store.clone(), member.host_services().executor.list());
+    let find = move || {
+        // An ended container is kept for its logs, and must not keep an image of a former revision too.
+        for ended in containers.iter().filter(|container| matches!(container.state, State::Exited(_))) {
+            images.release(&image_lease(&ended.id))?;
+        }
+        images.evictable(&needed)
+    };
+    for candidate in spawn_blocking(find).await?? {
+        if !is_out_of_space && !needs_gc(member, true).await {
             break;
         }
         if !can_be_pulled_again(member, &candidate).await {
@@ -64,6 +91,7 @@ async fn collect(member: &Member) -> Result<()> {
         let store = store.clone();
         let (is_removed, swept) = spawn_blocking(move || store.evict(&image)).await??;
         if is_removed {
+            removed += 1;
             tracing::info!(
                 image = name,
                 freed_bytes = swept.bytes,
@@ -71,11 +99,11 @@ async fn collect(member: &Member) -> Result<()> {
             );
         }
         // During a pull no files are deleted, so the usage does not show whether this was enough.
-        if swept.deferred {
+        if swept.deferred && !is_out_of_space {
             break;
         }
     }
-    Ok(())
+    Ok(removed)
 }
 
 async fn needed_images(member: &Member) -> Result<Vec<Reference>> {
