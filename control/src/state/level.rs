@@ -17,6 +17,9 @@ impl State {
     pub fn beyond(&self, changes: &[Change]) -> Option<u32> {
         let needed = changes.iter().map(Change::level).max().unwrap_or(level::OLDEST);
         let founding = matches!(changes.first(), Some(Change::Init(_)));
-        (!founding && needed > self.level()).then_some(needed)
+        // The turn that raises the level may already use it.
+        let raises =
+            changes.iter().any(|it| matches!(it, Change::SetLevel { level, .. } if *level >= needed));
+        (!founding && !raises && needed > self.level()).then_some(needed)
     }
 }

@@ -258,11 +258,7 @@ impl Cluster {
     }
 
     async fn propose(&self, changes: Vec<Change>, at: Timestamp) -> Result<Option<u64>, WriteError> {
-        // The turn that raises the level may already use it.
-        let raises_to = |needed: u32| {
-            changes.iter().any(|change| matches!(change, Change::SetLevel { level, .. } if *level >= needed))
-        };
-        if let Some(level) = self.state().beyond(&changes).filter(|level| !raises_to(*level)) {
+        if let Some(level) = self.state().beyond(&changes) {
             return Err(WriteError::Level(level));
         }
         let bytes = store::encode_proposal(&Proposal { changes, at });
