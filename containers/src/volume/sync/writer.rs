@@ -17,6 +17,9 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
+/// A large file goes to the disk in parts of this size while the rest arrives, so that the sync at the end is short.
+const WRITEBACK_BYTES: u64 = 8 << 20;
+
 /// Writes the changes of a [`Scanner`](super::Scanner), which need not be trusted.
 pub struct Writer {
     root: Arc<OwnedFd>,
@@ -46,7 +49,12 @@ impl Writer {
             }
             Change::Data { offset, bytes } => {
                 let (file, entry) = self.part(offset, bytes.len() as u64)?;
-                file.write_all_at(&bytes, offset).map_err(|error| at(&entry.path, error))
+                file.write_all_at(&bytes, offset).map_err(|error| at(&entry.path, error))?;
+                let end = offset + bytes.len() as u64;
+                if end >= WRITEBACK_BYTES && end.is_multiple_of(WRITEBACK_BYTES) {
+                    start_writeback(file, end - WRITEBACK_BYTES);
+                }
+                Ok(())
             }
             Change::Hole { offset, length } => {
                 let (file, entry) = self.part(offset, length.min(super::BLOCK_BYTES as u64))?;
@@ -204,6 +212,13 @@ impl Writer {
         self.parent = Some((path.to_vec(), directory.clone()));
         Ok(directory)
     }
+}
+
+/// Errors are reported by the sync at the end of the round.
+fn start_writeback(file: &File, offset: u64) {
+    let (offset, length) = (offset.cast_signed(), WRITEBACK_BYTES.cast_signed());
+    // SAFETY: the call takes no pointers, and the descriptor is open.
+    unsafe { nix::libc::sync_file_range(file.as_raw_fd(), offset, length, nix::libc::SYNC_FILE_RANGE_WRITE) };
 }
 
 /// The directory and the name of a path, which must not lead out of the tree.

@@ -209,6 +209,7 @@ fn endpoint() -> Endpoint {
         .http2_keep_alive_interval(Duration::from_secs(5))
         .keep_alive_timeout(Duration::from_secs(5))
         .initial_stream_window_size(4 << 20)
+        .max_frame_size(windows::FRAME_BYTES)
         .initial_connection_window_size(windows::CONNECTION_BYTES)
 }
 

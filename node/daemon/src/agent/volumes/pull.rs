@@ -24,6 +24,8 @@ const SHORT_ROUND: Duration = Duration::from_secs(2);
 const ROUNDS: std::ops::RangeInclusive<u32> = 2..=5;
 /// How long the source may be unreachable before the move fails.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The messages that may wait for the disk.
+const WRITE_QUEUE: usize = 8;
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// One volume's move to this node.
@@ -150,24 +152,34 @@ impl Pull {
     async fn round(&self, connection: &mut Connection, mut writer: Writer, last: bool) -> Result<Writer> {
         // If this fails, the next response says why.
         let _ = connection.requests.send(pb::PullRequest { what: Some(What::Round(Round { last })) }).await;
-        loop {
-            let pb::PullResponse { changes, ends_round, .. } = connection.receive().await?;
-            let written = blocking(move || {
+        let (sender, mut batches) = mpsc::channel::<pb::PullResponse>(WRITE_QUEUE);
+        let (volumes, key) = (self.volumes.clone(), self.key.clone());
+        let written = blocking(move || {
+            while let Some(pb::PullResponse { changes, ends_round, .. }) = batches.blocking_recv() {
                 let mut bytes = 0;
                 for change in changes {
                     let change = wire::decode(change)?;
                     bytes += if let Change::Data { bytes, .. } = &change { bytes.len() as u64 } else { 0 };
                     writer.apply(change)?;
                 }
-                ends_round.then(|| writer.finish_round()).transpose().map(|_| (writer, bytes))
-            });
-            let bytes;
-            (writer, bytes) = written.await.context("cannot write the volume")?;
-            self.update(|incoming| incoming.bytes += bytes);
-            if ends_round {
-                return Ok(writer);
+                volumes.incoming().entry(key.clone()).and_modify(|incoming| incoming.bytes += bytes);
+                ends_round.then(|| writer.finish_round()).transpose()?;
             }
-        }
+            std::io::Result::Ok(writer)
+        });
+        let received = async move {
+            loop {
+                let response = connection.receive().await?;
+                let ends_round = response.ends_round;
+                if sender.send(response).await.is_err() || ends_round {
+                    return Ok::<_, Status>(());
+                }
+            }
+        };
+        // Both end before the next attempt opens the files again.
+        let (written, received) = tokio::join!(written, received);
+        let writer = written.context("cannot write the volume")?;
+        Ok(received.map(|()| writer)?)
     }
 
     fn transfer(&self) -> Result<AssignedMove> {
