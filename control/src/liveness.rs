@@ -302,7 +302,8 @@ fn verdict(
             _ if node.status == NodeStatus::Suspect && heartbeats.last(node.id).is_none() => {
                 (NodeStatus::Suspect, Some(down_at))
             }
-            _ => (NodeStatus::Ready, Some(since.after(suspect_after))),
+            // Timestamps are whole milliseconds, and the timeout is not.
+            _ => (NodeStatus::Ready, Some(since.after(suspect_after).max(Timestamp(now.0 + 1)))),
         },
     }
 }

@@ -35,7 +35,7 @@ pub use cluster::{Init, first_ids, init};
 pub use data_guard::DataPolicy;
 pub use node::{Join, NodeUpdate, Session};
 pub use profile::{LOG_BYTES_MIN, LOG_FILES_MAX, log_bytes};
-pub use restore::{Founder, LEAP, Restored, restore};
+pub use restore::{Founder, LEAP, Restored, number_leap, restore};
 pub use volume::VolumeAction;
 
 pub use set::{Done, Outcome, Owned, field_names, find_release, outcomes, owners};

@@ -15,6 +15,13 @@ pub const LEAP: u64 = 1 << 30;
 /// The amount added to the next seat in the Raft group, for the same reason.
 const SEATS_LEAP: u64 = 1000;
 
+/// The amount added to the number of the next object. It grows with time, faster than a cluster creates objects, because
+/// nodes may still have the tasks of an earlier restore of the same backup.
+pub fn number_leap(backup: &State, now: Timestamp) -> u64 {
+    const NUMBERS_PER_MS: u64 = 64;
+    LEAP + now.0.saturating_sub(backup.clock().0).min(u64::MAX >> 20) * NUMBERS_PER_MS
+}
+
 /// The machine on which the cluster is restored.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Founder {
@@ -53,7 +60,7 @@ pub fn restore(
     let cluster = backup.cluster().ok_or_else(no_cluster)?;
     let mut snapshot = backup.snapshot();
     snapshot.index += LEAP;
-    snapshot.next_number += LEAP;
+    snapshot.next_number += number_leap(backup, now);
     snapshot.next_raft += SEATS_LEAP;
     let mut state = State::restore(snapshot);
 

@@ -254,7 +254,9 @@ impl World {
     /// Continues with an earlier state, as after `rswarm restore`.
     pub fn restore(&mut self, backup: &State) {
         let incarnation = self.state.cluster().expect("a cluster").incarnation + 1;
-        self.state = backup.clone();
+        let mut snapshot = backup.snapshot();
+        snapshot.next_number += rswarm_control::admission::number_leap(backup, self.now) + self.index;
+        self.state = State::restore(snapshot);
         self.followers = [1, 7, 60].map(Follower::new);
         let (node, addr) = (self.node_named(FOUNDER), "10.9.0.1:2377".into());
         self.commit(vec![Change::StartAnew { incarnation, node, addr }]).expect("a later incarnation");
