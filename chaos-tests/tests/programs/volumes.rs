@@ -100,6 +100,8 @@ fn with_shop(name: &str, test: impl FnOnce(&Shop<'_>) -> Result<()>) {
 #[test]
 fn a_database_has_every_row_after_moves_a_rollback_and_a_new_deployment() {
     with_shop("volume-moves", |shop| {
+        let plan = shop.ok("service update --dry-run --constraint-rm node.hostname==n2 --constraint-add node.hostname==n3 shop_db")?;
+        ensure!(plan.contains("Volume shop_data (") && plan.contains("MB) moves with shop_db.1"), "{plan}");
         shop.deploy("node.hostname==n3")?;
         shop.check("n3")?;
         shop.ok("stack rollback shop")?;

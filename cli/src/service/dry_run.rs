@@ -1,7 +1,7 @@
 //! `--dry-run` and `--plan-out FILE`, for all commands that support a dry run.
 
 use crate::output::table;
-use crate::output::units::{cpus, duration, memory};
+use crate::output::units::{cpus, duration, memory, size};
 use crate::{Answered, Client, Context, Failure, pb};
 use anyhow::{Context as _, Result};
 use base64::Engine;
@@ -46,7 +46,7 @@ impl DryRun {
         let request = pb::PlannedRequest { what: Some(what) };
         let told = client.insight.rehearse(request).await.answered()?;
         cx.warn(&told.warnings)?;
-        write!(cx.out, "{}", render(&told)?)?;
+        write!(cx.out, "{}", render(&told, &moving_volumes(client, &told).await)?)?;
         if let Some(path) = &self.plan_out {
             let text = serde_json::to_string_pretty(&file(&told))? + "\n";
             std::fs::write(path, text)
@@ -57,7 +57,53 @@ impl DryRun {
     }
 }
 
-fn render(told: &pb::Rehearsal) -> Result<String> {
+/// A line for each volume that follows its task to another node. A cluster that cannot list volumes moves none.
+async fn moving_volumes(client: &mut Client, told: &pb::Rehearsal) -> Vec<String> {
+    let moved = |place: &&Place| {
+        place.fate() == Fate::Replaced && place.before != place.after && !place.after.is_empty()
+    };
+    let moved: Vec<&Place> = told.places.iter().filter(moved).collect();
+    if moved.is_empty() {
+        return Vec::new();
+    }
+    let Ok(listed) = client.control.list_cluster_volumes(pb::ListClusterVolumesRequest {}).await else {
+        return Vec::new();
+    };
+    let pb::ListClusterVolumesResponse { volumes, node_names } = listed.into_inner();
+    let follows = |listed: &pb::list_cluster_volumes_response::Listed| {
+        let is_movable =
+            |it: &&pb::ClusterVolume| matches!(it.kind(), pb::VolumeKind::Named | pb::VolumeKind::Anonymous);
+        let volume = listed.volume.as_ref().filter(is_movable).filter(|it| it.scope == "single")?;
+        let uses = |place: &Place| {
+            place
+                .name
+                .rsplit_once('.')
+                .is_some_and(|(service, _)| listed.services.iter().any(|it| it == service))
+        };
+        let place =
+            moved.iter().find(|place| uses(place) && node_names.get(&volume.home) == Some(&place.before))?;
+        Some((volume.clone(), place.name.clone()))
+    };
+    let moving: Vec<_> = volumes.iter().filter_map(follows).collect();
+    let measured = match moving.is_empty() {
+        true => None,
+        false => client.control.measure_volumes(pb::MeasureVolumesRequest::default()).await.ok(),
+    };
+    let copies = measured.map(|response| response.into_inner().copies).unwrap_or_default();
+    let line = |(volume, task): &(pb::ClusterVolume, String)| {
+        let copy = copies.iter().find(|it| {
+            it.name == volume.name && it.node == volume.home && it.location() == pb::CopyLocation::Active
+        });
+        format!(
+            "Volume {} ({}) moves with {task}.",
+            volume.name,
+            copy.map_or("size unknown".to_owned(), |copy| size(copy.bytes))
+        )
+    };
+    moving.iter().map(line).collect()
+}
+
+fn render(told: &pb::Rehearsal, volumes: &[String]) -> Result<String> {
     let mut text = String::new();
     if told.differences.is_empty() {
         text += "Nothing changes in what is asked for.\n";
@@ -68,6 +114,9 @@ fn render(told: &pb::Rehearsal) -> Result<String> {
     let stay = told.places.iter().filter(|place| place.fate() == Fate::Stays).count();
     if told.places.len() > stay {
         writeln!(text, "\n{}", moves(told)?.trim_end())?;
+    }
+    if !volumes.is_empty() {
+        writeln!(text, "\n{}", volumes.join("\n"))?;
     }
     if stay > 0 {
         writeln!(text, "\n{stay} {} as they are.", if stay == 1 { "task stays" } else { "tasks stay" })?;
@@ -199,7 +248,7 @@ mod tests {
 
     #[test]
     fn a_plan_is_printed_written_and_read_back() {
-        let text = render(&told()).expect("it renders");
+        let text = render(&told(), &[]).expect("it renders");
         for part in [
             "~ service web: task.containers[0].image \"demo:1\" → \"demo:2\"",
             "moves",

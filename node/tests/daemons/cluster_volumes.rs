@@ -120,3 +120,48 @@ fn down_keeps_a_volume_that_has_become_external() {
         assert!(data(&node, "shop_data").exists());
     }
 }
+
+#[test]
+fn an_external_volume_comes_from_docker() {
+    let Some(room) = Room::open() else { return };
+    let (node, files, docker) = (room.manager("n1"), room.path("docker/_data"), room.path("docker/docker"));
+    fill(&files);
+    let script =
+        format!("#!/bin/sh\n[ \"$1 $2 $5\" = 'volume inspect old' ] && echo local 0 {}\n", files.display());
+    fs::write(&docker, script)
+        .and_then(|()| fs::set_permissions(&docker, fs::Permissions::from_mode(0o755)))
+        .expect("a script");
+    let (file, service) = (room.path("compose.yaml"), "{image: rswarm/demo, volumes: ['data:/data']}");
+    fs::write(&file, format!("services: {{db: {service}}}\nvolumes: {{data: {{external: true}}}}"))
+        .expect("a file");
+    let up = format!("up -p shop -f {}", file.display());
+    run(&node, &up).refused(1, &["does not have: volume data"]);
+    let path = room.path("docker").display().to_string();
+    node.rswarm_with(&["volume", "import", "--from-docker", "data", "old"], &[("PATH", &path)]).done();
+    run(&node, &up).done();
+    assert_filled(&data(&node, "data"));
+}
+
+#[test]
+fn a_renamed_service_waits_for_its_former_self_across_a_restart_of_the_daemon() {
+    let Some(room) = Room::open() else { return };
+    let (mut node, file) = (room.manager("n1"), room.path("compose.yaml"));
+    let deploy = |node: &Node<'_>, name: &str, options: &str| {
+        let service = "{image: rswarm/demo, command: [--ignore-sigterm], stop_grace_period: 4s, volumes: ['data:/data']}";
+        fs::write(&file, format!("services: {{{name}: {service}}}\nvolumes: {{data: }}")).expect("a file");
+        run(node, &format!("stack deploy --prune {options} -c {} shop", file.display())).done();
+    };
+    let field = |node: &Node<'_>, task: &str, key: &str| {
+        run(node, &format!("inspect --format {{{{.Status.{key}}}}} {task}")).out
+    };
+    deploy(&node, "db", "--detach=false");
+    let former =
+        PathBuf::from(format!("/proc/{}/root/data", field(&node, "shop_db.1", "ContainerStatus.PID").trim()));
+    deploy(&node, "postgres", "-d");
+    node.until("the new task is prepared", |node| field(node, "shop_postgres.1", "State").trim() == "ready");
+    node.stop();
+    node.start();
+    assert!(former.exists(), "the restart has outlasted the grace period");
+    node.until("the new task runs", |node| field(node, "shop_postgres.1", "State").trim() == "running");
+    assert!(!former.exists(), "both write to the volume");
+}

@@ -229,8 +229,17 @@ impl Node<'_> {
 
     /// Runs the command against this node.
     pub fn rswarm(&self, words: &[&str]) -> Ran {
+        self.rswarm_with(words, &[])
+    }
+
+    /// Runs the command against this node, with further environment variables.
+    pub fn rswarm_with(&self, words: &[&str], variables: &[(&str, &str)]) -> Ran {
         let mut command = Command::new(env!("CARGO_BIN_EXE_rswarm"));
-        command.args(words).env("RSWARM_SOCKET", self.socket()).stdin(Stdio::null());
+        command
+            .envs(variables.iter().copied())
+            .args(words)
+            .env("RSWARM_SOCKET", self.socket())
+            .stdin(Stdio::null());
         for name in ["RSWARM_STATE_DIR", "RSWARM_RUN_DIR", "RSWARM_TOKEN", "RUST_LOG"] {
             command.env_remove(name);
         }

@@ -218,6 +218,14 @@ fn used(volume: &[String]) -> Result<(), Box<dyn Error>> {
     }
     fs::write(Path::new("/tmp").join(ANSWER), ANSWER)?;
     told(&["cp", &format!("/tmp/{ANSWER}"), &task])?;
+    // Other options roll out without `volume rm`.
+    let [kind, device, settings] = &volume[1..] else { return Err("a volume has three options".into()) };
+    let changed = format!("{mount},volume-opt={kind},volume-opt={device},\"volume-opt={settings},ro\"");
+    told(&["service", "update", "--mount-add", &changed, name])?;
+    told(&["cp", &format!("{task}/{ANSWER}"), "/tmp/word"])?;
+    if rswarm(&["cp", "/tmp/word", &task]).is_ok() {
+        return Err(format!("{name}: the option `ro` has no effect").into());
+    }
     told(&["service", "rm", name])?;
     told(&["volume", "rm", name])?;
     Ok(())

@@ -67,6 +67,35 @@ fn a_later_round_sends_only_the_blocks_that_have_changed() {
 }
 
 #[test]
+fn writes_through_a_mapping_reach_the_target() {
+    use std::os::fd::AsRawFd as _;
+    let (source, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let file =
+        File::options().read(true).write(true).create_new(true).open(source.path().join("mapped")).unwrap();
+    file.set_len(4096).unwrap();
+    let (access, shared) = (nix::libc::PROT_READ | nix::libc::PROT_WRITE, nix::libc::MAP_SHARED);
+    // SAFETY: a new mapping of one page of an open file.
+    let page = unsafe { nix::libc::mmap(std::ptr::null_mut(), 4096, access, shared, file.as_raw_fd(), 0) };
+    assert_ne!(page, nix::libc::MAP_FAILED);
+    // SAFETY: the page is mapped and writable until the end of the test.
+    let write = |value: u8| unsafe { page.cast::<u8>().write_volatile(value) };
+
+    // Only the first write to a dirty page changes the ctime, which is old enough to be trusted in the first round.
+    write(1);
+    while file.metadata().unwrap().modified().unwrap().elapsed().unwrap_or_default().as_secs() < 4 {
+        std::thread::sleep(std::time::Duration::from_millis(100));
+    }
+    let (mut scanner, mut writer) =
+        (Scanner::open(source.path()).unwrap(), Writer::open(target.path()).unwrap());
+    scanner.round(true, &mut |change| writer.apply(change)).unwrap();
+    write(2);
+    round(&mut scanner, target.path());
+    assert_eq!(fs::read(target.path().join("mapped")).unwrap()[0], 2);
+    // SAFETY: nothing refers to the page any more.
+    unsafe { nix::libc::munmap(page, 4096) };
+}
+
+#[test]
 fn a_target_that_has_the_files_receives_no_data() {
     let (source, target) = (sample(), tempfile::tempdir().unwrap());
     round(&mut Scanner::open(source.path()).unwrap(), target.path());
