@@ -69,7 +69,12 @@ pub fn warnings(state: &State, service: ServiceId) -> Vec<String> {
     for volume in volumes(&service.spec.task) {
         let name = volume.name;
         let several = matches!(service.spec.mode, Mode::Replicated { replicas } if replicas > 1);
-        if several && service.spec.task.placement.max_per_node != 1 && !volume.is_of_one_slot() {
+        let is_uploaded = crate::uploads::of_spec(&service.spec.task).any(|(uploaded, _)| uploaded == name);
+        if several
+            && service.spec.task.placement.max_per_node != 1
+            && !volume.is_of_one_slot()
+            && !is_uploaded
+        {
             warnings.push(format!(
                 "tasks of {} that are on one node write to the same volume {name}; `{name}-{{{{.Task.Slot}}}}` gives each \
                  its own",

@@ -2,6 +2,7 @@
 
 use crate::{Api, Call, Client, Failure, Filters, Reply, pb};
 use http::StatusCode;
+use rswarm_control::model::Upload;
 use rswarm_formats::docker::value::{Struct, Value};
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
@@ -72,7 +73,8 @@ pub(crate) async fn prune(api: &Api, call: &mut Call) -> Result<Reply, Failure> 
     };
     let mut removed = Vec::new();
     for volume in all(&mut client).await? {
-        let is_needed = needed.iter().any(|listed| listed.name == volume.name && !listed.services.is_empty());
+        let is_needed = Upload::is_volume(&volume.name)
+            || needed.iter().any(|listed| listed.name == volume.name && !listed.services.is_empty());
         let is_unwanted = volume.users.is_empty() && !is_needed && (with_named || is_made_up(&volume.name));
         if !is_unwanted || !filters.labels("label", &volume.labels) {
             continue;

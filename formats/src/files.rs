@@ -25,7 +25,9 @@ pub struct Files {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names and types say it")]
 pub enum Local {
-    /// It is absent, or a directory without files.
+    /// Nothing is there.
+    Absent,
+    /// A directory without files.
     Empty,
     /// A directory with files.
     Directory,
@@ -43,6 +45,8 @@ pub struct Existing {
     pub takes_uploads: bool,
     /// The volumes, and whether each was imported.
     pub volumes: BTreeMap<String, bool>,
+    /// Those of the volumes that stay mounted although the project only reads them, because containers have written there.
+    pub written: BTreeSet<String>,
     /// The configs and secrets, and whether each has the [`MOUNTED_FILE_LABEL`].
     pub contents: BTreeMap<String, bool>,
 }
@@ -60,7 +64,9 @@ pub struct MountedPath {
     pub is_file: bool,
     /// The paths inside it that have their own volumes, and whether each is a file.
     pub mount_points: BTreeMap<String, bool>,
-    /// If the volume is new: the existing volumes of directories around the path, each with the path inside it.
+    /// The paths inside it that other mounts cover, and whether each is a file. They must exist in a read-only mount.
+    pub covered: BTreeMap<String, bool>,
+    /// If it has a volume: the existing volumes of directories around the path, each with the path inside it.
     pub surrounding: Vec<(String, String)>,
 }
 

@@ -1,8 +1,9 @@
 //! `rswarm stack deploy -c compose.yaml shop`
 
+use super::deployed::Deployed;
 use super::request::{ResolveImage, request};
 use super::source::{FileOptions, Source};
-use super::upload::{ConflictAction, Deployed, Uploader};
+use super::upload::{ConflictAction, Uploader};
 use crate::service::dry_run::DryRun;
 use crate::service::registry_flags::share_logins;
 use crate::service::results::finish;
@@ -75,7 +76,7 @@ pub async fn deploy(
     let what = || format!("cannot deploy `{name}`");
     let (first, mut deployed) = (source.read(name)?, Deployed::default());
     if first.is_whole() && !first.paths.is_empty() {
-        deployed = Deployed::find(&mut cx.client().await?, name).await.with_context(what)?;
+        deployed = Deployed::find(&mut cx.client().await?, name, &first).await.with_context(what)?;
         source.assume(deployed.existing.clone());
     }
     let mut declared = source.declared(cx, name)?;

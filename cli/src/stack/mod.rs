@@ -6,6 +6,7 @@
 pub mod builtin;
 pub mod config;
 pub mod deploy;
+mod deployed;
 pub mod history;
 pub mod ls;
 pub mod project;

@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use ignore::{DirEntry, WalkBuilder};
 use rswarm_containers::upload::{BYTES_MAX, Content, Entry, FILES_MAX, Manifest, hash};
 use rswarm_control::model::Upload;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::fs::{self, File, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -80,6 +80,34 @@ impl Scanned {
             Entry { content, mode: metadata.mode() & 0o7777, owner: (metadata.uid(), metadata.gid()) };
         self.manifest.entries.insert(name.to_owned(), entry);
         Ok(())
+    }
+
+    /// Notes the outermost paths that git ignores.
+    pub(super) fn mark_untracked(&mut self, root: &Path) {
+        let Some(root) = root.canonicalize().ok().filter(|root| root.is_dir()) else { return };
+        let uploaded: HashSet<PathBuf> = self.manifest.entries.keys().map(|path| root.join(path)).collect();
+        let mut builder = WalkBuilder::new(&root);
+        builder.standard_filters(false).parents(true).git_ignore(true).require_git(false);
+        let tracked = builder.filter_entry(move |entry| uploaded.contains(entry.path())).build();
+        let tracked: HashSet<PathBuf> = tracked.flatten().map(DirEntry::into_path).collect();
+        let is_outermost = |path: PathBuf| {
+            !tracked.contains(&path)
+                && path.symlink_metadata().is_ok()
+                && path.parent().is_some_and(|it| tracked.contains(it))
+        };
+        self.manifest.untracked =
+            self.manifest.entries.keys().filter(|path| is_outermost(root.join(path))).cloned().collect();
+    }
+
+    /// Adds the paths that other mounts cover, unless they are there. `root` may have them as ignored files.
+    pub(super) fn add_covered(&mut self, root: &Path, covered: &BTreeMap<String, bool>) {
+        for (path, is_file) in covered.iter().filter(|_| !root.is_file()) {
+            if !self.manifest.entries.contains_key(path) {
+                // Below a link, the runtime finds the mount point or reports it.
+                let _ =
+                    self.add_mount_points(&[(path.clone(), *is_file || root.join(path).is_file())].into());
+            }
+        }
     }
 
     /// Adds an empty file or directory for each mount point, since none can be created in a read-only mount.
@@ -185,6 +213,21 @@ mod tests {
             " .env data lib lib/build lib/build/a main.py new new/inner"
         );
         assert_eq!([names("app/main.py", &[]), names("empty", &[]), names("absent", &[])], [" file", "", ""]);
+    }
+
+    #[test]
+    fn paths_that_git_ignores_are_marked() {
+        let project = tempfile::tempdir().expect("a directory");
+        fs::create_dir_all(project.path().join("app/media")).expect("a directory");
+        for (name, text) in
+            [(".gitignore", "*.db\nmedia/\n"), ("app/a.db", "x"), ("app/a.py", "x"), ("app/media/a", "x")]
+        {
+            fs::write(project.path().join(name), text).expect("a file");
+        }
+        let root = project.path().join("app");
+        let mut scanned = Scanned::read(&root, &BTreeMap::new(), |_, _| ()).expect("it is readable");
+        scanned.mark_untracked(&root);
+        assert_eq!(Vec::from_iter(scanned.manifest.untracked), ["a.db", "media"]);
     }
 
     #[test]

@@ -317,7 +317,7 @@ fn local(path: &Path) -> Option<Local> {
                 fs::read_dir(path).is_ok_and(|mut all| all.all(|entry| entry.is_ok_and(is_placeholder)));
             Some(if is_empty { Local::Empty } else { Local::Directory })
         }
-        Err(error) if error.kind() == ErrorKind::NotFound && !path.is_symlink() => Some(Local::Empty),
+        Err(error) if error.kind() == ErrorKind::NotFound && !path.is_symlink() => Some(Local::Absent),
         Ok(_) | Err(_) => None,
     }
 }

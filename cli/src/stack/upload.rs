@@ -1,16 +1,14 @@
 //! Copies the files of relative bind mounts into the cluster, and puts their digests into the services.
 
+use super::deployed::{Deployed, check_aliases};
 use super::scan::{Scanned, TooLarge, modified_after};
-use crate::content::list;
 use crate::output::units;
 use crate::{Answered, Client, Context, Failure, pb};
 use anyhow::{Context as _, Result, ensure};
-use rswarm_client::checked;
-use rswarm_containers::upload::{self, Conflicts};
+use rswarm_containers::upload::{self, Paths};
 use rswarm_containers::volume::sync::open_for_writing;
-use rswarm_control::model::{ContentKind, Mount, OnConflict, Service, Upload};
-use rswarm_control::uploads;
-use rswarm_formats::files::{Declared, Existing, MOUNTED_FILE_LABEL, MountedPath};
+use rswarm_control::model::{Mount, OnConflict, Upload};
+use rswarm_formats::files::{Declared, MountedPath};
 use rswarm_proto::upload::Batcher;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -20,7 +18,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Code;
 
 /// The most bytes that the relative mounts of one deployment may have.
 const DEPLOYMENT_BYTES_MAX: u64 = 4 << 30;
@@ -37,54 +34,6 @@ pub(super) enum ConflictAction {
     Replace,
 }
 
-/// The results of a stack's earlier deployments.
-#[derive(Default)]
-pub(super) struct Deployed {
-    pub(super) existing: Existing,
-    /// The uploads that its services mount, by volume and path.
-    uploads: BTreeMap<(String, String), Upload>,
-    /// The times of imports, by volume.
-    imports: BTreeMap<String, u64>,
-}
-
-impl Deployed {
-    pub(super) async fn find(client: &mut Client, stack: &str) -> Result<Self> {
-        let mut deployed = Self::default();
-        for kind in [ContentKind::Config, ContentKind::Secret] {
-            let contents = list(client, kind, &[], false).await?.into_iter();
-            deployed
-                .existing
-                .contents
-                .extend(contents.map(|(it, _)| (it.name, it.labels.contains_key(MOUNTED_FILE_LABEL))));
-        }
-        let volumes = match client.control.list_cluster_volumes(pb::ListClusterVolumesRequest {}).await {
-            // Not all managers are upgraded yet.
-            Err(status) if matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) => {
-                return Ok(deployed);
-            }
-            listed => listed.answered()?.volumes,
-        };
-        deployed.existing.takes_uploads = true;
-        for listed in volumes {
-            let current = listed.copies.iter().filter(|it| !it.stale).filter_map(|it| it.copy.as_ref());
-            let imported_at = current.map(|copy| copy.imported_at_ms).max().filter(|at| *at != 0);
-            if !listed.copies.is_empty() || listed.volume.is_some_and(|volume| volume.generation != 0) {
-                deployed.existing.volumes.insert(listed.name.clone(), imported_at.is_some());
-            }
-            deployed.imports.extend(imported_at.map(|at| (listed.name, at)));
-        }
-        let sets = client.control.list_sets(pb::ListSetsRequest::default()).await.answered()?.sets;
-        if let Some(set) = sets.into_iter().find(|set| set.owner == stack && !set.services.is_empty()) {
-            let mut services: Vec<Service> = checked(client.services(&set.services).await?.services)?;
-            services.sort_by_key(|service| service.spec_version);
-            for (volume, upload) in services.iter().flat_map(|service| uploads::of_spec(&service.spec.task)) {
-                deployed.uploads.insert((volume.to_owned(), upload.path.clone()), upload.clone());
-            }
-        }
-        Ok(deployed)
-    }
-}
-
 /// The uploads of one deployment.
 pub(super) struct Uploader<'a> {
     pub(super) cx: &'a mut Context,
@@ -99,9 +48,11 @@ impl Uploader<'_> {
     /// Uploads the paths of a project in `directory`, and completes its mounts.
     pub(super) async fn upload_all(&mut self, directory: &Path, declared: &mut Declared) -> Result<()> {
         let mut uploads = BTreeMap::new();
+        self.cx.warn(&check_aliases(directory, declared)?)?;
+        let warnings = self.deployed.check_new_volumes(self.client, declared).await?;
+        self.cx.warn(&warnings)?;
         for (path, mounted) in &declared.paths {
             let local = directory.join(path);
-            self.check_surrounding(path, mounted).await?;
             if mounted.is_uploaded {
                 let upload = self.upload(path, &local, mounted).await;
                 uploads.insert(path, upload.with_context(|| format!("cannot upload {path}"))?);
@@ -125,33 +76,6 @@ impl Uploader<'_> {
         Ok(())
     }
 
-    /// Checks that a new volume does not hide files that containers have written at its path.
-    async fn check_surrounding(&mut self, path: &str, mounted: &MountedPath) -> Result<()> {
-        for (outer, inside) in &mounted.surrounding {
-            let request =
-                pb::CompareRequest { volume: outer.clone(), path: inside.clone(), ..Default::default() };
-            let pb::CompareResponse { paths, count } =
-                self.client.uploads.list_written(request).await.answered()?;
-            if let Some(volume) = mounted.volume.as_ref().filter(|_| count > 0) {
-                let files = Conflicts { paths, count };
-                let why = format!(
-                    "{path} would become the new volume {volume}, without the files in volume {outer}: {files}"
-                );
-                let help = match mounted.is_file {
-                    true => format!(
-                        "copy the file here with `rswarm cp`, and then run `rswarm volume create {volume}`"
-                    ),
-                    false => format!(
-                        "stop the services, unpack `rswarm volume export {outer}`, and run `rswarm volume import {volume} \
-                         {inside}`; or start without these files: `rswarm volume create {volume}`"
-                    ),
-                };
-                return Err(Failure::failed(why).help(help).into());
-            }
-        }
-        Ok(())
-    }
-
     async fn upload(&mut self, path: &str, local: &Path, mounted: &MountedPath) -> Result<Option<Upload>> {
         let key = (mounted.volume.clone().unwrap_or_default(), path.to_owned());
         let (former, is_absent) = (self.deployed.uploads.remove(&key), !local.exists());
@@ -167,15 +91,32 @@ impl Uploader<'_> {
             );
             return Ok(None);
         }
-        let scanned = self.scan(path, local, mounted)?;
+        let mut scanned = self.scan(path, local, mounted)?;
+        if has_volume {
+            scanned.mark_untracked(local);
+            // A rollback keeps the mounts, and so needs their mount points.
+            scanned.manifest.untracked.extend(mounted.mount_points.keys().cloned());
+        }
+        let has_files = !mounted.is_file && !scanned.manifest.blobs().is_empty();
+        scanned.add_covered(local, &mounted.covered);
         let (manifest, bytes) = (scanned.manifest.encode(), scanned.manifest.bytes());
         let digest = upload::digest(&manifest);
         let mut upload =
             Upload { path: path.to_owned(), digest, bytes, is_file: mounted.is_file, ..Upload::default() };
+        let is_changed = former.as_ref().is_none_or(|former| former.digest != upload.digest);
         match former {
             Some(former) if former.bytes > 0 && (is_absent || has_volume && bytes == 0) => {
-                self.cx.warn(&[format!("{path} is absent or empty here, so the cluster keeps its files")])?;
-                return Ok(Some(former));
+                let hint = if mounted.is_file && !is_absent {
+                    "; to clear the file, leave a blank line in it"
+                } else {
+                    ""
+                };
+                self.cx.warn(&[format!(
+                    "{path} is absent or empty here, so the cluster keeps its contents{hint}"
+                )])?;
+                if is_absent || !has_files {
+                    return Ok(Some(former));
+                }
             }
             Some(former) if is_absent && (mounted.mount_points.is_empty() || former.is_file) => {
                 return Ok(Some(former));
@@ -187,18 +128,34 @@ impl Uploader<'_> {
             }
             _ => {}
         }
-        match self.on_conflict.filter(|_| has_volume) {
-            Some(ConflictAction::Keep) => upload.on_conflict = OnConflict::Keep,
-            Some(ConflictAction::Replace) => upload.on_conflict = OnConflict::Replace,
-            None => {}
-        }
-        let is_first =
-            mounted.volume.as_ref().is_some_and(|name| !self.deployed.existing.volumes.contains_key(name));
-        if is_first && let Ok(Some((file, pid))) = open_for_writing(local) {
+        let exists =
+            mounted.volume.as_ref().is_some_and(|name| self.deployed.existing.volumes.contains_key(name));
+        if has_volume
+            && !exists
+            && let Ok(Some((file, pid))) = open_for_writing(local)
+        {
             let file = file.display();
             self.cx.warn(&[format!(
                 "process {pid} has {file} open for writing, so its copy may be inconsistent"
             )])?;
+        }
+        if exists && (is_changed || self.on_conflict.is_some()) {
+            let request =
+                pb::CompareRequest { volume: key.0, manifest: manifest.clone().into(), path: String::new() };
+            let pb::CompareResponse { written, deleted } =
+                self.client.uploads.compare(request).await.answered()?;
+            if let Some(pb::compare_response::Paths { paths, count }) = deleted {
+                let deleted = Paths { paths, count };
+                self.cx.warn(&[format!(
+                    "files of {path} are gone here, and are deleted from its volume too: {deleted}"
+                )])?;
+            }
+            // The same upload has conflicts only if its merge has failed.
+            match self.on_conflict.filter(|_| is_changed || written.is_some()) {
+                Some(ConflictAction::Keep) => upload.on_conflict = OnConflict::Keep,
+                Some(ConflictAction::Replace) => upload.on_conflict = OnConflict::Replace,
+                None => {}
+            }
         }
         self.send(&upload, manifest, scanned).await?;
         Ok(Some(upload))
@@ -214,7 +171,11 @@ impl Uploader<'_> {
             }
         });
         progress.clear(&mut *self.cx.err)?;
+        let exists = self.deployed.existing.volumes.contains_key(&mounted.name);
         let import = match mounted.is_file {
+            false if exists => {
+                "list all of it there with `*`, which keeps the files in the cluster".to_owned()
+            }
             true => "put the file into a directory, and mount that".to_owned(),
             false => format!(
                 "stop the programs that write there, and copy it once: `rswarm volume import {} {path}`",
@@ -234,7 +195,7 @@ impl Uploader<'_> {
             return Err(Failure::failed(why).help(import).into());
         }
         if !scanned.special.is_empty() {
-            let special = Conflicts {
+            let special = Paths {
                 count: scanned.special.len() as u64,
                 paths: scanned.special.iter().take(3).cloned().collect(),
             };

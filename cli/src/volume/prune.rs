@@ -4,6 +4,7 @@ use crate::output::{Filter, filter};
 use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
 use rswarm_containers::volume::is_made_up;
+use rswarm_control::model::Upload;
 
 /// Remove unused volumes from this node
 #[derive(Debug, clap::Args)]
@@ -30,6 +31,7 @@ impl Prune {
         let unwanted = |volume: &&pb::Volume| {
             volume.users.is_empty()
                 && !is_needed(&volume.name)
+                && !Upload::is_volume(&volume.name)
                 && (self.all || is_made_up(&volume.name))
                 && filter::labels(&self.filters, "label", &volume.labels)
         };

@@ -3,8 +3,9 @@
 use ring::digest::{Context, SHA256};
 use rswarm_control::model::Upload;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
+use std::ops::Bound;
 
 /// The most bytes in one upload.
 pub const BYTES_MAX: u64 = 1 << 30;
@@ -19,6 +20,9 @@ const PLACEHOLDERS: [&str; 3] = [".gitignore", ".gitkeep", ".keep"];
 #[allow(missing_docs, reason = "the names and types say it")]
 pub struct Manifest {
     pub entries: BTreeMap<String, Entry>,
+    /// Paths whose absence in a later upload is no deletion: the outermost ones that git ignores, and mount points.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub untracked: BTreeSet<String>,
 }
 
 /// A file, a directory or a symbolic link.
@@ -94,12 +98,29 @@ impl Manifest {
 
     /// The size of all files and links, without placeholders. A tree with 0 is empty.
     pub fn bytes(&self) -> u64 {
-        let sizes = self.entries.iter().map(|(path, entry)| match &entry.content {
+        self.bytes_at("")
+    }
+
+    fn bytes_at(&self, root: &str) -> u64 {
+        let sizes = self.subtree(root).map(|(path, entry)| match &entry.content {
             Content::File { size, .. } if !is_placeholder(path) => *size,
             Content::Link { target } => target.len() as u64,
             Content::File { .. } | Content::Directory => 0,
         });
         sizes.fold(0, u64::saturating_add)
+    }
+
+    /// The entry at a path, and those below it.
+    pub(super) fn subtree<'a>(
+        &'a self,
+        root: &str,
+    ) -> impl Iterator<Item = (&'a String, &'a Entry)> + use<'a> {
+        let prefix = if root.is_empty() { String::new() } else { format!("{root}/") };
+        let below = self.entries.range((Bound::Excluded(prefix.clone()), Bound::Unbounded));
+        self.entries
+            .get_key_value(root)
+            .into_iter()
+            .chain(below.take_while(move |(path, _)| path.starts_with(&prefix)))
     }
 
     /// Removes the placeholders of an empty tree, since databases only initialize an empty directory.
@@ -109,17 +130,28 @@ impl Manifest {
         }
     }
 
-    /// The tree that a volume with `base` should get. An empty upload neither deletes nor empties a file.
+    /// The tree that a volume with `base` should get. Where this one is absent or empty, it neither deletes nor empties
+    /// a file: at its root, at untracked paths, and in directories with a placeholder.
     pub(super) fn over(&self, base: &Self) -> Self {
-        if self.bytes() > 0 {
-            return self.clone();
-        }
-        let mut merged = base.clone();
-        for (path, entry) in &self.entries {
-            let is_compatible = merged.entries.get(path).is_none_or(|known| known.content == entry.content);
-            if is_compatible && (path.is_empty() || merged.has_directory(split(path).0)) {
-                merged.entries.insert(path.clone(), entry.clone());
+        let mut merged = self.clone();
+        let placeholders = self.entries.keys().filter(|path| is_placeholder(path)).map(|path| split(path).0);
+        let roots: BTreeSet<&str> =
+            base.untracked.iter().map(String::as_str).chain(placeholders).chain([""]).collect();
+        for root in roots.into_iter().filter(|root| self.bytes_at(root) == 0) {
+            let ancestors =
+                root.match_indices('/').filter_map(|(end, _)| base.entries.get_key_value(&root[..end]));
+            for (path, entry) in ancestors.chain(base.subtree(root)) {
+                let is_emptied = |new: &Entry| {
+                    !entry.is_directory()
+                        && !is_placeholder(path)
+                        && new.content != entry.content
+                        && matches!(new.content, Content::File { size: 0, .. })
+                };
+                if merged.entries.get(path).is_none_or(is_emptied) && merged.has_directory(split(path).0) {
+                    merged.entries.insert(path.clone(), entry.clone());
+                }
             }
+            merged.untracked.extend(base.untracked.get(root).cloned());
         }
         merged
     }

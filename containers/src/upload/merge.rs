@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! base      the manifest of the last merge
-//! digest    the upload that was merged last; absent during a merge
+//! last      the upload that was merged last; absent during a merge
 //! journal   the manifest of a merge that has begun to change files
 //! staging/  the new files, which are on disk before the first is renamed into the volume
 //! ```
@@ -11,7 +11,8 @@ use super::manifest::{Content, Entry, MANIFEST_BYTES_MAX, Manifest};
 use super::plan::{Plan, at, content};
 use super::store::Store;
 use super::tree::{Tree, set_metadata};
-use rswarm_control::model::OnConflict;
+use rswarm_control::model::{OnConflict, Upload};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::{self, File};
@@ -20,7 +21,7 @@ use std::os::unix::fs::{OpenOptionsExt as _, lchown, symlink};
 use std::path::{Path, PathBuf};
 
 const BASE: &str = "base";
-const DIGEST: &str = "digest";
+const LAST: &str = "last";
 const JOURNAL: &str = "journal";
 const STAGING: &str = "staging";
 /// The most paths that a message names.
@@ -32,17 +33,27 @@ pub struct Target {
     pub data: PathBuf,
     /// The directory of the records, on the same file system.
     pub records: PathBuf,
+    /// Whether the files came from an archive. The first upload then changes none, and is only the base for the next.
+    pub is_restored: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Last {
+    digest: String,
+    sequence: u64,
+    keeps: bool,
+    replaces: bool,
 }
 
 /// Some paths of a volume, and the number of all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names and types say it")]
-pub struct Conflicts {
+pub struct Paths {
     pub paths: Vec<String>,
     pub count: u64,
 }
 
-impl Conflicts {
+impl Paths {
     fn add(&mut self, path: &str) {
         self.paths.extend((self.paths.len() < PATHS_MAX).then(|| path.to_owned()));
         self.count += 1;
@@ -55,7 +66,7 @@ impl Conflicts {
     }
 }
 
-impl fmt::Display for Conflicts {
+impl fmt::Display for Paths {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let paths: Vec<String> = self.paths.iter().map(|path| path.escape_debug().to_string()).collect();
         f.write_str(&paths.join(", "))?;
@@ -69,7 +80,21 @@ impl fmt::Display for Conflicts {
 impl Target {
     /// Whether this upload is the one that was merged last.
     pub fn has(&self, digest: &str) -> bool {
-        self.read(DIGEST).is_ok_and(|known| known.as_deref() == Some(digest.as_bytes()))
+        self.last().is_some_and(|last| last.digest == digest)
+    }
+
+    fn last(&self) -> Option<Last> {
+        serde_json::from_slice(&self.read(LAST).ok()??).ok()
+    }
+
+    /// The treatment of an upload's conflicts. A return to an earlier upload treats them as the merge that it undoes.
+    pub fn policy(&self, upload: &Upload) -> OnConflict {
+        match self.last().filter(|last| upload.sequence < last.sequence) {
+            Some(Last { replaces: true, .. }) => OnConflict::Replace,
+            Some(Last { keeps: true, .. }) => OnConflict::Keep,
+            Some(_) => OnConflict::Reject,
+            None => upload.on_conflict,
+        }
     }
 
     /// Whether any upload has been merged.
@@ -77,16 +102,19 @@ impl Target {
         self.records.join(BASE).exists()
     }
 
-    /// The conflicts that a merge would have now.
-    pub fn conflicts(&self, upload: &Manifest) -> io::Result<Conflicts> {
+    /// The conflicts that a merge would have now, and the files that it would delete.
+    pub fn preview(&self, upload: &Manifest) -> io::Result<[Paths; 2]> {
         let tree = Tree::open(&self.data)?;
-        let base = self.base(&tree)?;
-        Ok(Conflicts::of(&Plan::new(&tree, &base, &upload.over(&base), false)?))
+        let base = self.base_for(&tree, upload)?;
+        let (plan, mut deleted) = (Plan::new(&tree, &base, &upload.over(&base), false)?, Paths::default());
+        let is_file = |path: &str| base.entries.get(path).is_some_and(|entry| !entry.is_directory());
+        plan.removals.iter().filter(|(path, _)| is_file(path)).for_each(|(path, _)| deleted.add(path));
+        Ok([Paths::of(&plan), deleted])
     }
 
     /// The files at or below a path that did not come from an upload.
-    pub fn written(&self, path: &str) -> io::Result<Conflicts> {
-        let (tree, mut found) = (Tree::open(&self.data)?, Conflicts::default());
+    pub fn written(&self, path: &str) -> io::Result<Paths> {
+        let (tree, mut found) = (Tree::open(&self.data)?, Paths::default());
         tree.written(&self.base(&tree)?, path, &mut |path| found.add(path))?;
         Ok(found)
     }
@@ -96,26 +124,28 @@ impl Target {
     pub fn merge(
         &self,
         store: &Store,
-        digest: &str,
-        policy: OnConflict,
+        spec: &Upload,
         snapshot: impl FnOnce() -> io::Result<()>,
-    ) -> io::Result<Conflicts> {
+    ) -> io::Result<Paths> {
         let tree = Tree::open(&self.data)?;
-        let base = self.base(&tree)?;
-        let new = store.manifest(digest)?.over(&base);
+        let (upload, policy) = (store.manifest(&spec.digest)?, self.policy(spec));
+        let base = self.base_for(&tree, &upload)?;
+        let new = upload.over(&base);
         let plan = Plan::new(&tree, &base, &new, policy == OnConflict::Replace)?;
-        let conflicts = Conflicts::of(&plan);
+        let conflicts = Paths::of(&plan);
         match policy {
             OnConflict::Reject if conflicts.count > 0 => return Ok(conflicts),
             OnConflict::Replace if conflicts.count > 0 => snapshot()?,
             _ => {}
         }
+        let [keeps, replaces] = [OnConflict::Keep, OnConflict::Replace].map(|it| it == policy);
+        let last = Last { digest: spec.digest.clone(), sequence: spec.sequence, keeps, replaces };
         let staging = self.records.join(STAGING);
         remove(&staging)?;
         fs::create_dir_all(&staging)?;
         let applied = self
             .apply(&tree, store, &plan, [&base, &new])
-            .and_then(|()| self.write(DIGEST, digest.as_bytes()));
+            .and_then(|()| self.write(LAST, &serde_json::to_vec(&last)?));
         remove(&staging)?;
         applied.map(|()| conflicts)
     }
@@ -125,7 +155,7 @@ impl Target {
         for (number, (path, entry)) in plan.writes.iter().enumerate() {
             stage(store, entry, &staged(number)).map_err(|error| at(path, &error))?;
         }
-        remove(&self.records.join(DIGEST))?;
+        remove(&self.records.join(LAST))?;
         if self.records.join(JOURNAL).exists() {
             self.write(BASE, &base.encode())?;
         }
@@ -143,6 +173,10 @@ impl Target {
         }
         tree.sync()?;
         fs::rename(self.records.join(JOURNAL), self.records.join(BASE))
+    }
+
+    fn base_for(&self, tree: &Tree, upload: &Manifest) -> io::Result<Manifest> {
+        if self.is_restored && !self.has_base() { Ok(upload.clone()) } else { self.base(tree) }
     }
 
     /// The last upload, with those changes of an interrupted merge that have reached the files.

@@ -12,7 +12,7 @@ mod tree;
 pub use manifest::{
     BYTES_MAX, Content, Entry, FILES_MAX, MANIFEST_BYTES_MAX, Manifest, digest, hash, is_placeholder,
 };
-pub use merge::{Conflicts, Target};
+pub use merge::{Paths, Target};
 pub use store::{Receiver, Store};
 
 #[cfg(test)]

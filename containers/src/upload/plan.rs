@@ -3,10 +3,13 @@
 //! A change of the project applies where the container has changed nothing. Only contents conflict: a mode or an owner
 //! that the container has set stays, because many images change the owner of their data at every start.
 
-use super::manifest::{Content, Entry, Manifest};
+use super::manifest::{Content, Entry, Manifest, split};
 use super::tree::Tree;
 use std::collections::BTreeSet;
 use std::io;
+
+/// Files that mark the directory of a database. Its files only make sense together, so it is merged as a whole.
+const DATABASES: [&str; 4] = ["PG_VERSION", "ibdata1", "aria_log_control", "WiredTiger"];
 
 /// The steps of a merge, in the order in which they are applied.
 #[derive(Debug, Default)]
@@ -39,7 +42,11 @@ impl Plan {
         let (plan, created, kept) = Default::default();
         let mut planner = Planner { tree, base, new, replaces, plan, created, kept };
         let paths: BTreeSet<&String> = base.entries.keys().chain(new.entries.keys()).collect();
-        for path in paths.into_iter().filter(|path| base.entries.get(*path) != new.entries.get(*path)) {
+        let databases = paths.iter().map(|path| split(path)).filter(|(_, name)| DATABASES.contains(name));
+        for directory in databases.map(|(directory, _)| directory).collect::<BTreeSet<_>>() {
+            planner.compare_database(directory).map_err(|error| at(directory, &error))?;
+        }
+        for path in paths {
             planner.compare(path).map_err(|error| at(path, &error))?;
         }
         Ok(planner.plan)
@@ -47,11 +54,33 @@ impl Plan {
 }
 
 impl<'a> Planner<'a> {
-    fn compare(&mut self, path: &'a str) -> io::Result<()> {
-        if ancestors(path).any(|ancestor| self.kept.contains(ancestor)) {
+    fn compare_database(&mut self, directory: &'a str) -> io::Result<()> {
+        let contents =
+            |manifest: &'a Manifest| manifest.subtree(directory).map(|(path, entry)| (path, &entry.content));
+        if self.is_kept(directory) || self.is_created(directory) || contents(self.base).eq(contents(self.new))
+        {
             return Ok(());
         }
-        let (before, wanted) = (self.base.entries.get(path), self.new.entries.get(path));
+        let (mut has_left_base, mut is_not_new) = (false, false);
+        self.tree.written(self.base, directory, &mut |_| has_left_base = true)?;
+        if has_left_base {
+            self.tree.written(self.new, directory, &mut |_| is_not_new = true)?;
+        }
+        if is_not_new && self.wins_conflict(directory, format!("the whole database in ./{directory}")) {
+            let names = self.tree.names(directory)?.into_iter();
+            let paths = names.map(|name| format!("{directory}/{name}").trim_start_matches('/').to_owned());
+            self.plan.removals.extend(paths.map(|path| (path, true)));
+            self.created.insert(directory);
+        }
+        Ok(())
+    }
+
+    fn compare(&mut self, path: &'a str) -> io::Result<()> {
+        let before = self.base.entries.get(path).filter(|_| !self.is_created(path));
+        let wanted = self.new.entries.get(path);
+        if before == wanted || self.is_kept(path) || self.kept.contains(path) {
+            return Ok(());
+        }
         let present = self.find(path, &[before, wanted])?;
         let present = present.as_ref();
         if content(present) == content(wanted) {
@@ -73,7 +102,7 @@ impl<'a> Planner<'a> {
         if !is_changed && present.is_some_and(Entry::is_directory) {
             self.tree.written(self.base, path, &mut |_| is_changed = true)?;
         }
-        if is_changed && !self.wins_conflict(path) {
+        if is_changed && !self.wins_conflict(path, path.to_owned()) {
             return Ok(());
         }
         match wanted {
@@ -105,14 +134,14 @@ impl<'a> Planner<'a> {
 
     /// Recreates the directories above a path that the container has removed. Returns false if a file is in the way.
     fn make_parents(&mut self, path: &'a str) -> io::Result<bool> {
-        for ancestor in ancestors(path) {
+        for ancestor in ancestors(path).skip(1) {
             if self.created.contains(ancestor) {
                 continue;
             }
             let present = self.find(ancestor, &[])?;
             match (&present, self.new.entries.get(ancestor)) {
                 (Some(present), _) if present.is_directory() => {}
-                (Some(_), _) if !self.wins_conflict(ancestor) => return Ok(false),
+                (Some(_), _) if !self.wins_conflict(ancestor, ancestor.to_owned()) => return Ok(false),
                 (_, Some(wanted)) => self.write(ancestor, present.as_ref(), wanted.clone()),
                 (_, None) => return Ok(false),
             }
@@ -129,17 +158,23 @@ impl<'a> Planner<'a> {
         self.plan.writes.push((path.to_owned(), entry));
     }
 
-    fn wins_conflict(&mut self, path: &'a str) -> bool {
-        self.plan.conflicts.push(path.to_owned());
+    fn wins_conflict(&mut self, path: &'a str, name: String) -> bool {
+        self.plan.conflicts.push(name);
         self.kept.extend((!self.replaces).then_some(path));
         self.replaces
     }
 
+    fn is_kept(&self, path: &str) -> bool {
+        ancestors(path).any(|ancestor| self.kept.contains(ancestor))
+    }
+
+    /// Whether the path lies in a directory that the plan creates or empties.
+    fn is_created(&self, path: &str) -> bool {
+        ancestors(path).any(|ancestor| self.created.contains(ancestor))
+    }
+
     fn find(&self, path: &str, expected: &[Option<&Entry>]) -> io::Result<Option<Entry>> {
-        match ancestors(path).any(|ancestor| self.created.contains(ancestor)) {
-            true => Ok(None),
-            false => self.tree.find(path, expected),
-        }
+        if self.is_created(path) { Ok(None) } else { self.tree.find(path, expected) }
     }
 }
 
@@ -162,9 +197,9 @@ pub(super) fn content(entry: Option<&Entry>) -> Option<&Content> {
     entry.map(|entry| &entry.content)
 }
 
-/// The directories between the root and a path, outermost first.
+/// The directories above a path, from the root on.
 fn ancestors(path: &str) -> impl Iterator<Item = &str> {
-    path.match_indices('/').map(|(end, _)| &path[..end])
+    (!path.is_empty()).then_some("").into_iter().chain(path.match_indices('/').map(|(end, _)| &path[..end]))
 }
 
 /// An error with the path at which it occurred.

@@ -10,7 +10,7 @@
 use super::manifest::{BYTES_MAX, FILES_MAX, Manifest, digest, hex};
 use super::merge::{Target, remove};
 use ring::digest::{Context, SHA256};
-use rswarm_control::model::{OnConflict, Upload};
+use rswarm_control::model::Upload;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -126,9 +126,10 @@ impl Store {
         let (path, _building) = (self.path(TREES, digest)?, lock(&self.building));
         if !path.exists() {
             let staged = self.tmp()?;
-            let target = Target { data: staged.join("data"), records: staged.join("records") };
+            let target =
+                Target { data: staged.join("data"), records: staged.join("records"), is_restored: false };
             let built = fs::create_dir_all(&target.data).and_then(|()| {
-                target.merge(self, digest, OnConflict::Reject, || Ok(()))?;
+                target.merge(self, &Upload { digest: digest.to_owned(), ..Upload::default() }, || Ok(()))?;
                 fs::rename(&target.data, &path)?;
                 File::open(self.directory.join(TREES))?.sync_all()
             });

@@ -1,6 +1,6 @@
 use super::*;
 use proptest::prelude::*;
-use rswarm_control::model::OnConflict;
+use rswarm_control::model::{OnConflict, Upload};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
@@ -19,8 +19,11 @@ impl Volume {
         let directory =
             tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a directory");
         let store = Arc::new(Store::open(directory.path().join("store")).expect("a store"));
-        let target =
-            Target { data: directory.path().join("data"), records: directory.path().join("records") };
+        let target = Target {
+            data: directory.path().join("data"),
+            records: directory.path().join("records"),
+            is_restored: false,
+        };
         fs::create_dir(&target.data).expect("a directory");
         Self { directory, store, target }
     }
@@ -40,14 +43,24 @@ impl Volume {
             manifest.entries.insert(path.to_owned(), Entry { content, mode, owner });
             receiver.add(&digest(text.as_bytes()), text.as_bytes(), true).expect("it matches");
         }
+        manifest.untracked = manifest
+            .entries
+            .keys()
+            .filter(|it| it.starts_with("ignored") && !it.contains('/'))
+            .cloned()
+            .collect();
         receiver.commit().expect("it is stored");
         self.store.add_manifest(&manifest.encode()).expect("it is valid")
+    }
+
+    fn spec(&self, files: &str, mode: u32) -> Upload {
+        Upload { digest: self.upload(files, mode), ..Upload::default() }
     }
 
     /// Merges a tree, and returns the conflicts.
     fn deploy(&self, files: &str, policy: OnConflict) -> String {
         self.target
-            .merge(&self.store, &self.upload(files, 0o644), policy, || Ok(()))
+            .merge(&self.store, &Upload { on_conflict: policy, ..self.spec(files, 0o644) }, || Ok(()))
             .expect("no error")
             .to_string()
     }
@@ -105,6 +118,32 @@ fn changes_of_the_project_apply_where_the_container_has_made_none() {
         ("d/a=1", "", "d=3", "", "d=3", None),
         ("d/a=1", "d/a=2", "d=3", "d", "d/a=2", Some("d=3")),
         ("a=1 d/b=1", "c=2", "a= d/.gitkeep=", "", "a=1 c=2 d/.gitkeep= d/b=1", None),
+        ("a=1 d/.gitkeep= d/photo=1", "", "a=3 d/.gitkeep=", "", "a=3 d/.gitkeep= d/photo=1", None),
+        (
+            "a=1 ignored.db=1 ignored/x=1 ignored2/x=1",
+            "",
+            "a=3 ignored2/y=3",
+            "",
+            "a=3 ignored.db=1 ignored/x=1 ignored2/y=3",
+            None,
+        ),
+        (
+            "PG_VERSION=1 a=1 b=1",
+            "a=2 c=2",
+            "PG_VERSION=1 a=1 b=3",
+            "the whole database in ./",
+            "PG_VERSION=1 a=2 b=1 c=2",
+            Some("PG_VERSION=1 a=1 b=3"),
+        ),
+        ("a=1 d/b=1 d/ibdata1=1", "d/c=2", "a=3 d/b=1 d/ibdata1=1", "", "a=3 d/b=1 d/c=2 d/ibdata1=1", None),
+        (
+            "a=1 d/b=1 d/ibdata1=1",
+            "d/c=2",
+            "a=3 d/b=3 d/ibdata1=1",
+            "the whole database in ./d",
+            "a=3 d/b=1 d/c=2 d/ibdata1=1",
+            Some("a=3 d/b=3 d/ibdata1=1"),
+        ),
         ("file=", "file=2", "file=", "", "file=2", None),
     ] {
         for policy in [OnConflict::Reject, OnConflict::Keep, OnConflict::Replace] {
@@ -127,14 +166,40 @@ fn changes_of_the_project_apply_where_the_container_has_made_none() {
 fn a_mode_follows_the_project_until_the_container_sets_one() {
     let volume = Volume::new();
     let deploy = |files: &str, mode| {
-        let conflicts =
-            volume.target.merge(&volume.store, &volume.upload(files, mode), OnConflict::Reject, || Ok(()));
+        let conflicts = volume.target.merge(&volume.store, &volume.spec(files, mode), || Ok(()));
         assert_eq!(conflicts.expect("no error").count, 0);
         volume.target.data.join("a").metadata().expect("a file").mode() & 0o777
     };
     assert_eq!([deploy("a=1", 0o755), deploy("a=1", 0o600)], [0o755, 0o600]);
     fs::set_permissions(volume.target.data.join("a"), fs::Permissions::from_mode(0o640)).expect("a mode");
     assert_eq!(deploy("a=2", 0o755), 0o640);
+}
+
+#[test]
+fn a_restored_volume_keeps_its_files_and_takes_later_changes() {
+    let mut volume = Volume::new();
+    volume.target.is_restored = true;
+    volume.write("db=2 code=1");
+    assert_eq!(volume.deploy("db=1 code=1 gone=1", OnConflict::Reject), "");
+    assert_eq!(volume.deploy("db=1 code=3 gone=1", OnConflict::Reject), "");
+    assert_eq!(volume.files(), "code=3 db=2");
+}
+
+#[test]
+fn a_rollback_resolves_conflicts_as_the_deployment_that_it_undoes() {
+    let volume = Volume::new();
+    let good = volume.spec("conf=good", 0o644);
+    let bad = Upload { sequence: 1, on_conflict: OnConflict::Replace, ..volume.spec("conf=bad", 0o644) };
+    let mut snapshots = 0;
+    for upload in [&good, &bad, &good] {
+        volume.write(if volume.target.has_base() { "conf=rewritten" } else { "" });
+        let snapshot = || {
+            snapshots += 1;
+            Ok(())
+        };
+        volume.target.merge(&volume.store, upload, snapshot).expect("no error");
+    }
+    assert_eq!((volume.files(), snapshots), ("conf=good".to_owned(), 2));
 }
 
 #[test]
@@ -189,7 +254,8 @@ fn invalid_manifests_and_blobs_are_rejected() {
     for path in ["..", "/etc", "link/passwd", "a//b", "absent/a"] {
         let link = ("link".to_owned(), entry(Content::Link { target: "/etc".into() }));
         let directories = ["", "a", path].map(|path| (path.to_owned(), entry(Content::Directory)));
-        let manifest = Manifest { entries: directories.into_iter().chain([link]).collect() };
+        let manifest =
+            Manifest { entries: directories.into_iter().chain([link]).collect(), ..Manifest::default() };
         assert!(Manifest::decode(&manifest.encode()).is_err(), "{path}");
     }
     let volume = Volume::new();

@@ -190,7 +190,7 @@ impl Volumes {
     }
 
     /// Makes an import the active copy, or a stale one. Returns its generation.
-    pub fn finish_import(&self, name: &str, as_stale: bool, now_ms: u64) -> Result<u64> {
+    pub fn finish_import(&self, name: &str, as_stale: bool, is_archive: bool, now_ms: u64) -> Result<u64> {
         let _changing = self.changing();
         let (from, existing) = (self.directory.join(IMPORTS).join(name), self.record(name)?);
         if !as_stale && self.path(name).exists() {
@@ -203,8 +203,14 @@ impl Volumes {
             if as_stale { CopyLocation::Stale } else { CopyLocation::Active },
             generation,
         );
-        let record =
-            Record { created_at_ms: now_ms, labels, generation, imported: true, ..Record::default() };
+        let record = Record {
+            created_at_ms: now_ms,
+            labels,
+            generation,
+            imported: !is_archive,
+            unpacked: is_archive,
+            ..Record::default()
+        };
         doing(
             name,
             "store the import",

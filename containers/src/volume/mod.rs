@@ -128,9 +128,12 @@ struct Record {
     /// The move for which the copy is closed to containers; 0 if it is open.
     #[serde(default)]
     sealed_for: u64,
-    /// The files came from `volume import`, at the time of creation.
+    /// The files came from `volume import` of a directory, at the time of creation.
     #[serde(default)]
     imported: bool,
+    /// They came from an archive, such as a backup.
+    #[serde(default)]
+    unpacked: bool,
 }
 
 impl Record {

@@ -7,13 +7,12 @@ use std::io;
 use std::sync::{Arc, PoisonError};
 
 impl Volumes {
-    /// The place for the uploads of a volume. An imported volume has none, since its files are the user's choice.
+    /// The place for the uploads of a volume. One that was imported from a directory has none.
     pub fn upload_target(&self, name: &str) -> Result<Option<Target>> {
         check(name)?;
-        let takes_uploads =
-            self.record(name)?.is_some_and(|record| !record.imported && record.options.is_empty());
-        Ok(takes_uploads
-            .then(|| Target { data: self.path(name).join(DATA), records: self.path(name).join(UPLOAD) }))
+        let record = self.record(name)?.filter(|record| !record.imported && record.options.is_empty());
+        let (data, records) = (self.path(name).join(DATA), self.path(name).join(UPLOAD));
+        Ok(record.map(|record| Target { data, records, is_restored: record.unpacked }))
     }
 
     /// Merges an upload that `store` has, unless it was merged last.
@@ -26,9 +25,9 @@ impl Volumes {
             return Ok(());
         };
         let snapshot = || self.snapshot(name, &format!("before-upload-{now_ms}")).map_err(io::Error::other);
-        let merged = target.merge(store, &upload.digest, upload.on_conflict, snapshot);
+        let (policy, merged) = (target.policy(upload), target.merge(store, upload, snapshot));
         let conflicts = doing(name, &format!("copy {} into it", upload.path), merged)?;
-        match (conflicts.count, upload.on_conflict) {
+        match (conflicts.count, policy) {
             (0, _) => Ok(()),
             (_, OnConflict::Reject) => Err(Error::conflict(name, upload, &conflicts)),
             (_, policy) => {
@@ -41,7 +40,7 @@ impl Volumes {
 
 impl Error {
     /// The error for files that have changed both in the project and in the volume.
-    pub fn conflict(volume: &str, upload: &Upload, conflicts: &crate::upload::Conflicts) -> Self {
+    pub fn conflict(volume: &str, upload: &Upload, conflicts: &crate::upload::Paths) -> Self {
         let path = upload.path.escape_debug();
         let what = match upload.is_file {
             true => format!("{path} has changed both in the project and in volume {volume}"),

@@ -14,12 +14,19 @@ declare! {
         pub is_file: bool,
         /// The treatment of files that have changed both in the project and in the volume.
         pub on_conflict: OnConflict,
+        /// Orders the uploads that services have for one volume; the highest is merged. Assigned by the leader.
+        pub sequence: u64,
     }
 }
 
 impl Upload {
     /// The name of a single file in its manifest and in its volume.
     pub const FILE: &str = "file";
+
+    /// Whether a volume has the name of a relative bind mount's.
+    pub fn is_volume(name: &str) -> bool {
+        name.contains("_path.") || name.contains("_file.")
+    }
 
     /// Whether a text is a SHA-256 in lower-case hexadecimal.
     pub fn is_digest(text: &str) -> bool {

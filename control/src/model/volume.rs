@@ -82,7 +82,10 @@ impl VolumeSpec {
             ));
         }
         if files.is_directory() && !device.starts_with('/') {
-            return Err(format!("`{}` is not the absolute path of a directory", device.escape_debug()));
+            return Err(format!(
+                "`{}` is not the absolute path of a directory; mount a directory of the project as `./DIRECTORY:/TARGET`",
+                device.escape_debug()
+            ));
         }
         if kind == "none" && !files.is_directory() {
             return Err("a volume of type none is a directory: add o=bind".into());

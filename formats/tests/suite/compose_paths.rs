@@ -21,7 +21,7 @@ fn declare(services: &str, existing: Existing) -> Declared {
                 "./key" => (file(0o600), Some("x")),
                 "./acme" => (file(0o600), Some("")),
                 "." | "./conf" => (Local::Directory, None),
-                _ => (Local::Empty, None),
+                _ => (Local::Absent, None),
             };
             files.local.insert(name.clone(), local);
             match text {
@@ -60,6 +60,11 @@ fn a_path_is_a_volume_if_any_service_writes_to_it() {
         ("'./conf:/c:ro'", "'./conf/:/c'", "/c=s_path.conf<./conf:ro"),
         ("'./tool:/t:ro', './key:/k:ro'", "", "/k=secret,600,7 /t=config,755,7"),
         ("'./tool:/t'", "", "/t=s_file.tool<./tool"),
+        (
+            "{type: bind, source: ./x, target: /x, bind: {create_host_path: false}}",
+            "",
+            "cannot copy `./x` into the cluster: it does not exist, and `create_host_path` is false",
+        ),
         ("'./acme:/a'", "", "/a=s_file.acme<./acme"),
         ("'./acme:/a:ro'", "", "/a=<./acme:ro"),
     ] {
@@ -98,4 +103,24 @@ fn an_imported_path_is_not_uploaded() {
         let existing = Existing { volumes: [("s_path.conf".to_owned(), true)].into(), ..Existing::default() };
         assert_eq!(mounts(&declare(&services(a, ""), existing)), expected);
     }
+}
+
+#[test]
+fn a_reader_keeps_the_volume_to_which_containers_have_written() {
+    let name = "s_path.conf".to_owned();
+    let unused = Existing { volumes: [(name.clone(), false)].into(), ..Existing::default() };
+    let written = Existing { written: [name].into(), ..unused.clone() };
+    let mounted =
+        [unused, written].map(|existing| mounts(&declare(&services("'./conf:/c:ro'", ""), existing)));
+    assert_eq!(mounted, ["/c=<./conf:ro", "/c=s_path.conf<./conf:ro"]);
+}
+
+#[test]
+fn a_read_only_copy_has_the_mount_points_of_other_mounts() {
+    let declared = declare(
+        &services("'./conf:/c:ro', /c/node_modules, './tool:/c/bin/tool:ro'", ""),
+        Existing::default(),
+    );
+    let expected = [("bin/tool".to_owned(), true), ("node_modules".to_owned(), false)];
+    assert_eq!(declared.paths["./conf"].covered, expected.into());
 }

@@ -85,7 +85,12 @@ fn edits_arrive_generated_files_survive_and_a_conflict_changes_nothing() {
     shop.write_inside("/code/data/row", "1");
     shop.write("app.py", "2");
     fs::remove_file(shop.directory.join("old.py")).expect("a file");
-    shop.run("up").done();
+    let updated = shop.run("up");
+    assert!(
+        updated.code == 0 && updated.err.contains("here, and are deleted from its volume too: old.py"),
+        "{}",
+        updated.err
+    );
     let files = || {
         ["/code/app.py", "/code/old.py", "/code/cache", "/code/settings", "/data/row"].map(|it| shop.read(it))
     };
@@ -102,7 +107,8 @@ fn edits_arrive_generated_files_survive_and_a_conflict_changes_nothing() {
     assert_eq!(files(), ["3", "NotFound", "generated", "container", "1"]);
     assert!(shop.run("up").done().contains("service shop_web unchanged"));
 
-    shop.manager.rswarm(&["stack", "rollback", "shop"]).refused(1, &["changed both", ": settings;"]);
+    shop.manager.rswarm(&["stack", "rollback", "shop"]).done();
+    assert_eq!(files(), ["2", "NotFound", "generated", "container", "1"]);
     shop.write("settings", "again");
     shop.run("up --on-conflict=replace").done();
     assert_eq!(shop.read("/code/settings"), "again");
@@ -114,6 +120,7 @@ fn edits_arrive_generated_files_survive_and_a_conflict_changes_nothing() {
     fs::remove_dir_all(shop.directory.join("data")).expect("a directory");
     assert!(shop.run("up").done().contains("service shop_web unchanged"));
     shop.run("down --volumes").done();
+    shop.runner.rswarm(&["volume", "prune", "--all", "--force"]).done();
     shop.run("up").done();
     assert_eq!(["/data/seed", "/data/row"].map(|it| shop.read(it)), ["1", "1"]);
 }
@@ -122,7 +129,8 @@ fn edits_arrive_generated_files_survive_and_a_conflict_changes_nothing() {
 fn modes_and_owners_survive_and_an_empty_file_keeps_the_containers_writes() {
     let Some(room) = Room::open() else { return };
     let nodes = cluster(&room, 1, 1);
-    let mounts = "'./acme.json:/acme.json', './conf:/conf:ro', './key:/key:ro', './empty:/empty:ro'";
+    let mounts =
+        "'./acme.json:/acme.json', './conf:/conf:ro', /conf/cache, './key:/key:ro', './empty:/empty:ro'";
     let shop = Project::new(&nodes[0], &nodes[1], mounts);
     for (name, text, mode) in
         [("acme.json", "", 0o600), ("conf/run", "1", 0o755), ("key", "1", 0o600), ("empty", "", 0o644)]
@@ -208,4 +216,37 @@ fn written(directory: &Path) -> usize {
         Err(_) => written(&path),
     };
     fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| of(entry.path())).sum()
+}
+
+#[test]
+fn a_change_of_the_mounts_does_not_hide_the_containers_files() {
+    let Some(room) = Room::open() else { return };
+    let node = room.manager("n1");
+    let with = |mounts: &str| Project::new(&node, &node, mounts);
+    let shop = with("'./data:/data'");
+    shop.write("data/db/seed", "1");
+    shop.run("up").done();
+    shop.write_inside("/data/db/row", "1");
+
+    assert!(with("'./data:/data:ro'").run("up").err.contains("stays in volume shop_path.data"));
+    assert_eq!(shop.read("/data/db/row"), "1");
+    with("'./data/db:/db'").run("up").refused(1, &["without the files in volume shop_path.data: db/row"]);
+    with("'./data:/data', './data/new:/new'").run("up").done();
+    shop.write_inside("/data/new/photo", "1");
+    node.rswarm(&["stack", "rollback", "shop"]).done();
+    assert_eq!(["/data/new/photo", "/new/photo"].map(|it| shop.read(it)), ["1", "NotFound"]);
+    std::os::unix::fs::symlink("data", shop.directory.join("link")).expect("a link");
+    with("'./data:/data', './link:/link'").run("up").refused(1, &["are the same path"]);
+
+    fs::rename(shop.directory.join("data"), shop.directory.join("storage")).expect("a directory");
+    with("'./storage:/data'")
+        .run("up")
+        .refused(1, &["export shop_path.data | rswarm volume import shop_path.storage -"]);
+    let archive = room.path("data.tar").display().to_string();
+    node.rswarm(&["volume", "export", "shop_path.data", "-o", &archive]).done();
+    node.rswarm(&["volume", "import", "shop_path.storage", &archive]).done();
+    shop.run("up").done();
+    shop.write("storage/db/seed", "2");
+    shop.run("up").done();
+    assert_eq!(["/data/db/row", "/data/db/seed"].map(|it| shop.read(it)), ["1", "2"]);
 }

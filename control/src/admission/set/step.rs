@@ -178,6 +178,7 @@ fn declare_service(
     let declaration =
         Declaration { compose: compose(set, spec, former.map(AsRef::as_ref)), ..of(set, fields) };
     let (mut spec, mut joined) = (spec.clone(), Vec::new());
+    crate::uploads::order(state, set, &mut spec);
     let Some(service) = state.service_named(&spec.name) else {
         join(state, networks, &mut spec, &mut joined)?;
         let (mut changes, answer) = service::create(state, &spec, &joined, now)?;

@@ -33,7 +33,7 @@ pub(super) struct Entry {
     size_bytes: Option<u64>,
     mode: Option<u32>,
     scope: VolumeScope,
-    creates: bool,
+    creates: Option<bool>,
 }
 
 pub(super) const ENTRY: &[Key<Entry>] = &[
@@ -51,7 +51,7 @@ pub(super) const ENTRY: &[Key<Entry>] = &[
 pub(super) const BIND: &[Key<Entry>] = &[
     (
         "create_host_path",
-        Applied(|from, into| into.creates = from.flag()),
+        Applied(|from, into| into.creates = Some(from.flag())),
         "under `rswarm up`, at the first placement",
     ),
     (
@@ -126,7 +126,16 @@ fn short_form(text: &str) -> Result<Entry, String> {
     let short = ShortMount::read(text)?;
     let kind = if short.is_bind() { "bind" } else { "volume" }.to_owned();
     let ShortMount { source, target, read_only, no_copy, propagation } = short;
-    Ok(Entry { kind, source, target, read_only, no_copy, propagation, creates: true, ..Entry::default() })
+    Ok(Entry {
+        kind,
+        source,
+        target,
+        read_only,
+        no_copy,
+        propagation,
+        creates: Some(true),
+        ..Entry::default()
+    })
 }
 
 fn volume(from: &Cursor<'_>, entry: Entry, into: &mut Draft) {
@@ -156,7 +165,7 @@ fn bind(from: &Cursor<'_>, index: usize, entry: Entry, into: &mut Draft) {
     let Entry { source, target, read_only, propagation, scope, creates, .. } = entry;
     let source = from.path(&source);
     if source.starts_with('/') {
-        into.create_paths.extend(creates.then(|| source.clone()));
+        into.create_paths.extend((creates == Some(true)).then(|| source.clone()));
         into.container.mounts.push(Mount::Bind { source, target, read_only, propagation, scope });
         return;
     }
@@ -166,7 +175,14 @@ fn bind(from: &Cursor<'_>, index: usize, entry: Entry, into: &mut Draft) {
     if propagation != Propagation::default() {
         from.note("the path is copied into the cluster, so no mounts propagate");
     }
-    into.relative.push(Relative { index, source, target, read_only, scope });
+    into.relative.push(Relative {
+        index,
+        source,
+        target,
+        read_only,
+        must_exist: creates == Some(false),
+        scope,
+    });
 }
 
 /// `TARGET[:size=64m,mode=1777]`

@@ -13,9 +13,12 @@ pub(super) struct Use {
     /// The path as it was written.
     pub(super) source: String,
     pub(super) writes: bool,
+    pub(super) must_exist: bool,
     /// Whether the service is global, or has several replicas.
     pub(super) is_spread: bool,
     pub(super) has_constraints: bool,
+    /// See [`MountedPath::covered`].
+    pub(super) covered: BTreeMap<String, bool>,
 }
 
 /// The storage for a path.
@@ -23,8 +26,8 @@ pub(super) struct Use {
 pub(super) enum Storage {
     /// A config or a secret.
     Content,
-    /// An immutable copy on any node. It may replace the volume of an earlier deployment.
-    Immutable { is_file: bool, former: Option<String> },
+    /// An immutable copy on any node.
+    Immutable { is_file: bool },
     /// A volume. Uploads are merged into it unless it was imported.
     Volume { name: String, is_file: bool, is_imported: bool },
     /// None, for this reason.
@@ -36,6 +39,7 @@ pub(super) enum Storage {
 pub(super) struct Layout {
     prefix: String,
     storage: BTreeMap<Components, Storage>,
+    covered: BTreeMap<Components, BTreeMap<String, bool>>,
     surrounding: BTreeMap<Components, Vec<(String, String)>>,
 }
 
@@ -48,6 +52,7 @@ impl Layout {
         for (path, uses) in uses {
             let storage = decide(path, uses, files, prefix, layout.is_in_volume(path));
             layout.storage.insert(path.clone(), storage);
+            layout.covered.insert(path.clone(), uses.iter().flat_map(|it| it.covered.clone()).collect());
         }
         // The files of a directory stay visible in the one around it when its own mount is gone.
         for (name, is_imported) in existing {
@@ -58,7 +63,7 @@ impl Layout {
             }
         }
         for (path, storage) in &layout.storage {
-            if matches!(storage, Storage::Volume { name, .. } if !existing.contains_key(name)) {
+            if matches!(storage, Storage::Volume { .. }) {
                 let around = (0..path.len()).filter_map(|end| {
                     let name = path_names::volume(prefix, &path[..end], false);
                     inside(&path[..end], path)
@@ -92,15 +97,19 @@ impl Layout {
                 Storage::Volume { name, is_imported, .. } => (Some(name.clone()), !is_imported),
             };
             let mount_points = self.nested(path).map(|(_, rest, inner)| (rest, inner.is_file())).collect();
+            let covered = self.covered.get(path).cloned().unwrap_or_default();
             let surrounding = self.surrounding.get(path).cloned().unwrap_or_default();
             let (name, is_file) =
                 (path_names::volume(&self.prefix, path, storage.is_file()), storage.is_file());
-            (display(path), MountedPath { name, volume, is_uploaded, is_file, mount_points, surrounding })
+            (
+                display(path),
+                MountedPath { name, volume, is_uploaded, is_file, mount_points, covered, surrounding },
+            )
         };
         self.storage.iter().map(mounted).collect()
     }
 
-    fn is_in_volume(&self, path: &[String]) -> bool {
+    pub(super) fn is_in_volume(&self, path: &[String]) -> bool {
         let is_volume = |end: &usize| {
             matches!(self.storage.get(&path[..*end]), Some(Storage::Volume { is_file: false, .. }))
         };
@@ -112,7 +121,7 @@ impl Storage {
     pub(super) fn is_file(&self) -> bool {
         match self {
             Self::Content => true,
-            Self::Immutable { is_file, .. } | Self::Volume { is_file, .. } => *is_file,
+            Self::Immutable { is_file } | Self::Volume { is_file, .. } => *is_file,
             Self::Refused(_) => false,
         }
     }
@@ -125,8 +134,9 @@ pub(super) fn is_private(local: Option<&Local>) -> bool {
 
 fn decide(path: &[String], uses: &[Use], files: &Files, prefix: &str, is_in_volume: bool) -> Storage {
     let (existing, source) = (&files.existing, uses.first().map_or("", |first| &first.source));
-    let is_written = uses.iter().any(|it| it.writes);
     let name = |is_file| path_names::volume(prefix, path, is_file);
+    let is_written = uses.iter().any(|it| it.writes)
+        || existing.written.contains(&name(matches!(files.local.get(source), Some(Local::File { .. }))));
     let former = |is_file| Some(name(is_file)).filter(|name| existing.volumes.contains_key(name));
     let is_imported = |is_file| existing.volumes.get(&name(is_file)) == Some(&true);
     let volume =
@@ -148,15 +158,18 @@ fn decide(path: &[String], uses: &[Use], files: &Files, prefix: &str, is_in_volu
                 }
                 true => volume(true),
                 false if fits => Storage::Content,
-                false => Storage::Immutable { is_file: true, former: former(true) },
+                false => Storage::Immutable { is_file: true },
             }
         }
-        (Some(Local::Empty), _) if former(true).is_some() => volume(true),
-        (Some(Local::Empty), _) if content.is_some() && former(false).is_none() => {
+        (Some(Local::Absent | Local::Empty), _) if former(true).is_some() => volume(true),
+        (Some(Local::Absent | Local::Empty), _) if content.is_some() && former(false).is_none() => {
             Storage::Refused("it was deployed as a file, which is missing now".to_owned())
         }
-        (Some(Local::Empty), _) if former(false).is_some() => volume(false),
+        (Some(Local::Absent | Local::Empty), _) if former(false).is_some() => volume(false),
+        (Some(Local::Absent), _) if uses.iter().any(|it| it.must_exist) => {
+            Storage::Refused("it does not exist, and `create_host_path` is false".to_owned())
+        }
         (Some(_), _) if is_written || is_in_volume || is_imported(false) => volume(false),
-        (Some(_), _) => Storage::Immutable { is_file: false, former: former(false) },
+        (Some(_), _) => Storage::Immutable { is_file: false },
     }
 }

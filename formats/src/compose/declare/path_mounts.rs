@@ -20,6 +20,7 @@ pub(super) struct Relative {
     pub(super) source: String,
     pub(super) target: String,
     pub(super) read_only: bool,
+    pub(super) must_exist: bool,
     pub(super) scope: VolumeScope,
 }
 
@@ -39,16 +40,31 @@ pub(super) fn complete(service: &Cursor<'_>, into: &mut Draft) {
         if matches!(found, Found::Wanted) {
             continue;
         }
-        let used = Use { source: mount.source.clone(), writes: !mount.read_only, is_spread, has_constraints };
+        let is_file = |target: &Path| {
+            let is_local_file =
+                |it: &Relative| matches!(from.scope.files.local.get(&it.source), Some(Local::File { .. }));
+            relative.iter().any(|it| Path::new(&it.target) == target && is_local_file(it))
+        };
+        let covered = targets.iter().filter(|_| mount.read_only).filter_map(|target| {
+            let rest = target.strip_prefix(&mount.target).ok()?.to_str()?;
+            Some((path_names::inside(&[], &components(rest))?, is_file(target)))
+        });
+        let (source, writes, covered) = (mount.source.clone(), !mount.read_only, covered.collect());
+        let used = Use { source, writes, must_exist: mount.must_exist, is_spread, has_constraints, covered };
         from.scope.uses.borrow_mut().entry(path.clone()).or_default().push(used);
         let Some(storage) = from.scope.layout.get(&path) else { continue };
         match (storage, found) {
-            (Storage::Content, Found::Bytes(bytes)) => content(from, mount, bytes, into),
+            (Storage::Content, Found::Bytes(bytes)) => {
+                if from.scope.layout.is_in_volume(&path) {
+                    from.note("this is a copy of the local file; to see what other containers write to it, mount its directory");
+                }
+                content(from, mount, bytes, into);
+            }
             (Storage::Refused(why), _) => {
                 from.refuse(format!("cannot copy `{}` into the cluster: {why}", shown(&mount.source)))
             }
             _ => {
-                describe(from, mount, storage);
+                describe(from, mount, storage, is_spread);
                 into.container.mounts.extend(volume(&path, storage, mount.clone()));
             }
         }
@@ -58,25 +74,36 @@ pub(super) fn complete(service: &Cursor<'_>, into: &mut Draft) {
                 |other: &PathBuf| target.starts_with(other) && !Path::new(&mount.target).starts_with(other);
             if !targets.iter().any(covers) {
                 let target = target.to_string_lossy().into_owned();
+                if storage.is_file() && !mount.read_only {
+                    from.note(format!(
+                        "`{}` is also mounted by itself without `:ro`, so the container can write to {} but not rename or \
+                         delete it",
+                        shown(&display(inner)),
+                        shown(&target)
+                    ));
+                }
                 into.container.mounts.extend(volume(inner, storage, Relative { target, ..mount.clone() }));
             }
         }
     }
 }
 
-fn describe(from: &Cursor<'_>, mount: &Relative, storage: &Storage) {
-    let source = shown(&mount.source);
-    match storage {
-        Storage::Volume { name, .. } if !mount.read_only && !from.scope.files.existing.volumes.contains_key(name) => {
-            from.note(format!(
-                "`{source}` is copied into volume {name}, which keeps the service on one node, and nothing is copied \
-                 back; add `:ro` if the container only reads it"
-            ));
-        }
-        Storage::Immutable { former: Some(name), .. } => from.note(format!(
-            "no service writes to `{source}`, so volume {name} with the containers' earlier changes is not mounted"
-        )),
-        _ => {}
+/// Explains a volume when it is new, or when a read-only mount has one.
+fn describe(from: &Cursor<'_>, mount: &Relative, storage: &Storage, is_spread: bool) {
+    let (Storage::Volume { name, .. }, source) = (storage, shown(&mount.source)) else { return };
+    let existing = &from.scope.files.existing;
+    if existing.written.contains(name) {
+        from.note(format!("`{source}` stays in volume {name}, because containers have written to it"));
+    } else if !mount.read_only && !existing.volumes.contains_key(name) {
+        let effect = if is_spread {
+            "which exists on each node of the service"
+        } else {
+            "which keeps the service on one node"
+        };
+        from.note(format!(
+            "`{source}` is copied into volume {name}, {effect}, and nothing is copied back; add `:ro` if the container \
+             only reads it"
+        ));
     }
 }
 

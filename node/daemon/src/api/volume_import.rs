@@ -39,7 +39,12 @@ pub async fn import(volumes: Arc<Volumes>, mut chunks: Streaming<pb::ImportVolum
         } else {
             copy(Path::new(&head.directory), &target, &mut progress)?;
         }
-        let generation = volumes.finish_import(&head.name, head.as_stale, crate::clock::now().0)?;
+        let generation = volumes.finish_import(
+            &head.name,
+            head.as_stale,
+            head.directory.is_empty(),
+            crate::clock::now().0,
+        )?;
         anyhow::Ok(pb::ImportVolumeProgress { done: true, generation, ..progress.message() })
     };
     crate::background::spawn(async move {

@@ -7,7 +7,7 @@ use crate::member::Member;
 use anyhow::{Context as _, Result, bail};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use rswarm_containers::upload::Conflicts;
+use rswarm_containers::upload::Paths;
 use rswarm_containers::volume;
 use rswarm_control::admission::{Request, has_level};
 use rswarm_control::model::{Node, OnConflict, Role};
@@ -36,9 +36,9 @@ pub async fn check(member: &Arc<Member>, state: &State, request: &Request) -> Re
         let (store, digest) = (member.host_services().uploads.clone(), upload.digest.clone());
         let manifest = blocking(move || store.manifest_bytes(&digest)).await.map_err(failed)?.into();
         let request = pb::CompareRequest { volume: volume.clone(), manifest, path: String::new() };
-        let conflicts = compare(member, state, request).await.map_err(failed)?;
-        if conflicts.count > 0 {
-            return Err(failed(volume::Error::conflict(&volume, &upload, &conflicts).into()));
+        let compared = compare(member, state, request).await.map_err(failed)?;
+        if let Some(pb::compare_response::Paths { paths, count }) = compared.written {
+            return Err(failed(volume::Error::conflict(&volume, &upload, &Paths { paths, count }).into()));
         }
     }
     Ok(())
@@ -75,27 +75,30 @@ pub(super) async fn replicate(member: &Arc<Member>, state: &State, digest: &str)
     Ok(())
 }
 
-/// The first result with paths among the nodes that have the volume. A node that cannot be reached repeats the check
-/// before it merges.
+/// Asks the nodes that have the volume, until one has written files. A node that cannot be reached is left out for a
+/// manifest, because it repeats that check before it merges.
 pub(super) async fn compare(
     member: &Member,
     state: &State,
     request: pb::CompareRequest,
-) -> Result<Conflicts> {
+) -> Result<pb::CompareResponse> {
+    let mut last = pb::CompareResponse::default();
     for node in uploads::holders(state, &request.volume) {
-        let Ok(mut client) = client(member.dialer(), &node.id.to_string(), &node.addr).await else {
-            continue;
+        let ask = async {
+            let mut client = client(member.dialer(), &node.id.to_string(), &node.addr).await.ok()?;
+            tokio::time::timeout(COMPARE_TIMEOUT, client.compare(request.clone())).await.ok()
         };
-        match tokio::time::timeout(COMPARE_TIMEOUT, client.compare(request.clone())).await {
-            Ok(Ok(response)) if response.get_ref().count > 0 => {
-                let pb::CompareResponse { paths, count } = response.into_inner();
-                return Ok(Conflicts { paths, count });
+        let why = match if node.status.is_lost() { None } else { ask.await } {
+            Some(Ok(response)) if response.get_ref().written.is_some() => return Ok(response.into_inner()),
+            Some(Ok(response)) => {
+                last = response.into_inner();
+                continue;
             }
-            Ok(Err(status)) if status.code() == Code::FailedPrecondition => {
-                bail!("cannot read volume {} on {}: {}", request.volume, node.hostname, status.message())
-            }
-            Ok(_) | Err(_) => {}
-        }
+            Some(Err(status)) if status.code() == Code::FailedPrecondition => status.message().to_owned(),
+            _ if request.manifest.is_empty() => "the node does not respond".to_owned(),
+            _ => continue,
+        };
+        bail!("cannot read volume {} on {}: {why}", request.volume, node.hostname);
     }
-    Ok(Conflicts::default())
+    Ok(last)
 }

@@ -8,7 +8,7 @@ use crate::rpc::{Reply, Stream, streamed};
 use pb::upload_transfer_server::{UploadTransfer, UploadTransferServer};
 use pb::uploads_server::UploadsServer;
 use rswarm_containers::host_path;
-use rswarm_containers::upload::{Conflicts, Manifest, Store};
+use rswarm_containers::upload::{Manifest, Paths, Store};
 use rswarm_control::state::State;
 use rswarm_proto::upload::Batcher;
 use rswarm_proto::v1 as pb;
@@ -68,11 +68,9 @@ impl pb::uploads_server::Uploads for Uploads {
         Ok(Response::new(pb::ReplicateResponse {}))
     }
 
-    async fn list_written(&self, request: Request<pb::CompareRequest>) -> Reply<pb::CompareResponse> {
+    async fn compare(&self, request: Request<pb::CompareRequest>) -> Reply<pb::CompareResponse> {
         let (member, state) = (self.0()?, self.state().await?);
-        let Conflicts { paths, count } =
-            compare(&member, &state, request.into_inner()).await.map_err(failed)?;
-        Ok(Response::new(pb::CompareResponse { paths, count }))
+        Ok(Response::new(compare(&member, &state, request.into_inner()).await.map_err(failed)?))
     }
 }
 
@@ -114,13 +112,16 @@ impl UploadTransfer for Uploads {
         // An administrator may have mounted something below a volume.
         let compared = host_path::run("the volume store", move || {
             anyhow::Ok(match volumes.upload_target(&volume)?.filter(|target| target.data.exists()) {
-                None => Conflicts::default(),
-                Some(target) if manifest.is_empty() => target.written(&path)?,
-                Some(target) => target.conflicts(&Manifest::decode(&manifest)?)?,
+                None => Default::default(),
+                Some(target) if manifest.is_empty() => [target.written(&path)?, Paths::default()],
+                Some(target) => target.preview(&Manifest::decode(&manifest)?)?,
             })
         });
-        let Conflicts { paths, count } = compared.await.map_err(Into::into).flatten().map_err(failed)?;
-        Ok(Response::new(pb::CompareResponse { paths, count }))
+        let found = compared.await.map_err(Into::into).flatten().map_err(failed)?;
+        let [written, deleted] = found.map(|Paths { paths, count }| {
+            (count > 0).then_some(pb::compare_response::Paths { paths, count })
+        });
+        Ok(Response::new(pb::CompareResponse { written, deleted }))
     }
 }
 

@@ -1,0 +1,248 @@
+//! The volumes and uploads of a stack's earlier deployments, and checks that a change of its relative mounts does not hide
+//! the files that containers have written.
+
+use crate::content::list;
+use crate::{Answered, Client, Failure, pb};
+use anyhow::Result;
+use rswarm_client::checked;
+use rswarm_containers::upload::Paths;
+use rswarm_control::model::{ContentKind, Mount, Service, Upload};
+use rswarm_control::uploads;
+use rswarm_formats::files::{Declared, Existing, MOUNTED_FILE_LABEL, MountedPath};
+use std::collections::BTreeMap;
+use std::path::Path;
+use tonic::Code;
+
+/// The results of a stack's earlier deployments.
+#[derive(Default)]
+pub(super) struct Deployed {
+    pub(super) existing: Existing,
+    /// The uploads that its services mount, by volume and path.
+    pub(super) uploads: BTreeMap<(String, String), Upload>,
+    /// The times of imports, by volume.
+    pub(super) imports: BTreeMap<String, u64>,
+    stack: String,
+    services: Vec<Service>,
+}
+
+impl Deployed {
+    /// `declared` is the project as it would be deployed in an empty cluster.
+    pub(super) async fn find(client: &mut Client, stack: &str, declared: &Declared) -> Result<Self> {
+        let mut deployed = Self { stack: stack.to_owned(), ..Self::default() };
+        for kind in [ContentKind::Config, ContentKind::Secret] {
+            let contents = list(client, kind, &[], false).await?.into_iter();
+            deployed
+                .existing
+                .contents
+                .extend(contents.map(|(it, _)| (it.name, it.labels.contains_key(MOUNTED_FILE_LABEL))));
+        }
+        let volumes = match client.control.list_cluster_volumes(pb::ListClusterVolumesRequest {}).await {
+            // Not all managers are upgraded yet.
+            Err(status) if matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) => {
+                return Ok(deployed);
+            }
+            listed => listed.answered()?.volumes,
+        };
+        deployed.existing.takes_uploads = true;
+        for listed in volumes {
+            let current = listed.copies.iter().filter(|it| !it.stale).filter_map(|it| it.copy.as_ref());
+            let imported_at = current.map(|copy| copy.imported_at_ms).max().filter(|at| *at != 0);
+            if !listed.copies.is_empty() || listed.volume.is_some_and(|volume| volume.generation != 0) {
+                deployed.existing.volumes.insert(listed.name.clone(), imported_at.is_some());
+            }
+            deployed.imports.extend(imported_at.map(|at| (listed.name, at)));
+        }
+        let sets = client.control.list_sets(pb::ListSetsRequest::default()).await.answered()?.sets;
+        if let Some(set) = sets.into_iter().find(|set| set.owner == stack && !set.services.is_empty()) {
+            deployed.services = checked(client.services(&set.services).await?.services)?;
+        }
+        let mut all: Vec<_> =
+            deployed.services.iter().flat_map(|service| uploads::of_spec(&service.spec.task)).collect();
+        all.sort_by_key(|(_, upload)| upload.sequence);
+        deployed.uploads =
+            all.into_iter().map(|(volume, it)| ((volume.to_owned(), it.path.clone()), it.clone())).collect();
+        for mounted in declared.paths.values().filter(|it| it.volume.is_none()) {
+            if deployed.has_writes(client, &mounted.name, declared).await {
+                deployed.existing.written.insert(mounted.name.clone());
+            }
+        }
+        Ok(deployed)
+    }
+
+    /// Whether the volume of a path that the project only reads has a writer elsewhere, or has had one.
+    async fn has_writes(&self, client: &mut Client, volume: &str, declared: &Declared) -> bool {
+        if !self.existing.volumes.contains_key(volume) {
+            return false;
+        }
+        let users: Vec<_> = self.mounts().filter(|(_, mount)| source(mount) == Some(volume)).collect();
+        let writes_elsewhere = |(service, mount): &(&str, &Mount)| {
+            !declared.services.contains_key(*service)
+                && matches!(mount, Mount::Volume { read_only: false, .. })
+        };
+        // A node that is away must not draw services back to a volume that they have left.
+        users.iter().any(writes_elsewhere)
+            || written(client, volume, "").await.map_or(!users.is_empty(), |it| it.count > 0)
+    }
+
+    /// Checks that no new volume takes the place of files that containers have written. Returns warnings.
+    pub(super) async fn check_new_volumes(
+        &self,
+        client: &mut Client,
+        declared: &Declared,
+    ) -> Result<Vec<String>> {
+        let is_new = |mounted: &MountedPath| {
+            mounted.volume.as_ref().is_some_and(|it| !self.existing.volumes.contains_key(it))
+        };
+        let new: Vec<(&String, &MountedPath)> =
+            declared.paths.iter().filter(|(_, mounted)| is_new(mounted)).collect();
+        let unmounted = self.existing.volumes.keys().filter(|volume| {
+            let is_of_path =
+                ["path", "file"].iter().any(|kind| volume.starts_with(&format!("{}_{kind}.", self.stack)));
+            is_of_path && !declared.paths.values().any(|mounted| mounted.name == **volume)
+        });
+        let unmounted: Vec<&str> = unmounted.map(String::as_str).collect();
+        for (path, mounted) in &new {
+            let replaced =
+                self.replaced_by(&mounted.name, declared).filter(|former| unmounted.contains(former));
+            let surrounding =
+                mounted.surrounding.iter().map(|(outer, inside)| (outer.as_str(), inside.as_str()));
+            for (former, inside) in surrounding.chain(replaced.map(|former| (former, ""))) {
+                let files = written(client, former, inside).await?;
+                if files.count > 0 || inside.is_empty() && self.imports.contains_key(former) {
+                    return Err(hidden(path, mounted, (former, inside), &files).into());
+                }
+            }
+        }
+        self.check_file_volumes(client, declared, &unmounted).await?;
+        let mut warnings = self.covered_files(client, declared).await;
+        let unused =
+            unmounted.iter().filter(|volume| !self.mounts().any(|(_, mount)| source(mount) == Some(volume)));
+        let unused: Vec<&str> = unused.copied().collect();
+        let warning = |(path, mounted): &(&String, &MountedPath)| {
+            format!(
+                "{path} gets the new volume {0}, while the files of earlier mounts stay in {1}; if the path has moved, run \
+                 `rswarm volume export FORMER | rswarm volume import --replace {0} -`",
+                mounted.name,
+                unused.join(", ")
+            )
+        };
+        warnings.extend(new.iter().filter(|_| !unused.is_empty()).map(warning));
+        Ok(warnings)
+    }
+
+    /// Checks that a file whose own mount gives way to that of its directory has no changes of containers.
+    async fn check_file_volumes(
+        &self,
+        client: &mut Client,
+        declared: &Declared,
+        unmounted: &[&str],
+    ) -> Result<()> {
+        let files = self
+            .uploads
+            .iter()
+            .filter(|((volume, _), it)| it.is_file && unmounted.contains(&volume.as_str()));
+        for ((volume, path), _) in files {
+            let is_around = |(outer, it): &(&String, &MountedPath)| {
+                it.volume.is_some() && Path::new(path).starts_with(outer)
+            };
+            if let Some((outer, _)) = declared.paths.iter().rfind(is_around)
+                && written(client, volume, "").await?.count > 0
+            {
+                let why = format!(
+                    "{outer} would get the local {path}, without the container's changes in volume {volume}"
+                );
+                let copy = format!("rswarm volume export {volume} | tar -xO > {path}");
+                return Err(Failure::failed(why)
+                    .help(format!("remove the services, run `{copy}`, and deploy again"))
+                    .into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Warnings about files that were written to an outer volume while an existing one inside it was not mounted.
+    async fn covered_files(&self, client: &mut Client, declared: &Declared) -> Vec<String> {
+        let (mut warnings, is_mounted) =
+            (Vec::new(), |volume: &str| self.mounts().any(|(_, it)| source(it) == Some(volume)));
+        for (path, mounted) in declared.paths.iter().filter(|(_, it)| !is_mounted(&it.name)) {
+            for (outer, inside) in mounted.surrounding.iter().filter(|(outer, _)| is_mounted(outer)) {
+                if let Some(files) = written(client, outer, inside).await.ok().filter(|files| files.count > 0)
+                {
+                    warnings.push(format!(
+                        "{path} is volume {} from now on, which hides files of volume {outer}: {files}",
+                        mounted.name
+                    ));
+                }
+            }
+        }
+        warnings
+    }
+
+    /// The volumes that services have now at the targets where they would get this one.
+    fn replaced_by<'a>(&'a self, volume: &'a str, declared: &'a Declared) -> impl Iterator<Item = &'a str> {
+        self.mounts().filter_map(move |(service, former)| {
+            let mut mounts = declared.services.get(service)?.spec.task.mounts();
+            source(former)
+                .filter(|_| mounts.any(|it| source(it) == Some(volume) && it.target() == former.target()))
+        })
+    }
+
+    fn mounts(&self) -> impl Iterator<Item = (&str, &Mount)> {
+        self.services.iter().flat_map(|it| it.spec.task.mounts().map(|mount| (it.spec.name.as_str(), mount)))
+    }
+}
+
+/// Checks that no written path is mounted under two names, which would give it two volumes. Returns warnings.
+pub(super) fn check_aliases(directory: &Path, declared: &Declared) -> Result<Vec<String>> {
+    let real = declared
+        .paths
+        .iter()
+        .filter_map(|(path, it)| Some((path, it, directory.join(path).canonicalize().ok()?)));
+    let (real, mut warnings) = (real.collect::<Vec<_>>(), Vec::new());
+    for (path, _, resolved) in real.iter().filter(|(_, mounted, _)| mounted.volume.is_some()) {
+        for (other, mounted, around) in real.iter().filter(|(other, ..)| other != path) {
+            let Ok(rest) = resolved.strip_prefix(around) else { continue };
+            if rest.as_os_str().is_empty() {
+                let why = format!("{path} and {other} are the same path, but would get separate copies");
+                return Err(Failure::failed(why).help("write it in the same way in all mounts").into());
+            }
+            if !mounted.mount_points.contains_key(rest.to_str().unwrap_or_default()) {
+                warnings.push(format!(
+                    "{path} lies within {other}, but containers that mount {other} do not see writes to it"
+                ));
+            }
+        }
+    }
+    Ok(warnings)
+}
+
+/// The files at or below a path of a volume that did not come from an upload.
+async fn written(client: &mut Client, volume: &str, path: &str) -> Result<Paths> {
+    let request =
+        pb::CompareRequest { volume: volume.to_owned(), path: path.to_owned(), ..Default::default() };
+    let written = client.uploads.compare(request).await.answered()?.written.unwrap_or_default();
+    Ok(Paths { paths: written.paths, count: written.count })
+}
+
+fn hidden(path: &str, mounted: &MountedPath, (former, inside): (&str, &str), files: &Paths) -> Failure {
+    let (volume, export) = (&mounted.name, format!("rswarm volume export {former}"));
+    let files = if files.count == 0 { String::new() } else { format!(": {files}") };
+    let copy = match (inside, mounted.is_file) {
+        ("", _) => format!("stop the services, and run `{export} | rswarm volume import {volume} -`"),
+        (_, false) => format!(
+            "stop the services, unpack `{export}`, and run `tar -cC {inside} . | rswarm volume import {volume} -`"
+        ),
+        (_, true) => "copy the file here with `rswarm cp`".to_owned(),
+    };
+    Failure::failed(format!(
+        "{path} would become the new volume {volume}, without the files in volume {former}{files}"
+    ))
+    .help(format!("{copy}; `rswarm volume create {volume}` starts with the local files instead"))
+}
+
+fn source(mount: &Mount) -> Option<&str> {
+    match mount {
+        Mount::Volume { source, .. } => Some(source),
+        Mount::Bind { .. } | Mount::Tmpfs { .. } => None,
+    }
+}
