@@ -158,6 +158,21 @@ fn introduced_by(state: &State, set: &DeclaredSet) -> Vec<(String, Upload)> {
     all.filter(is_new).map(|(volume, upload)| (volume.to_owned(), upload.clone())).collect()
 }
 
+/// Warnings about the paths at which a service has got another volume of its project, with other files.
+pub fn switched(before: &ServiceSpec, after: &ServiceSpec) -> Vec<String> {
+    let warning = |mount: &Mount| {
+        let (name, target) = (mount.local_volume()?, mount.target());
+        let former = before.task.mounts().find(|former| former.target() == target)?.local_volume()?;
+        (name != former && Upload::is_volume(name) && Upload::is_volume(former)).then(|| {
+            format!(
+                "{} now has volume {name} at {target}; the files that it has written there stay in {former}",
+                after.name
+            )
+        })
+    };
+    after.task.mounts().filter_map(warning).collect()
+}
+
 /// The nodes with a copy of the volume that tasks can mount.
 pub fn holders<'a>(state: &'a State, volume: &str) -> Vec<&'a Arc<Node>> {
     let home = state.volume(volume).and_then(|volume| volume.single_home());

@@ -11,6 +11,7 @@ use crate::service::{anonymous, wait};
 use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
 use rswarm_control::model::ComposeProject;
+use rswarm_formats::files::Declared;
 use rswarm_proto::v1::planned_request::What;
 use std::path::PathBuf;
 
@@ -75,8 +76,8 @@ pub async fn deploy(
 ) -> Result<()> {
     let what = || format!("cannot deploy `{name}`");
     let (first, mut deployed) = (source.read(name)?, Deployed::default());
-    if first.is_whole() && !first.paths.is_empty() {
-        deployed = Deployed::find(&mut cx.client().await?, name, &first).await.with_context(what)?;
+    if first.is_whole() && (!first.paths.is_empty() || has_volumes(&first)) {
+        deployed = Deployed::find(&mut cx.client().await?, name, &first, mode.0).await.with_context(what)?;
         source.assume(deployed.existing.clone());
     }
     let mut declared = source.declared(cx, name)?;
@@ -110,4 +111,9 @@ pub async fn deploy(
         writeln!(cx.err, "{}", builtin.next_step(name))?;
     }
     Ok(())
+}
+
+/// Whether a service mounts a volume, which may have taken the place of a relative path.
+fn has_volumes(declared: &Declared) -> bool {
+    declared.services.values().any(|service| service.spec.task.volumes().next().is_some())
 }

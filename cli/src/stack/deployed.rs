@@ -22,13 +22,20 @@ pub(super) struct Deployed {
     /// The times of imports, by volume.
     pub(super) imports: BTreeMap<String, u64>,
     stack: String,
+    /// Whether the deployment removes the services that it does not name.
+    prunes: bool,
     services: Vec<Service>,
 }
 
 impl Deployed {
     /// `declared` is the project as it would be deployed in an empty cluster.
-    pub(super) async fn find(client: &mut Client, stack: &str, declared: &Declared) -> Result<Self> {
-        let mut deployed = Self { stack: stack.to_owned(), ..Self::default() };
+    pub(super) async fn find(
+        client: &mut Client,
+        stack: &str,
+        declared: &Declared,
+        prunes: bool,
+    ) -> Result<Self> {
+        let mut deployed = Self { stack: stack.to_owned(), prunes, ..Self::default() };
         for kind in [ContentKind::Config, ContentKind::Secret] {
             let contents = list(client, kind, &[], false).await?.into_iter();
             deployed
@@ -102,19 +109,34 @@ impl Deployed {
         });
         let unmounted: Vec<&str> = unmounted.map(String::as_str).collect();
         for (path, mounted) in &new {
-            let replaced =
-                self.replaced_by(&mounted.name, declared).filter(|former| unmounted.contains(former));
+            for (former, rest) in self.replaced_by(&mounted.name, declared) {
+                let files = written(client, former, "").await?;
+                if files.count > 0 || self.imports.contains_key(former) {
+                    return Err(replaced(path, mounted, (former, rest), &files).into());
+                }
+            }
             let surrounding =
                 mounted.surrounding.iter().map(|(outer, inside)| (outer.as_str(), inside.as_str()));
-            for (former, inside) in surrounding.chain(replaced.map(|former| (former, ""))) {
+            for (former, inside) in surrounding {
                 let files = written(client, former, inside).await?;
-                if files.count > 0 || inside.is_empty() && self.imports.contains_key(former) {
+                if files.count > 0 {
                     return Err(hidden(path, mounted, (former, inside), &files).into());
                 }
             }
         }
         self.check_file_volumes(client, declared, &unmounted).await?;
         let mut warnings = self.covered_files(client, declared).await;
+        for volume in &unmounted {
+            let mut users = self.mounts().filter(|(_, mount)| source(mount) == Some(volume)).peekable();
+            let is_dropped = users.peek().is_some()
+                && users.all(|(service, _)| self.prunes || declared.services.contains_key(service));
+            if is_dropped && written(client, volume, "").await.is_ok_and(|files| files.count > 0) {
+                warnings.push(format!(
+                    "volume {volume} has files that containers have written, and is no longer mounted; `rswarm volume export \
+                     {volume}` gets them"
+                ));
+            }
+        }
         let unused =
             unmounted.iter().filter(|volume| !self.mounts().any(|(_, mount)| source(mount) == Some(volume)));
         let unused: Vec<&str> = unused.copied().collect();
@@ -178,13 +200,26 @@ impl Deployed {
         warnings
     }
 
-    /// The volumes that services have now at the targets where they would get this one.
-    fn replaced_by<'a>(&'a self, volume: &'a str, declared: &'a Declared) -> impl Iterator<Item = &'a str> {
-        self.mounts().filter_map(move |(service, former)| {
-            let mut mounts = declared.services.get(service)?.spec.task.mounts();
-            source(former)
-                .filter(|_| mounts.any(|it| source(it) == Some(volume) && it.target() == former.target()))
-        })
+    /// The volumes of paths that services lose, each with the rest of its target below that of this volume.
+    fn replaced_by<'a>(&'a self, volume: &'a str, declared: &'a Declared) -> Vec<(&'a str, &'a Path)> {
+        let replaced = self.mounts().filter_map(|(service, mount)| {
+            let former = source(mount).filter(|former| Upload::is_volume(former))?;
+            // A service that goes away may come back under another name.
+            let is_successor =
+                |name: &String| name == service || self.prunes && !declared.services.contains_key(service);
+            let successors = declared.services.iter().filter(|(name, _)| is_successor(name));
+            let mounts: Vec<&Mount> =
+                successors.flat_map(|(_, successor)| successor.spec.task.mounts()).collect();
+            let is_kept = mounts.iter().any(|it| source(it) == Some(former));
+            let around = |it: &Mount| {
+                Path::new(mount.target())
+                    .strip_prefix(it.target())
+                    .ok()
+                    .filter(|_| source(it) == Some(volume))
+            };
+            Some((former, mounts.into_iter().find_map(around).filter(|_| !is_kept)?))
+        });
+        replaced.collect()
     }
 
     fn mounts(&self) -> impl Iterator<Item = (&str, &Mount)> {
@@ -224,20 +259,39 @@ async fn written(client: &mut Client, volume: &str, path: &str) -> Result<Paths>
     Ok(Paths { paths: written.paths, count: written.count })
 }
 
+/// The failure for a new volume at a path `inside` an existing one.
 fn hidden(path: &str, mounted: &MountedPath, (former, inside): (&str, &str), files: &Paths) -> Failure {
-    let (volume, export) = (&mounted.name, format!("rswarm volume export {former}"));
-    let files = if files.count == 0 { String::new() } else { format!(": {files}") };
-    let copy = match (inside, mounted.is_file) {
-        ("", _) => format!("stop the services, and run `{export} | rswarm volume import {volume} -`"),
-        (_, false) => format!(
-            "stop the services, unpack `{export}`, and run `tar -cC {inside} . | rswarm volume import {volume} -`"
+    let copy = match mounted.is_file {
+        true => "copy the file here with `rswarm cp`".to_owned(),
+        false => format!(
+            "stop the services, unpack `rswarm volume export {former}`, and run `tar -cC {inside} . | rswarm volume import {} -`",
+            mounted.name
         ),
-        (_, true) => "copy the file here with `rswarm cp`".to_owned(),
     };
+    without_files(path, mounted, (former, files), &copy)
+}
+
+/// The failure for a new volume that takes the place of another one, at `rest` below its own target.
+fn replaced(path: &str, mounted: &MountedPath, (former, rest): (&str, &Path), files: &Paths) -> Failure {
+    let (export, local) = (format!("rswarm volume export {former}"), Path::new(path).join(rest));
+    let copy = match (former.contains("_file."), rest.as_os_str().is_empty()) {
+        (false, true) => format!("{export} | rswarm volume import {} -", mounted.name),
+        (false, false) => format!("mkdir -p {0} && {export} | tar -xC {0}", local.display()),
+        (true, true) => format!("{export} | tar -xO > {path}"),
+        (true, false) => format!("{export} | tar -xO > {}", local.display()),
+    };
+    without_files(path, mounted, (former, files), &format!("stop the services, and run `{copy}`"))
+}
+
+fn without_files(path: &str, mounted: &MountedPath, (former, files): (&str, &Paths), copy: &str) -> Failure {
+    let (volume, files) =
+        (&mounted.name, if files.count == 0 { String::new() } else { format!(": {files}") });
     Failure::failed(format!(
         "{path} would become the new volume {volume}, without the files in volume {former}{files}"
     ))
-    .help(format!("{copy}; `rswarm volume create {volume}` starts with the local files instead"))
+    .help(format!(
+        "{copy}. To start with the local files as they are then, run `rswarm volume create {volume}`"
+    ))
 }
 
 fn source(mount: &Mount) -> Option<&str> {

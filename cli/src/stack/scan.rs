@@ -87,7 +87,13 @@ impl Scanned {
         let Some(root) = root.canonicalize().ok().filter(|root| root.is_dir()) else { return };
         let uploaded: HashSet<PathBuf> = self.manifest.entries.keys().map(|path| root.join(path)).collect();
         let mut builder = WalkBuilder::new(&root);
-        builder.standard_filters(false).parents(true).git_ignore(true).require_git(false);
+        builder
+            .standard_filters(false)
+            .parents(true)
+            .git_ignore(true)
+            .git_exclude(true)
+            .git_global(true)
+            .require_git(false);
         let tracked = builder.filter_entry(move |entry| uploaded.contains(entry.path())).build();
         let tracked: HashSet<PathBuf> = tracked.flatten().map(DirEntry::into_path).collect();
         let is_outermost = |path: PathBuf| {
@@ -131,6 +137,18 @@ impl Scanned {
         }
         Ok(())
     }
+}
+
+/// Whether the project's patterns exclude a path that exists, or a directory above it.
+pub(super) fn is_ignored(project: &Path, path: &str) -> bool {
+    let (Ok(project), Some(path)) = (project.canonicalize(), path.strip_prefix("./")) else { return false };
+    let (full, mut builder) = (project.join(path), WalkBuilder::new(&project));
+    builder.standard_filters(false).parents(true).follow_links(true).add_custom_ignore_filename(IGNORE_FILE);
+    let wanted = full.clone();
+    builder
+        .max_depth(Some(path.split('/').count()))
+        .filter_entry(move |entry| wanted.starts_with(entry.path()));
+    full.exists() && !builder.build().flatten().any(|entry| entry.path() == full)
 }
 
 /// A file below `root` that was modified after this time, in milliseconds since the Unix epoch.
@@ -211,6 +229,10 @@ mod tests {
         assert_eq!(
             names("app", &["data", "new/inner"]),
             " .env data lib lib/build lib/build/a main.py new new/inner"
+        );
+        assert_eq!(
+            [".", "./app/lib/build", "./app/build"].map(|path| is_ignored(project.path(), path)),
+            [false, false, true]
         );
         assert_eq!([names("app/main.py", &[]), names("empty", &[]), names("absent", &[])], [" file", "", ""]);
     }

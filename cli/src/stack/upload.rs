@@ -1,21 +1,22 @@
 //! Copies the files of relative bind mounts into the cluster, and puts their digests into the services.
 
 use super::deployed::{Deployed, check_aliases};
-use super::scan::{Scanned, TooLarge, modified_after};
+use super::scan::{Scanned, TooLarge, is_ignored, modified_after};
 use crate::output::units;
 use crate::{Answered, Client, Context, Failure, pb};
 use anyhow::{Context as _, Result, ensure};
-use rswarm_containers::upload::{self, Paths};
+use rswarm_containers::upload::{self, Content, Manifest, Paths};
 use rswarm_containers::volume::sync::open_for_writing;
 use rswarm_control::model::{Mount, OnConflict, Upload};
 use rswarm_formats::files::{Declared, MountedPath};
 use rswarm_proto::upload::Batcher;
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -54,7 +55,7 @@ impl Uploader<'_> {
         for (path, mounted) in &declared.paths {
             let local = directory.join(path);
             if mounted.is_uploaded {
-                let upload = self.upload(path, &local, mounted).await;
+                let upload = self.upload(directory, path, mounted).await;
                 uploads.insert(path, upload.with_context(|| format!("cannot upload {path}"))?);
             } else if let Some((volume, at)) =
                 mounted.volume.as_ref().and_then(|it| self.deployed.imports.get_key_value(it))
@@ -76,7 +77,56 @@ impl Uploader<'_> {
         Ok(())
     }
 
-    async fn upload(&mut self, path: &str, local: &Path, mounted: &MountedPath) -> Result<Option<Upload>> {
+    /// The manifest that was deployed last, if the cluster still has it.
+    async fn previous(&mut self, former: Option<&Upload>, mounted: &MountedPath) -> Result<Option<Manifest>> {
+        let volume = mounted.volume.clone().filter(|name| self.deployed.existing.volumes.contains_key(name));
+        let bytes = match (former, volume) {
+            (Some(former), _) => {
+                match self.client.uploads.get_manifest(pb::UploadName { digest: former.digest.clone() }).await
+                {
+                    Err(status) if status.code() == tonic::Code::NotFound => return Ok(None),
+                    found => found.answered()?.manifest,
+                }
+            }
+            (None, Some(volume)) => {
+                let request = pb::CompareRequest { volume, wants_base: true, ..Default::default() };
+                self.client.uploads.compare(request).await.answered()?.base
+            }
+            (None, None) => return Ok(None),
+        };
+        Ok(Manifest::decode(&bytes).ok())
+    }
+
+    /// Adds the files to a read-only copy that only another checkout can have. A volume keeps such files by itself.
+    fn keep_untracked(&mut self, path: &str, manifest: &mut Manifest, previous: &Manifest) -> Result<()> {
+        let (merged, mut kept) = (manifest.over(previous), Paths::default());
+        let files = merged.entries.iter().filter(|(_, entry)| entry.content != Content::Directory);
+        files
+            .filter(|(name, entry)| manifest.entries.get(*name) != Some(entry))
+            .for_each(|(name, _)| kept.add(name));
+        if kept.count > 0 {
+            self.cx.warn(&[format!(
+                "{path} keeps files that another checkout has uploaded and this one lacks: {kept}"
+            )])?;
+        }
+        *manifest = merged;
+        Ok(())
+    }
+
+    async fn upload(
+        &mut self,
+        directory: &Path,
+        path: &str,
+        mounted: &MountedPath,
+    ) -> Result<Option<Upload>> {
+        let mut local = directory.join(path);
+        if !mounted.is_file && is_ignored(directory, path) {
+            self.cx.warn(&[format!(
+                "{path} is mounted, but .rswarmignore excludes it, so its files are not uploaded"
+            )])?;
+            local.clear();
+        }
+        let local = &local;
         let key = (mounted.volume.clone().unwrap_or_default(), path.to_owned());
         let (former, is_absent) = (self.deployed.uploads.remove(&key), !local.exists());
         let has_volume = mounted.volume.is_some();
@@ -92,10 +142,19 @@ impl Uploader<'_> {
             return Ok(None);
         }
         let mut scanned = self.scan(path, local, mounted)?;
-        if has_volume {
-            scanned.mark_untracked(local);
-            // A rollback keeps the mounts, and so needs their mount points.
-            scanned.manifest.untracked.extend(mounted.mount_points.keys().cloned());
+        scanned.mark_untracked(local);
+        // A rollback keeps the mounts, and so needs their mount points.
+        scanned.manifest.untracked.extend(mounted.mount_points.keys().cloned());
+        let checkout = directory.metadata()?;
+        let created =
+            checkout.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
+        scanned.manifest.checkout = format!("{}-{}", checkout.ino(), created.as_nanos());
+        let previous = self.previous(former.as_ref(), mounted).await?;
+        if let Some(previous) = previous.filter(|previous| previous.checkout != scanned.manifest.checkout) {
+            scanned.manifest.inherit(&previous, (checkout.uid(), checkout.gid()));
+            if !has_volume && !is_absent {
+                self.keep_untracked(path, &mut scanned.manifest, &previous)?;
+            }
         }
         let has_files = !mounted.is_file && !scanned.manifest.blobs().is_empty();
         scanned.add_covered(local, &mounted.covered);
@@ -141,8 +200,8 @@ impl Uploader<'_> {
         }
         if exists && (is_changed || self.on_conflict.is_some()) {
             let request =
-                pb::CompareRequest { volume: key.0, manifest: manifest.clone().into(), path: String::new() };
-            let pb::CompareResponse { written, deleted } =
+                pb::CompareRequest { volume: key.0, manifest: manifest.clone().into(), ..Default::default() };
+            let pb::CompareResponse { written, deleted, .. } =
                 self.client.uploads.compare(request).await.answered()?;
             if let Some(pb::compare_response::Paths { paths, count }) = deleted {
                 let deleted = Paths { paths, count };
@@ -155,6 +214,15 @@ impl Uploader<'_> {
                 Some(ConflictAction::Keep) => upload.on_conflict = OnConflict::Keep,
                 Some(ConflictAction::Replace) => upload.on_conflict = OnConflict::Replace,
                 None => {}
+            }
+            if let Some(pb::compare_response::Paths { paths, count }) =
+                written.filter(|_| upload.on_conflict == OnConflict::Replace)
+            {
+                let (files, volume) = (Paths { paths, count }, &mounted.name);
+                self.cx.warn(&[format!(
+                    "{path}: replacing {files}, after a snapshot `before-upload-…` of volume {volume}; `rswarm volume rm \
+                     --snapshot` on its node deletes that"
+                )])?;
             }
         }
         self.send(&upload, manifest, scanned).await?;
@@ -205,7 +273,7 @@ impl Uploader<'_> {
     }
 
     async fn send(&mut self, upload: &Upload, manifest: Vec<u8>, scanned: Scanned) -> Result<()> {
-        let request = pb::PutManifestRequest { manifest: manifest.into() };
+        let request = pb::UploadManifest { manifest: manifest.into() };
         let missing = self.client.uploads.put_manifest(request).await.answered()?.missing;
         let (sizes, path, mut client) = (scanned.manifest.blobs(), &upload.path, self.client.uploads.clone());
         let total: u64 = missing.iter().filter_map(|digest| sizes.get(digest.as_str())).sum();

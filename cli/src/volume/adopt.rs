@@ -25,7 +25,7 @@ impl Adopt {
             node: client.node(&self.node).await?,
             generation: self.generation,
         });
-        super::cluster::change(&mut client, name, action)
+        super::cluster::switch_copy(cx, &mut client, name, action)
             .await
             .with_context(|| format!("cannot adopt `{name}`"))?;
         Ok(writeln!(cx.out, "{name}")?)

@@ -3,8 +3,14 @@
 use crate::{Answered, Client, Context, pb};
 use anyhow::Result;
 use pb::change_volume_request::Action;
+use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
+use std::time::{Duration, Instant};
 use tonic::Code;
+
+/// How long a command waits for the tasks on a displaced copy.
+const STOP_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// All volumes of the cluster.
 pub async fn list(client: &mut Client) -> Result<pb::ListClusterVolumesResponse> {
@@ -33,6 +39,45 @@ pub async fn list_if_known(cx: &Context) -> Result<Option<pb::ListClusterVolumes
 pub async fn change(client: &mut Client, name: &str, action: Action) -> Result<Vec<pb::ClusterVolume>> {
     let request = pb::ChangeVolumeRequest { name: name.to_owned(), action: Some(action) };
     Ok(client.control.change_volume(request).await.answered()?.moving)
+}
+
+/// Gives a volume another copy, and waits until the tasks that write to the displaced one have stopped.
+pub async fn switch_copy(cx: &mut Context, client: &mut Client, name: &str, action: Action) -> Result<()> {
+    let current = |listed: pb::ListClusterVolumesResponse| {
+        listed.volumes.into_iter().find(|listed| listed.name == name)
+    };
+    let before = current(list(client).await?).unwrap_or_default();
+    let home =
+        before.volume.as_ref().filter(|it| it.scope == "single").map(|it| (it.home.clone(), it.generation));
+    let request = pb::ListTasksRequest { services: before.services, brief: true, ..Default::default() };
+    let running = async |client: &mut Client| {
+        let listed = client.tasks(request.clone()).await?;
+        let is_home = |node: &String| {
+            home.as_ref().is_some_and(|(home, _)| home == node) && !listed.lost_nodes.contains(node)
+        };
+        let tasks = listed
+            .tasks
+            .iter()
+            .filter(|task| task.observed() == pb::Observed::Running && is_home(&task.node));
+        anyhow::Ok(tasks.map(|task| task.id.clone()).collect::<BTreeSet<String>>())
+    };
+    let displaced = if request.services.is_empty() { BTreeSet::new() } else { running(client).await? };
+    change(client, name, action).await?;
+    let after = current(list(client).await?).and_then(|listed| listed.volume);
+    let restarts =
+        after.zip(before.volume).is_some_and(|(after, before)| after.restart_before > before.restart_before);
+    let (mut progress, deadline) = (cx.progress(), Instant::now() + STOP_TIMEOUT);
+    while restarts && !displaced.is_empty() && !running(client).await?.is_disjoint(&displaced) {
+        if Instant::now() >= deadline {
+            progress.clear(&mut *cx.err)?;
+            return Ok(
+                cx.warn(&[format!("tasks still run on the former copy of {name}; see `rswarm status`")])?
+            );
+        }
+        progress.show(&mut *cx.err, vec![format!("{name}: stopping the tasks on its former copy")])?;
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(progress.clear(&mut *cx.err)?)
 }
 
 /// The volumes whose only current copy is on a node, given by its id.

@@ -1,10 +1,13 @@
 //! `rswarm volume export data -o data.tar`
 
 use crate::failure::refused;
-use crate::{Answered, Context, Failure, pb};
+use crate::{Answered, Client, Context, Failure, pb};
 use anyhow::{Context as _, Result};
+use rswarm_client::checked;
+use rswarm_control::model::{Mount, Service, Upload};
+use std::collections::BTreeSet;
 use std::io::{IsTerminal as _, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// Write the files of a volume, from any node, as a tar archive
 #[derive(Debug, clap::Args)]
@@ -36,6 +39,13 @@ impl Export {
         let what = || format!("cannot export `{name}`");
         let request = pb::ExportVolumeRequest { name: name.clone(), node };
         let mut chunks = client.control.export_volume(request).await.answered().with_context(what)?;
+        let nested = nested(&mut client, &name).await.unwrap_or_default();
+        if !nested.is_empty() {
+            let nested = Vec::from_iter(nested).join(", ");
+            cx.warn(&[format!(
+                "the archive lacks the paths inside {name} that have their own volumes: {nested}"
+            )])?;
+        }
         // An archive gets its name only when it is complete.
         let create = |path: &PathBuf| {
             let directory =
@@ -74,4 +84,29 @@ impl Export {
         }
         Ok(())
     }
+}
+
+/// The volumes of relative mounts inside this one, by their names and by the mounts of its services.
+async fn nested(client: &mut Client, name: &str) -> Result<BTreeSet<String>> {
+    if !Upload::is_volume(name) {
+        return Ok(BTreeSet::new());
+    }
+    let listed = super::cluster::list(client).await?.volumes;
+    let named = listed.iter().map(|it| it.name.clone()).filter(|it| it.starts_with(&format!("{name}.")));
+    let mut nested: BTreeSet<String> = named.collect();
+    for users in listed.iter().filter(|it| it.name == name && !it.services.is_empty()) {
+        for service in checked::<_, Service>(client.services(&users.services).await?.services)? {
+            let mounts = || service.spec.task.mounts();
+            let is_inside = |inner: &&Mount| {
+                mounts().any(|outer| {
+                    outer.local_volume() == Some(name)
+                        && Path::new(inner.target()).starts_with(outer.target())
+                })
+            };
+            let inner = mounts().filter(is_inside).filter_map(Mount::local_volume);
+            nested
+                .extend(inner.filter(|inner| *inner != name && Upload::is_volume(inner)).map(str::to_owned));
+        }
+    }
+    Ok(nested)
 }

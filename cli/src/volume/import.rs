@@ -66,7 +66,8 @@ impl Import {
             await_report(cx, name, &here.node_id, generation).await?;
             if known.is_some() {
                 let generation = Some(generation).filter(|_| exists);
-                let adopted = cluster::change(
+                let adopted = cluster::switch_copy(
+                    cx,
                     &mut client,
                     name,
                     Action::Adopt(Adopt { node: here.node_id, generation }),

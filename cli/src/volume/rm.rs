@@ -16,6 +16,9 @@ pub struct Rm {
     /// Delete only the stale copies, on all nodes
     #[arg(long, conflicts_with = "force")]
     stale_copies: bool,
+    /// Delete only this snapshot
+    #[arg(long, value_name = "SNAPSHOT", conflicts_with_all = ["force", "stale_copies"])]
+    snapshot: Option<String>,
 }
 
 impl Rm {
@@ -23,11 +26,15 @@ impl Rm {
         let mut client = cx.client().await?;
         cx.each(&self.volumes, async |cx, name| {
             let request = pb::RemoveVolumeRequest { name: name.to_owned(), force: self.force };
-            let removed = match self.stale_copies {
-                true => {
+            let removed = match self.snapshot.clone() {
+                Some(snapshot) => {
+                    let request = pb::SnapshotVolumeRequest { name: name.to_owned(), snapshot };
+                    client.local.remove_snapshot(request).await.answered().map(drop).map_err(Into::into)
+                }
+                None if self.stale_copies => {
                     super::cluster::change(&mut client, name, Action::RemoveStale(Plain {})).await.map(drop)
                 }
-                false => client.local.remove_volume(request).await.answered().map(drop).map_err(Into::into),
+                None => client.local.remove_volume(request).await.answered().map(drop).map_err(Into::into),
             };
             removed.with_context(|| format!("cannot remove `{name}`"))?;
             Ok(writeln!(cx.out, "{name}")?)

@@ -23,6 +23,9 @@ pub struct Manifest {
     /// Paths whose absence in a later upload is no deletion: the outermost ones that git ignores, and mount points.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub untracked: BTreeSet<String>,
+    /// Identifies the project directory from which the path was first uploaded.
+    #[serde(default)]
+    pub checkout: String,
 }
 
 /// A file, a directory or a symbolic link.
@@ -132,7 +135,7 @@ impl Manifest {
 
     /// The tree that a volume with `base` should get. Where this one is absent or empty, it neither deletes nor empties
     /// a file: at its root, at untracked paths, and in directories with a placeholder.
-    pub(super) fn over(&self, base: &Self) -> Self {
+    pub fn over(&self, base: &Self) -> Self {
         let mut merged = self.clone();
         let placeholders = self.entries.keys().filter(|path| is_placeholder(path)).map(|path| split(path).0);
         let roots: BTreeSet<&str> =
@@ -154,6 +157,27 @@ impl Manifest {
             merged.untracked.extend(base.untracked.get(root).cloned());
         }
         merged
+    }
+
+    /// Takes over what git does not store from the upload of another checkout: the owners and modes of entries that have
+    /// this checkout's `default_owner` or a usual mode. A new entry gets the owner of its directory.
+    pub fn inherit(&mut self, former: &Self, default_owner: (u32, u32)) {
+        self.checkout.clone_from(&former.checkout);
+        for (path, entry) in &mut self.entries {
+            let ancestors = path.rmatch_indices('/').map(|(end, _)| &path[..end]).chain([""]);
+            let nearest =
+                [path.as_str()].into_iter().chain(ancestors).find_map(|path| former.entries.get(path));
+            if let Some(nearest) = nearest.filter(|_| entry.owner == default_owner) {
+                entry.owner = nearest.owner;
+            }
+            let is_alike = |known: &&Entry| {
+                known.is_directory() == entry.is_directory() && (known.mode ^ entry.mode) & 0o100 == 0
+            };
+            let known = former.entries.get(path).filter(is_alike);
+            if let Some(known) = known.filter(|_| [0o644, 0o664, 0o755, 0o775].contains(&entry.mode)) {
+                entry.mode = known.mode;
+            }
+        }
     }
 
     fn has_directory(&self, path: &str) -> bool {

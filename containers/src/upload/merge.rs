@@ -54,7 +54,8 @@ pub struct Paths {
 }
 
 impl Paths {
-    fn add(&mut self, path: &str) {
+    /// Counts a path.
+    pub fn add(&mut self, path: &str) {
         self.paths.extend((self.paths.len() < PATHS_MAX).then(|| path.to_owned()));
         self.count += 1;
     }
@@ -97,6 +98,11 @@ impl Target {
         }
     }
 
+    /// The manifest of the last merge.
+    pub fn merged_manifest(&self) -> io::Result<Option<Vec<u8>>> {
+        self.read(BASE)
+    }
+
     /// Whether any upload has been merged.
     pub fn has_base(&self) -> bool {
         self.records.join(BASE).exists()
@@ -130,8 +136,9 @@ impl Target {
         let tree = Tree::open(&self.data)?;
         let (upload, policy) = (store.manifest(&spec.digest)?, self.policy(spec));
         let base = self.base_for(&tree, &upload)?;
-        let new = upload.over(&base);
+        let mut new = upload.over(&base);
         let plan = Plan::new(&tree, &base, &new, policy == OnConflict::Replace)?;
+        new.untracked.extend(plan.adopted.iter().cloned());
         let conflicts = Paths::of(&plan);
         match policy {
             OnConflict::Reject if conflicts.count > 0 => return Ok(conflicts),

@@ -11,6 +11,9 @@ use std::io;
 /// Files that mark the directory of a database. Its files only make sense together, so it is merged as a whole.
 const DATABASES: [&str; 4] = ["PG_VERSION", "ibdata1", "aria_log_control", "WiredTiger"];
 
+/// The same holds for an SQLite database and its journals, which may have commits that the main file lacks.
+const SQLITE_SUFFIXES: [&str; 3] = ["-wal", "-shm", "-journal"];
+
 /// The steps of a merge, in the order in which they are applied.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
@@ -20,6 +23,8 @@ pub(super) struct Plan {
     pub(super) removals: Vec<(String, bool)>,
     /// Entries to write. Directories come before their contents.
     pub(super) writes: Vec<(String, Entry)>,
+    /// The new files that the container has written already. A rollback must not delete them.
+    pub(super) adopted: Vec<String>,
     /// The paths that both sides have changed differently.
     pub(super) conflicts: Vec<String>,
 }
@@ -32,6 +37,8 @@ struct Planner<'a> {
     plan: Plan,
     /// The directories that the plan creates.
     created: BTreeSet<&'a str>,
+    /// The files that the plan removes before it looks at them.
+    cleared: BTreeSet<&'a str>,
     /// The conflicts that stay as they are, with everything below them.
     kept: BTreeSet<&'a str>,
 }
@@ -39,12 +46,20 @@ struct Planner<'a> {
 impl Plan {
     /// With `replaces`, the new upload wins conflicts. Otherwise the plan leaves them alone.
     pub(super) fn new(tree: &Tree, base: &Manifest, new: &Manifest, replaces: bool) -> io::Result<Self> {
-        let (plan, created, kept) = Default::default();
-        let mut planner = Planner { tree, base, new, replaces, plan, created, kept };
+        let (plan, created, cleared, kept) = Default::default();
+        let mut planner = Planner { tree, base, new, replaces, plan, created, cleared, kept };
         let paths: BTreeSet<&String> = base.entries.keys().chain(new.entries.keys()).collect();
         let databases = paths.iter().map(|path| split(path)).filter(|(_, name)| DATABASES.contains(name));
         for directory in databases.map(|(directory, _)| directory).collect::<BTreeSet<_>>() {
             planner.compare_database(directory).map_err(|error| at(directory, &error))?;
+        }
+        let changed =
+            paths.iter().filter(|path| content(base.entries.get(**path)) != content(new.entries.get(**path)));
+        let main_file = |path: &&'_ String| {
+            SQLITE_SUFFIXES.iter().find_map(|it| path.strip_suffix(it)).unwrap_or(path).to_owned()
+        };
+        for file in changed.map(main_file).collect::<BTreeSet<_>>() {
+            planner.compare_sqlite(&file).map_err(|error| at(&file, &error))?;
         }
         for path in paths {
             planner.compare(path).map_err(|error| at(path, &error))?;
@@ -61,18 +76,55 @@ impl<'a> Planner<'a> {
         {
             return Ok(());
         }
-        let (mut has_left_base, mut is_not_new) = (false, false);
-        self.tree.written(self.base, directory, &mut |_| has_left_base = true)?;
-        if has_left_base {
-            self.tree.written(self.new, directory, &mut |_| is_not_new = true)?;
-        }
-        if is_not_new && self.wins_conflict(directory, format!("the whole database in ./{directory}")) {
+        if self.has_diverged(&[directory.to_owned()])?
+            && self.wins_conflict(directory, format!("the whole database in ./{directory}"))
+        {
             let names = self.tree.names(directory)?.into_iter();
             let paths = names.map(|name| format!("{directory}/{name}").trim_start_matches('/').to_owned());
             self.plan.removals.extend(paths.map(|path| (path, true)));
             self.created.insert(directory);
         }
         Ok(())
+    }
+
+    fn compare_sqlite(&mut self, file: &str) -> io::Result<()> {
+        let mut files: Vec<String> = SQLITE_SUFFIXES.iter().map(|suffix| format!("{file}{suffix}")).collect();
+        let mut has_journal = false;
+        for journal in &files {
+            let is_listed = self.base.entries.contains_key(journal) || self.new.entries.contains_key(journal);
+            // A name that is too long for a suffix has no journal.
+            has_journal |= is_listed || self.find(journal, &[]).is_ok_and(|found| found.is_some());
+        }
+        files.push(file.to_owned());
+        if !has_journal
+            || file.is_empty()
+            || self.is_kept(file)
+            || self.is_created(file)
+            || !self.has_diverged(&files)?
+        {
+            return Ok(());
+        }
+        self.plan.conflicts.push(file.to_owned());
+        let (base, new) = (self.base, self.new);
+        let listed = files
+            .iter()
+            .filter_map(|file| base.entries.get_key_value(file).or(new.entries.get_key_value(file)));
+        let decided = if self.replaces { &mut self.cleared } else { &mut self.kept };
+        decided.extend(listed.map(|(path, _)| path.as_str()));
+        self.plan.removals.extend(files.into_iter().filter(|_| self.replaces).map(|path| (path, true)));
+        Ok(())
+    }
+
+    /// Whether the files at these paths are neither those of the previous upload nor those of the new one.
+    fn has_diverged(&self, paths: &[String]) -> io::Result<bool> {
+        for manifest in [self.base, self.new] {
+            let mut differs = false;
+            paths.iter().try_for_each(|path| self.tree.written(manifest, path, &mut |_| differs = true))?;
+            if !differs {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     fn compare(&mut self, path: &'a str) -> io::Result<()> {
@@ -84,6 +136,8 @@ impl<'a> Planner<'a> {
         let present = self.find(path, &[before, wanted])?;
         let present = present.as_ref();
         if content(present) == content(wanted) {
+            let is_adopted = before.is_none() && wanted.is_some_and(|wanted| !wanted.is_directory());
+            self.plan.adopted.extend(is_adopted.then(|| path.to_owned()));
             return present
                 .zip(wanted)
                 .map_or(Ok(()), |(present, wanted)| self.update(path, before, present, wanted));
@@ -168,9 +222,9 @@ impl<'a> Planner<'a> {
         ancestors(path).any(|ancestor| self.kept.contains(ancestor))
     }
 
-    /// Whether the path lies in a directory that the plan creates or empties.
+    /// Whether the path is cleared, or lies in a directory that the plan creates or empties.
     fn is_created(&self, path: &str) -> bool {
-        ancestors(path).any(|ancestor| self.created.contains(ancestor))
+        self.cleared.contains(path) || ancestors(path).any(|ancestor| self.created.contains(ancestor))
     }
 
     fn find(&self, path: &str, expected: &[Option<&Entry>]) -> io::Result<Option<Entry>> {

@@ -144,6 +144,10 @@ fn changes_of_the_project_apply_where_the_container_has_made_none() {
             "a=3 d/b=1 d/c=2 d/ibdata1=1",
             Some("a=3 d/b=3 d/ibdata1=1"),
         ),
+        ("a=1 db=1", "db-wal=2", "a=1 db=3", "db", "a=1 db-wal=2 db=1", Some("a=1 db=3")),
+        ("a=1 db=1", "db-wal=2", "a=1", "db", "a=1 db-wal=2 db=1", Some("a=1")),
+        ("db=1", "db=2", "db=1 db-wal=3", "db", "db=2", Some("db-wal=3 db=1")),
+        ("db=1 db-wal=1", "", "db=3", "", "db=3", None),
         ("file=", "file=2", "file=", "", "file=2", None),
     ] {
         for policy in [OnConflict::Reject, OnConflict::Keep, OnConflict::Replace] {
@@ -200,6 +204,17 @@ fn a_rollback_resolves_conflicts_as_the_deployment_that_it_undoes() {
         volume.target.merge(&volume.store, upload, snapshot).expect("no error");
     }
     assert_eq!((volume.files(), snapshots), ("conf=good".to_owned(), 2));
+}
+
+#[test]
+fn a_rollback_keeps_a_file_that_was_copied_back_from_the_container() {
+    let volume = Volume::new();
+    volume.deploy("a=1", OnConflict::Reject);
+    volume.write("db=2");
+    for files in ["a=1 b=3 db=2", "a=1"] {
+        assert_eq!(volume.deploy(files, OnConflict::Reject), "");
+    }
+    assert_eq!(volume.files(), "a=1 db=2");
 }
 
 #[test]

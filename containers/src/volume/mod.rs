@@ -443,23 +443,32 @@ impl Volumes {
         })
     }
 
+    /// Deletes a snapshot.
+    pub fn remove_snapshot(&self, name: &str, snapshot: &str) -> Result<()> {
+        let (changing, going) = (self.changing(), self.tmp());
+        doing(name, "remove its snapshot", fs::rename(self.snapshot_path(name, snapshot)?, &going))?;
+        drop(changing);
+        doing(name, "remove its snapshot", fs::remove_dir_all(going))
+    }
+
+    fn snapshot_path(&self, name: &str, snapshot: &str) -> Result<PathBuf> {
+        check(snapshot)?;
+        let snapshots = self.unsealed(name)?.snapshots;
+        if !snapshots.iter().any(|known| known == snapshot) {
+            let has = if snapshots.is_empty() { "none".into() } else { snapshots.join(", ") };
+            return Err(Error::NoSnapshot { volume: name.into(), snapshot: snapshot.into(), has });
+        }
+        Ok(self.path(name).join(SNAPSHOTS).join(snapshot))
+    }
+
     /// Replaces the files of an unused volume by those of a snapshot. The snapshot stays.
     ///
     /// # Errors
     /// [`Error::NotFound`], [`Error::NoSnapshot`], [`Error::InUse`].
     pub fn restore(&self, name: &str, snapshot: &str, users: impl FnOnce() -> Vec<String>) -> Result<()> {
-        check(snapshot)?;
         let _changing = self.changing();
-        let volume = self.unsealed(name)?;
-        if !volume.snapshots.iter().any(|known| known == snapshot) {
-            let has = match volume.snapshots.is_empty() {
-                true => "none".into(),
-                false => volume.snapshots.join(", "),
-            };
-            return Err(Error::NoSnapshot { volume: name.into(), snapshot: snapshot.into(), has });
-        }
+        let (from, volume) = (self.snapshot_path(name, snapshot)?, self.get(name)?);
         self.unused(name, users)?;
-        let from = self.path(name).join(SNAPSHOTS).join(snapshot);
         self.copy(name, &from, |made| {
             let here = rustix::fs::CWD;
             renameat_with(here, made, here, &volume.path, RenameFlags::EXCHANGE)?;

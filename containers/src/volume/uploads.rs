@@ -4,6 +4,7 @@ use super::{DATA, Error, Result, UPLOAD, Volumes, check, doing};
 use crate::upload::{Store, Target};
 use rswarm_control::model::{OnConflict, Upload};
 use std::io;
+use std::path::Path;
 use std::sync::{Arc, PoisonError};
 
 impl Volumes {
@@ -13,6 +14,25 @@ impl Volumes {
         let record = self.record(name)?.filter(|record| !record.imported && record.options.is_empty());
         let (data, records) = (self.path(name).join(DATA), self.path(name).join(UPLOAD));
         Ok(record.map(|record| Target { data, records, is_restored: record.unpacked }))
+    }
+
+    /// Checks that a snapshot of the volume fits on its disk.
+    pub fn check_snapshot_room(&self, name: &str) -> Result<()> {
+        const SHARING_BLOCKS: [u32; 2] = [0x5846_5342, 0x9123_683e]; // XFS and btrfs
+        let check = |data: &Path| {
+            let (disk, needed) = (rustix::fs::statfs(data)?, super::sync::usage(data)?.bytes);
+            let free = disk.f_bavail.saturating_mul(disk.f_frsize as u64);
+            if needed <= free || SHARING_BLOCKS.contains(&(disk.f_type as u32)) {
+                return Ok(());
+            }
+            Err(io::Error::other(format!(
+                "it needs {} MiB, and {} MiB are free; delete older ones with `rswarm volume rm --snapshot` on that node, or \
+                 make the files equal with `rswarm cp`",
+                needed.div_ceil(1 << 20),
+                free >> 20
+            )))
+        };
+        doing(name, "take a snapshot before its files are replaced", check(&self.data_path(name)?))
     }
 
     /// Merges an upload that `store` has, unless it was merged last.

@@ -82,6 +82,9 @@ fn without_node(state: &State, id: NodeId, policy: DataPolicy) -> Result<Vec<Cha
         let is_needed = needed.iter().any(|(needed, _)| needed.name == volume.name);
         let fails_over = is_used && users.all(|(unit, used)| !used.writes || unit.fails_over());
         let notice = match is_needed || is_used && volume.kind == VolumeKind::Named {
+            true if crate::model::Upload::is_volume(&volume.name) => {
+                format!("was abandoned with node {host}, and its services start with only the uploaded files")
+            }
             true => format!("was abandoned with node {host}, and its services start empty"),
             false => volume.notice.clone(),
         };

@@ -49,8 +49,8 @@ fn of_volume(state: &State, listed: &Listed) -> Vec<Problem> {
         add(Severity::Degraded, None, volume.absence(state));
     } else if !forgotten.is_empty() && volume.state != VolumeState::Conflicted {
         let words = format!(
-            "{what} has a stale copy on {}; `rswarm volume rm --stale-copies {name}` deletes it, and `rswarm volume dismiss \
-             {name}` keeps it",
+            "{what} has a stale copy on {}; `rswarm volume rm --stale-copies {name}` deletes it with its snapshots, \
+             `rswarm volume dismiss {name}` keeps it, and `rswarm volume adopt {name} --node NODE` makes it current",
             list(forgotten)
         );
         add(Severity::Warning, None, words);

@@ -11,6 +11,7 @@ use crate::state::State;
 use crate::template::Placeholders;
 use crate::volume_use::{self, Index, Unit, Use, contradiction, list};
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 /// Limits for warnings: the slots whose volumes are checked, and the volumes that are named.
 const SLOTS_MAX: u32 = 100;
@@ -33,6 +34,7 @@ pub(crate) fn warnings(state: &State, id: ServiceId) -> Vec<String> {
         return Vec::new();
     };
     let mut warnings = discarded(state, service);
+    warnings.extend(around_host_paths(state, service));
     if service.spec.task.mounts().next().is_some() {
         let index = Index::new(state);
         let units = index.units.iter().filter(|unit| unit.service.id == id && unit.is_active());
@@ -42,6 +44,32 @@ pub(crate) fn warnings(state: &State, id: ServiceId) -> Vec<String> {
     }
     let mut seen = BTreeSet::new();
     warnings.into_iter().filter(|warning| seen.insert(warning.clone())).take(TOLD_MAX).collect()
+}
+
+/// A service that mounts a directory above another one's host path is not placed with it, since it may span several.
+fn around_host_paths(state: &State, service: &Service) -> Option<String> {
+    let owner = &service.declaration.as_ref()?.owner;
+    if service.spec.mode.is_global() || !service.spec.task.placement.constraints.is_empty() {
+        return None;
+    }
+    state.nodes().nth(1)?;
+    let mut sources = service.spec.task.mounts().filter_map(|mount| match mount {
+        Mount::Bind { source, scope: VolumeScope::Auto, .. } if source != "/" => Some(Path::new(source)),
+        Mount::Bind { .. } | Mount::Volume { .. } | Mount::Tmpfs { .. } => None,
+    });
+    sources.find_map(|outer| {
+        let is_sibling = |other: &Service| other.id != service.id && other.declaration.as_ref().is_some_and(|it| it.is_of(owner));
+        state.services().filter(|other| is_sibling(other)).find_map(|other| {
+            let mut paths = other.spec.task.mounts().filter_map(Mount::data_path);
+            let inner = paths.find(|inner| Path::new(inner).starts_with(outer) && Path::new(inner) != outer)?;
+            let (name, writer) = (&service.spec.name, &other.spec.name);
+            Some(format!(
+                "{name} mounts {}, but may run on another node than {writer}, which writes to {inner}; mount that same path, \
+                 or constrain both to one node",
+                outer.display()
+            ))
+        })
+    })
 }
 
 /// The anonymous volumes that are emptied with each task.

@@ -659,3 +659,8 @@ fn names() -> Vec<String> {
     let names = keys.iter().filter_map(|key| key.path.strip_prefix("services.*."));
     names.filter(|name| !name.contains('.')).map(str::to_owned).collect()
 }
+
+#[test]
+fn the_empty_profile_is_active_without_any_other() {
+    assert!(with("profiles: ['', postgresql]").services.contains_key("shop_web"));
+}

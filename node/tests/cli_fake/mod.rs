@@ -606,5 +606,6 @@ impl Local for Answers {
         list_volumes(pb::ListVolumesRequest) -> pb::ListVolumesResponse;
         snapshot_volume(pb::SnapshotVolumeRequest) -> pb::SnapshotVolumeResponse;
         restore_volume(pb::SnapshotVolumeRequest) -> pb::SnapshotVolumeResponse;
+        remove_snapshot(pb::SnapshotVolumeRequest) -> pb::SnapshotVolumeResponse;
     }
 }

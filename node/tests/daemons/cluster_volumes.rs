@@ -60,6 +60,9 @@ fn files_survive_an_import_a_move_and_an_export() {
 
     run(first, &format!("volume export data -o {}", archive.display())).done();
     run(first, &format!("volume import data {}", archive.display())).refused(1, &["--replace"]);
+    let former = run(first, "inspect --format {{.Status.ContainerStatus.PID}} shop_db.1").done();
+    run(first, &format!("volume import --replace data {}", archive.display())).done();
+    assert!(!Path::new(&format!("/proc/{}/root/data", former.trim())).exists(), "the former task still runs");
     run(first, &format!("volume import copy {}", archive.display())).done();
     assert_filled(&data(first, "copy"));
     run(first, "volume snapshot copy monday").done();

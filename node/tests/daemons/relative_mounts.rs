@@ -115,6 +115,9 @@ fn edits_arrive_generated_files_survive_and_a_conflict_changes_nothing() {
     let snapshots = shop.runner.state.join("volumes/shop_path...cbf29ce484222325/snapshots");
     let snapshot = fs::read_dir(snapshots).expect("a directory").flatten().next().expect("a snapshot");
     assert_eq!(fs::read_to_string(snapshot.path().join("settings")).expect("a file"), "container");
+    let name = snapshot.file_name().into_string().expect("a name");
+    shop.runner.rswarm(&["volume", "rm", "--snapshot", &name, "shop_path...cbf29ce484222325"]).done();
+    assert!(!snapshot.path().exists());
 
     // A fresh checkout has no data directory.
     fs::remove_dir_all(shop.directory.join("data")).expect("a directory");
@@ -238,15 +241,53 @@ fn a_change_of_the_mounts_does_not_hide_the_containers_files() {
     std::os::unix::fs::symlink("data", shop.directory.join("link")).expect("a link");
     with("'./data:/data', './link:/link'").run("up").refused(1, &["are the same path"]);
 
+    let renamed = "services: {db: {image: rswarm/demo, volumes: ['./db:/data']}}";
+    shop.write("compose.yaml", renamed);
+    shop.run("up --remove-orphans").refused(1, &["without the files in volume shop_path.data"]);
     fs::rename(shop.directory.join("data"), shop.directory.join("storage")).expect("a directory");
     with("'./storage:/data'")
         .run("up")
         .refused(1, &["export shop_path.data | rswarm volume import shop_path.storage -"]);
     let archive = room.path("data.tar").display().to_string();
-    node.rswarm(&["volume", "export", "shop_path.data", "-o", &archive]).done();
+    let exported = node.rswarm(&["volume", "export", "shop_path.data", "-o", &archive]);
+    assert!(exported.code == 0 && exported.err.contains("shop_path.data.new"), "{}", exported.err);
     node.rswarm(&["volume", "import", "shop_path.storage", &archive]).done();
     shop.run("up").done();
     shop.write("storage/db/seed", "2");
     shop.run("up").done();
     assert_eq!(["/data/db/row", "/data/db/seed"].map(|it| shop.read(it)), ["1", "2"]);
+    assert!(
+        node.rswarm(&["stack", "rollback", "--to", "1", "shop"]).err.contains("stay in shop_path.storage")
+    );
+}
+
+#[test]
+fn another_checkout_keeps_owners_modes_and_ignored_files() {
+    let Some(room) = Room::open() else { return };
+    let node = room.manager("n1");
+    let checkout = || {
+        let shop = Project::new(&node, &node, "'./config:/config', './certs:/certs:ro'");
+        for (name, text) in [(".gitignore", "*.key\n"), ("config/app", "1"), ("certs/site.crt", "1")] {
+            shop.write(name, text);
+        }
+        shop
+    };
+    let shop = checkout();
+    shop.write("certs/site.key", "1");
+    shop.chmod("config", 0o777);
+    chown(shop.directory.join("config"), Some(1000), Some(1000)).expect("an owner");
+    shop.run("up").done();
+
+    fs::rename(&shop.directory, room.path("laptop")).expect("a directory");
+    let deployed = checkout().run("up");
+    assert!(deployed.err.contains("this one lacks: site.key"), "{}", deployed.err);
+    assert!(deployed.done().contains("service shop_web unchanged"));
+    shop.write("config/new", "1");
+    shop.run("down").done();
+    shop.run("up").done();
+    let metadata = |path| shop.inside(path).metadata().map(|it| (it.mode() & 0o777, it.uid())).expect(path);
+    assert_eq!(
+        [metadata("/config").0, metadata("/config").1, metadata("/config/new").1],
+        [0o777, 1000, 1000]
+    );
 }

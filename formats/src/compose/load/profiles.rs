@@ -17,7 +17,9 @@ impl Loader<'_> {
                 Some(name) => vec![name],
                 None => profiles.items().iter().filter_map(Node::text).collect(),
             };
-            if names.is_empty() || wanted.contains("*") || names.iter().any(|name| wanted.contains(*name)) {
+            // As in Compose, the profile with the empty name is the one that is active when no other is.
+            let is_wanted = |name: &&str| wanted.contains(*name) || name.is_empty() && wanted.is_empty();
+            if names.is_empty() || wanted.contains("*") || names.iter().any(is_wanted) {
                 return true;
             }
             absent.insert(name.name.clone(), (name.at.clone(), names.join("`, `")));

@@ -696,6 +696,14 @@ impl pb::local_server::Local for Local {
         Ok(Response::new(pb::SnapshotVolumeResponse {}))
     }
 
+    async fn remove_snapshot(
+        &self,
+        request: Request<pb::SnapshotVolumeRequest>,
+    ) -> Reply<pb::SnapshotVolumeResponse> {
+        volumes::remove_snapshot(self.host(), request.into_inner()).await.map_err(failed)?;
+        Ok(Response::new(pb::SnapshotVolumeResponse {}))
+    }
+
     async fn restore_volume(
         &self,
         request: Request<pb::SnapshotVolumeRequest>,

@@ -8,7 +8,7 @@ use prost::Message;
 use rswarm_control::admission::{DeclaredSet, Owned, Request as Ask, find_release, outcomes, owners};
 use rswarm_control::model::{ContentKind, DeclaredService, Release};
 use rswarm_control::state::State;
-use rswarm_control::{service_warnings, volumes};
+use rswarm_control::{service_warnings, uploads, volumes};
 use rswarm_proto::v1 as pb;
 use tonic::{Request, Status};
 
@@ -117,6 +117,8 @@ pub(super) fn answer(before: &State, after: &State, set: &DeclaredSet) -> pb::Ap
         if let Some(service) = after.service_named(&outcome.name).filter(|_| outcome.kind == "service") {
             (object.version, object.revision) = (service.meta.version, service.revision);
             told.warnings.extend(service_warnings(after, service.id));
+            let former = before.service(service.id).into_iter();
+            told.warnings.extend(former.flat_map(|former| uploads::switched(&former.spec, &service.spec)));
         }
         told.objects.push(object);
     }

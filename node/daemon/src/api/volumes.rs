@@ -77,6 +77,12 @@ pub async fn snapshot(host_services: &HostServices, request: pb::SnapshotVolumeR
     .await
 }
 
+/// Deletes a snapshot.
+pub async fn remove_snapshot(host_services: &HostServices, request: pb::SnapshotVolumeRequest) -> Result<()> {
+    blocking(host_services, move |host| Ok(host.volumes.remove_snapshot(&request.name, &request.snapshot)?))
+        .await
+}
+
 /// Restores a volume from a snapshot.
 pub async fn restore(host_services: &HostServices, request: pb::SnapshotVolumeRequest) -> Result<()> {
     host_path::ensure_responsive(&host_services.volumes.data_path(&request.name)?).await?;

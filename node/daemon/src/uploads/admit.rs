@@ -30,14 +30,17 @@ pub async fn check(member: &Arc<Member>, state: &State, request: &Request) -> Re
         let path = upload.path.escape_debug().to_string();
         let stored = replicate(member, state, &upload.digest).await;
         stored.with_context(|| format!("cannot store the files of {path}")).map_err(failed)?;
-        if volume.is_empty() || upload.on_conflict != OnConflict::Reject {
+        if volume.is_empty() || upload.on_conflict == OnConflict::Keep {
             continue;
         }
         let (store, digest) = (member.host_services().uploads.clone(), upload.digest.clone());
         let manifest = blocking(move || store.manifest_bytes(&digest)).await.map_err(failed)?.into();
-        let request = pb::CompareRequest { volume: volume.clone(), manifest, path: String::new() };
+        let checks_room = upload.on_conflict == OnConflict::Replace;
+        let request =
+            pb::CompareRequest { volume: volume.clone(), manifest, checks_room, ..Default::default() };
         let compared = compare(member, state, request).await.map_err(failed)?;
-        if let Some(pb::compare_response::Paths { paths, count }) = compared.written {
+        if let Some(pb::compare_response::Paths { paths, count }) = compared.written.filter(|_| !checks_room)
+        {
             return Err(failed(volume::Error::conflict(&volume, &upload, &Paths { paths, count }).into()));
         }
     }
@@ -95,10 +98,10 @@ pub(super) async fn compare(
                 continue;
             }
             Some(Err(status)) if status.code() == Code::FailedPrecondition => status.message().to_owned(),
-            _ if request.manifest.is_empty() => "the node does not respond".to_owned(),
+            _ if request.manifest.is_empty() && !request.wants_base => "the node does not respond".to_owned(),
             _ => continue,
         };
-        bail!("cannot read volume {} on {}: {why}", request.volume, node.hostname);
+        bail!("cannot check volume {} on {}: {why}", request.volume, node.hostname);
     }
     Ok(last)
 }

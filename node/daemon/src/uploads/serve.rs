@@ -50,7 +50,19 @@ impl Uploads {
 
 #[tonic::async_trait]
 impl pb::uploads_server::Uploads for Uploads {
-    async fn put_manifest(&self, request: Request<pb::PutManifestRequest>) -> Reply<pb::PutManifestResponse> {
+    async fn get_manifest(&self, request: Request<pb::UploadName>) -> Reply<pb::UploadManifest> {
+        let (store, digest) = (self.store()?, request.into_inner().digest);
+        self.0()?
+            .agent()
+            .uploads()
+            .ensure(&digest)
+            .await
+            .map_err(|error| Status::not_found(format!("{error:#}")))?;
+        let manifest = blocking(move || store.manifest_bytes(&digest)).await.map_err(failed)?.into();
+        Ok(Response::new(pb::UploadManifest { manifest }))
+    }
+
+    async fn put_manifest(&self, request: Request<pb::UploadManifest>) -> Reply<pb::PutManifestResponse> {
         let (store, manifest) = (self.store()?, request.into_inner().manifest);
         let missing =
             blocking(move || store.missing(&store.add_manifest(&manifest)?)).await.map_err(failed)?;
@@ -108,20 +120,29 @@ impl UploadTransfer for Uploads {
 
     async fn compare(&self, request: Request<pb::CompareRequest>) -> Reply<pb::CompareResponse> {
         let volumes = self.0()?.host_services().volumes.clone();
-        let pb::CompareRequest { volume, manifest, path } = request.into_inner();
+        let pb::CompareRequest { volume, manifest, path, wants_base, checks_room } = request.into_inner();
         // An administrator may have mounted something below a volume.
         let compared = host_path::run("the volume store", move || {
-            anyhow::Ok(match volumes.upload_target(&volume)?.filter(|target| target.data.exists()) {
-                None => Default::default(),
-                Some(target) if manifest.is_empty() => [target.written(&path)?, Paths::default()],
-                Some(target) => target.preview(&Manifest::decode(&manifest)?)?,
-            })
+            let mut response = pb::CompareResponse::default();
+            let wire =
+                |Paths { paths, count }| (count > 0).then_some(pb::compare_response::Paths { paths, count });
+            match volumes.upload_target(&volume)?.filter(|target| target.data.exists()) {
+                None => {}
+                Some(target) if wants_base => {
+                    response.base = target.merged_manifest()?.unwrap_or_default().into()
+                }
+                Some(target) if manifest.is_empty() => response.written = wire(target.written(&path)?),
+                Some(target) => {
+                    [response.written, response.deleted] =
+                        target.preview(&Manifest::decode(&manifest)?)?.map(wire)
+                }
+            }
+            if checks_room && response.written.is_some() {
+                volumes.check_snapshot_room(&volume)?;
+            }
+            anyhow::Ok(response)
         });
-        let found = compared.await.map_err(Into::into).flatten().map_err(failed)?;
-        let [written, deleted] = found.map(|Paths { paths, count }| {
-            (count > 0).then_some(pb::compare_response::Paths { paths, count })
-        });
-        Ok(Response::new(pb::CompareResponse { written, deleted }))
+        Ok(Response::new(compared.await.map_err(Into::into).flatten().map_err(failed)?))
     }
 }
 
