@@ -18,6 +18,7 @@ mod restore;
 mod service;
 mod set;
 mod stop;
+mod uploads;
 mod validate;
 mod volume;
 
@@ -36,6 +37,7 @@ pub use data_guard::DataPolicy;
 pub use node::{Join, NodeUpdate, Session};
 pub use profile::{LOG_BYTES_MIN, LOG_FILES_MAX, log_bytes};
 pub use restore::{Founder, LEAP, Restored, number_leap, restore};
+pub use uploads::introduced as introduced_uploads;
 pub use volume::VolumeAction;
 
 pub use set::{Done, Outcome, Owned, field_names, find_release, outcomes, owners};

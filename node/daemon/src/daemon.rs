@@ -115,7 +115,7 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
             daemon.clone(),
         )))
         .add_service(pb::control_server::ControlServer::new(control).max_encoding_message_size(64 << 20))
-        .add_service(crate::uploads::Uploads::for_clients({
+        .add_service(api::uploads::Uploads::for_clients({
             let daemon = daemon.clone();
             move || daemon.member()
         }))

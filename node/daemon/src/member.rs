@@ -6,6 +6,7 @@ mod image_gc;
 mod manager_role;
 mod renewal;
 mod roots;
+mod uploads;
 
 use crate::agent::{self, Agent, SeatStatus};
 use crate::blobs::{Keeper, Nodes};
@@ -184,7 +185,7 @@ impl Member {
         member.tracker.spawn(keeper.run(member.stop.clone()));
         member.keep("conditions", conditions::monitor);
         member.keep("image garbage collector", image_gc::run);
-        member.keep("uploads", crate::uploads::keep);
+        member.keep("uploads", uploads::keep);
         member.keep("role", Self::follow_role);
         member.keep("manager's log", Self::watch_over);
         member.keep("certificate", Self::renew);

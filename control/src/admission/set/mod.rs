@@ -45,7 +45,7 @@ pub(super) fn apply(state: &State, set: &DeclaredSet, now: Timestamp) -> Admitte
 /// Applies the set of an earlier release again. Fields that it does not declare stay as they are.
 pub(super) fn rollback(state: &State, owner: &str, to: Option<u64>, now: Timestamp) -> Admitted {
     let former = find_release(state, owner, to)?;
-    let set = crate::uploads::undoing_set(state, DeclaredSet { prune: true, ..former.set.clone() });
+    let set = super::uploads::undoing_set(state, DeclaredSet { prune: true, ..former.set.clone() });
     recorded(state, &set, Some(former.number), now)
 }
 

@@ -1,6 +1,6 @@
 //! The decision about one object of a set.
 
-use super::super::{Answer, Refused, content, find_network, network, service, validate};
+use super::super::{Answer, Refused, content, find_network, network, service, uploads, validate};
 use super::Owned;
 use super::fields::merged;
 use super::owned::owner;
@@ -178,7 +178,7 @@ fn declare_service(
     let declaration =
         Declaration { compose: compose(set, spec, former.map(AsRef::as_ref)), ..of(set, fields) };
     let (mut spec, mut joined) = (spec.clone(), Vec::new());
-    crate::uploads::order(state, set, &mut spec);
+    uploads::order(state, set, &mut spec);
     let Some(service) = state.service_named(&spec.name) else {
         join(state, networks, &mut spec, &mut joined)?;
         let (mut changes, answer) = service::create(state, &spec, &joined, now)?;

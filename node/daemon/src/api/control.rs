@@ -134,7 +134,7 @@ impl Control {
     pub(super) async fn check_uploads(&self, state: &State, ask: &Ask) -> Result<(), Status> {
         let member =
             (self.member)().ok_or_else(|| Status::unavailable("this node is leaving the cluster"))?;
-        crate::uploads::check(&member, state, ask).await
+        super::upload_checks::check(&member, state, ask).await
     }
 }
 

@@ -32,6 +32,8 @@ mod set_images;
 mod set_volumes;
 mod status;
 mod tasks;
+mod upload_checks;
+pub mod uploads;
 mod usage;
 mod volume_import;
 pub mod volumes;

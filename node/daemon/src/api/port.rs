@@ -48,7 +48,7 @@ pub fn serve(member: &Arc<Member>, listener: TcpListener) -> Result<()> {
         )
         .add_service(pb::agent_server::AgentServer::new(member.agent().node_api()))
         .add_service(pb::volume_transfer_server::VolumeTransferServer::new(member.agent().transfers()))
-        .add_service(crate::uploads::Uploads::for_nodes(member.clone()))
+        .add_service(super::uploads::Uploads::for_nodes(member.clone()))
         .add_service(pb::blobs_server::BlobsServer::new(Blobs::new(
             member.host_services().images.clone(),
             manager.clone(),

@@ -41,7 +41,7 @@ impl Member {
     }
 
     /// Replaces the conditions of one source.
-    pub(crate) fn set_conditions(&self, source: &'static str, conditions: Vec<NodeCondition>) {
+    pub(super) fn set_conditions(&self, source: &'static str, conditions: Vec<NodeCondition>) {
         publish(self, source, conditions);
     }
 

@@ -102,7 +102,8 @@ impl Fetcher {
     }
 }
 
-pub(super) async fn client(dialer: &Dialer, node: &str, addr: &str) -> Result<UploadTransferClient<Channel>> {
+/// A connection to the uploads of another node.
+pub async fn client(dialer: &Dialer, node: &str, addr: &str) -> Result<UploadTransferClient<Channel>> {
     let channel = dialer.live(node, addr, Purpose::Volumes).await?;
     Ok(UploadTransferClient::new(channel).max_decoding_message_size(MESSAGE_MAX))
 }

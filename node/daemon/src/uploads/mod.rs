@@ -1,15 +1,9 @@
 //! Moves the files of relative bind mounts from clients to managers, and from managers to the nodes that mount them.
 //! `rswarm_control::uploads` decides who needs which.
 
-mod admit;
 mod fetch;
-mod keep;
-mod serve;
 
-pub use admit::check;
-pub use fetch::Fetcher;
-pub use keep::keep;
-pub use serve::Uploads;
+pub use fetch::{Fetcher, client};
 
 use anyhow::{Context as _, Result};
 use rswarm_containers::upload::{MANIFEST_BYTES_MAX, Store};
@@ -21,12 +15,12 @@ use tonic::{Status, Streaming};
 /// The prefix of a container's labels for the immutable trees that it mounts; the rest is the digest.
 pub const LABEL: &str = "rswarm.upload.";
 /// The largest message, in bytes.
-const MESSAGE_MAX: usize = MANIFEST_BYTES_MAX + (1 << 20);
+pub const MESSAGE_MAX: usize = MANIFEST_BYTES_MAX + (1 << 20);
 /// How long the sender of blobs may be silent.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 
 /// Stores the blobs of a stream that `is_wanted` accepts.
-async fn receive(
+pub async fn receive(
     store: Arc<Store>,
     mut batches: Streaming<pb::UploadBatch>,
     mut is_wanted: impl FnMut(&pb::upload_batch::Chunk) -> bool,
@@ -52,16 +46,19 @@ async fn next(batches: &mut Streaming<pb::UploadBatch>) -> Result<Option<pb::Upl
     batch.map_err(remote)
 }
 
-async fn blocking<T: Send + 'static>(
+/// Runs an operation of the store on a blocking thread.
+pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
 ) -> Result<T> {
     Ok(crate::background::spawn_blocking(work).await.context("the upload store has panicked")??)
 }
 
-fn remote(status: Status) -> anyhow::Error {
+/// The error that another node has sent.
+pub fn remote(status: Status) -> anyhow::Error {
     anyhow::anyhow!("{}", status.message())
 }
 
-fn failed(error: anyhow::Error) -> Status {
+/// The status for an error of this node.
+pub fn failed(error: anyhow::Error) -> Status {
     Status::failed_precondition(format!("{error:#}"))
 }

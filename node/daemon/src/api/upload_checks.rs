@@ -1,15 +1,14 @@
 //! The checks before a request with uploads is committed: a majority of the managers has the files, and they do not
 //! conflict with those of containers.
 
-use super::fetch::client;
-use super::{blocking, failed, remote};
 use crate::member::Member;
+use crate::uploads::{blocking, client, failed, remote};
 use anyhow::{Context as _, Result, bail};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use rswarm_containers::upload::Paths;
 use rswarm_containers::volume;
-use rswarm_control::admission::{Request, has_level};
+use rswarm_control::admission::{Request, has_level, introduced_uploads};
 use rswarm_control::model::{Node, OnConflict, Role};
 use rswarm_control::state::State;
 use rswarm_control::{level, uploads};
@@ -23,8 +22,8 @@ const COMPARE_TIMEOUT: Duration = Duration::from_secs(120);
 const PULL_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// Checks the uploads that a request would introduce.
-pub async fn check(member: &Arc<Member>, state: &State, request: &Request) -> Result<(), Status> {
-    for (volume, upload) in uploads::introduced(state, request) {
+pub(super) async fn check(member: &Arc<Member>, state: &State, request: &Request) -> Result<(), Status> {
+    for (volume, upload) in introduced_uploads(state, request) {
         has_level(state, level::VOLUME_OBJECTS)
             .map_err(|error| Status::failed_precondition(error.to_string()))?;
         let path = upload.path.escape_debug().to_string();

@@ -1,10 +1,10 @@
 //! The gRPC services `Uploads` and `UploadTransfer`.
 
-use super::admit::{compare, replicate};
-use super::{MESSAGE_MAX, blocking, failed, receive};
+use super::upload_checks::{compare, replicate};
 use crate::member::Member;
 use crate::rpc::access::{self, Roles as _};
 use crate::rpc::{Reply, Stream, streamed};
+use crate::uploads::{MESSAGE_MAX, blocking, failed, receive};
 use pb::upload_transfer_server::{UploadTransfer, UploadTransferServer};
 use pb::uploads_server::UploadsServer;
 use rswarm_containers::host_path;

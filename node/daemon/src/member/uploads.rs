@@ -1,7 +1,7 @@
 //! Keeps all retained uploads on every manager, and removes those that a node no longer needs.
 
-use super::{LABEL, blocking};
-use crate::member::Member;
+use super::Member;
+use crate::uploads::{LABEL, blocking, remote};
 use anyhow::Result;
 use rswarm_control::model::NodeCondition;
 use rswarm_control::problems::Kind;
@@ -74,7 +74,7 @@ impl Known {
 
 async fn collect(member: &Member) -> Result<()> {
     let mut retained = match member.manager() {
-        Some(manager) => uploads::retained(&*manager.cluster().fresh().await.map_err(super::remote)?),
+        Some(manager) => uploads::retained(&*manager.cluster().fresh().await.map_err(remote)?),
         // A manager that has lost its log may still have the last copy of an upload.
         None if member.identity().raft_id.is_some() => return Ok(()),
         None => BTreeSet::new(),

@@ -1,0 +1,183 @@
+//! The [uploads](Upload) in requests: which are new, and which one a volume follows afterwards.
+
+use super::{Request, find_release, find_service};
+use crate::model::{DeclaredSet, Mount, ServiceSpec, Upload};
+use crate::state::State;
+use crate::uploads::{current, newest, of_spec};
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+
+/// The upload that a set has for a volume. A release also lists older ones, of services that its deployment did not name.
+fn of_set<'a>(set: &'a DeclaredSet, volume: &str) -> Option<&'a Upload> {
+    let mut all = set.services.iter().flat_map(|service| of_spec(&service.spec.task));
+    all.find(|(name, _)| *name == volume).map(|(_, upload)| upload)
+}
+
+/// Makes the set's uploads the newest of their volumes in the spec of one of its services.
+pub(super) fn order(state: &State, set: &DeclaredSet, spec: &mut ServiceSpec) {
+    for (volume, upload) in uploads_mut(spec) {
+        if let Some(wanted) = of_set(set, volume).filter(|_| !volume.is_empty()) {
+            let next =
+                |newest: &Upload| newest.sequence.saturating_add((newest.digest != wanted.digest).into());
+            *upload = Upload { sequence: newest(state, volume).map_or(0, next), ..wanted.clone() };
+        }
+    }
+}
+
+/// The spec of a rollback, which treats conflicts as the deployment that it undoes.
+fn undoing(state: &State, mut spec: ServiceSpec) -> ServiceSpec {
+    for (volume, upload) in uploads_mut(&mut spec) {
+        let undone =
+            newest(state, volume).filter(|newest| !volume.is_empty() && newest.digest != upload.digest);
+        upload.on_conflict = undone.map_or(upload.on_conflict, |undone| undone.on_conflict);
+    }
+    spec
+}
+
+/// The set of a rollback.
+pub(super) fn undoing_set(state: &State, mut set: DeclaredSet) -> DeclaredSet {
+    for service in &mut set.services {
+        service.spec = undoing(state, service.spec.clone());
+        let present =
+            state.service_named(&service.spec.name).into_iter().flat_map(|it| it.spec.task.mounts());
+        let is_kept = |inner: &&Mount| {
+            let former = || service.spec.task.mounts();
+            former().any(|outer| is_nested(outer, inner)) && former().all(|it| it.target() != inner.target())
+        };
+        for mount in present.filter(is_kept).cloned().collect::<Vec<_>>() {
+            if let Some(container) = Arc::make_mut(&mut service.spec.task).containers.first_mut() {
+                container.mounts.push(mount);
+            }
+        }
+    }
+    set
+}
+
+/// Whether `inner` is the volume of a path inside `outer`, at its place there. A rollback keeps such a mount, because
+/// the outer volume does not have the files that were written to it.
+fn is_nested(outer: &Mount, inner: &Mount) -> bool {
+    let (Some(around), Some(name)) = (outer.local_volume(), inner.local_volume()) else { return false };
+    let Ok(rest) = Path::new(inner.target()).strip_prefix(outer.target()) else { return false };
+    match outer.upload().zip(inner.upload()) {
+        Some(((_, outer), (_, inner))) => Path::new(&outer.path).join(rest) == Path::new(&inner.path),
+        None => {
+            Upload::is_volume(around) && name.strip_prefix(around).is_some_and(|rest| rest.starts_with('.'))
+        }
+    }
+}
+
+fn uploads_mut(spec: &mut ServiceSpec) -> impl Iterator<Item = (&str, &mut Upload)> {
+    // Other specs stay shared.
+    let has_uploads = of_spec(&spec.task).next().is_some();
+    let task = has_uploads.then_some(&mut spec.task).map(Arc::make_mut);
+    let mounts =
+        task.into_iter().flat_map(|task| &mut task.containers).flat_map(|container| &mut container.mounts);
+    mounts.filter_map(|mount| match mount {
+        Mount::Volume { source, upload: Some(upload), .. } => Some((source.as_str(), upload)),
+        Mount::Volume { .. } | Mount::Bind { .. } | Mount::Tmpfs { .. } => None,
+    })
+}
+
+/// The uploads that a request would mount and that services do not have yet, each with its volume.
+pub fn introduced(state: &State, request: &Request) -> Vec<(String, Upload)> {
+    let of_service = |spec: &ServiceSpec| {
+        let new = of_spec(&spec.task).filter(|own| !current(state).any(|other| other == *own));
+        new.map(|(volume, upload)| (volume.to_owned(), upload.clone())).collect()
+    };
+    match request {
+        Request::By { request, .. } | Request::WithData { request, .. } => introduced(state, request),
+        Request::CreateService { spec, .. } | Request::UpdateService { spec, .. } => of_service(spec),
+        Request::ApplySet(set) => introduced_by(state, set),
+        Request::RollbackSet { owner, to } => find_release(state, owner, *to)
+            .map(|release| introduced_by(state, &undoing_set(state, release.set.clone())))
+            .unwrap_or_default(),
+        Request::RollbackService { service, to } => {
+            let service = find_service(state, service).ok().and_then(|service| state.service(service.id));
+            let mut revisions = service.into_iter().flat_map(|service| &service.previous).rev();
+            let revision = revisions.find(|revision| to.is_none_or(|to| revision.number == to));
+            revision.map(|revision| of_service(&undoing(state, revision.spec.clone()))).unwrap_or_default()
+        }
+        _ => Vec::new(),
+    }
+}
+
+fn introduced_by(state: &State, set: &DeclaredSet) -> Vec<(String, Upload)> {
+    let mut seen = BTreeSet::new();
+    let is_new = |(volume, upload): &(&str, &Upload)| match *volume {
+        "" => {
+            seen.insert(upload.digest.clone())
+                && !current(state).any(|(_, other)| other.digest == upload.digest)
+        }
+        volume => {
+            seen.insert(volume.to_owned())
+                && newest(state, volume).is_none_or(|it| it.digest != upload.digest)
+        }
+    };
+    let all = set.services.iter().flat_map(|service| of_spec(&service.spec.task));
+    all.filter(is_new).map(|(volume, upload)| (volume.to_owned(), upload.clone())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::DeclaredService;
+    use crate::testing::{Testbed, spec, with_task};
+    use crate::uploads::{is_assigned, retained, superseded};
+
+    fn mounting(name: &str, digit: &str) -> ServiceSpec {
+        let mut mount = Mount::anonymous("/code");
+        if let Mount::Volume { source, upload, .. } = &mut mount {
+            *source = "code".into();
+            *upload = Some(Upload { path: ".".into(), digest: digit.repeat(64), ..Upload::default() });
+        }
+        with_task(spec(name, 1), |task| task.containers[0].mounts.push(mount))
+    }
+
+    fn deploy(testbed: &mut Testbed, names: &[&str], digit: &str) {
+        let (fields, networks) = (BTreeSet::from(["mounts".to_owned()]), Vec::new());
+        let declared = |name: &&str| DeclaredService {
+            spec: mounting(name, digit),
+            fields: fields.clone(),
+            networks: networks.clone(),
+        };
+        let set = DeclaredSet {
+            owner: "shop".into(),
+            services: names.iter().map(declared).collect(),
+            ..DeclaredSet::default()
+        };
+        testbed.ask(&Request::ApplySet(set)).expect("it is admitted");
+    }
+
+    #[test]
+    fn a_volume_follows_the_last_deployment_whichever_service_restarts() {
+        let mut testbed = Testbed::new();
+        let node = testbed.node("n1", 64);
+        testbed.upgrade();
+        let followed =
+            |testbed: &Testbed| newest(&testbed.state, "code").expect("an upload").digest[..1].to_owned();
+        deploy(&mut testbed, &["web", "worker"], "1");
+        testbed.settle();
+        let worker = testbed.state.service_named("worker").expect("a service").clone();
+        let task = testbed.tasks(worker.id).remove(0);
+        assert!(superseded(&testbed.state, &task).is_empty());
+        assert_eq!(
+            ["1", "2"].map(|digit| is_assigned(&testbed.state, node, &digit.repeat(64))),
+            [true, false]
+        );
+
+        for digit in ["2", "3"] {
+            deploy(&mut testbed, &["web"], digit);
+        }
+        testbed.update(with_task(worker.spec.clone(), |task| task.force += 1));
+        assert_eq!(superseded(&testbed.state, &task), BTreeSet::from(["code".to_owned()]));
+        assert_eq!((followed(&testbed), retained(&testbed.state).len()), ("3".to_owned(), 3));
+
+        let rollback = Request::RollbackSet { owner: "shop".into(), to: None };
+        assert_eq!(introduced(&testbed.state, &rollback).len(), 1);
+        testbed.ask(&rollback).expect("it is admitted");
+        assert_eq!(followed(&testbed), "2");
+        deploy(&mut testbed, &["worker"], "1");
+        assert_eq!(followed(&testbed), "1");
+    }
+}
