@@ -343,5 +343,6 @@ fn published(published: u16, target: u16) -> PortSpec {
         protocol: Protocol::Tcp,
         mode: PortMode::Ingress,
         proxy_protocol: false,
+        host_ip: None,
     }
 }

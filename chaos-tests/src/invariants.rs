@@ -169,7 +169,7 @@ invariants! {
         "A slot of a job that has come to a good end is not run again, and no more are at work than may be.",
         Check::Step(not_again);
     WAITS_ONCE = "waits once",
-        "A service that waits for others has no task, and never waits again once it has started.",
+        "A new service that waits for others has no task, and is never held back again once it has started.",
         Check::Step(waits_once);
     FAILURES_STOP = "failures stop updates",
         "An update with more failures than it allows replaces no further slot.", Check::Step(failures_stop);

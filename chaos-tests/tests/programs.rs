@@ -10,6 +10,8 @@ mod cluster;
 mod image;
 #[path = "machines/packages.rs"]
 mod packages;
+#[path = "programs/projects.rs"]
+mod projects;
 #[path = "programs/volumes.rs"]
 mod volumes;
 

@@ -367,7 +367,6 @@ mod tests {
     use crate::parser::arguments;
     use rswarm_formats::compose;
     use rswarm_formats::files::{Files, Reading};
-    use std::collections::BTreeSet;
 
     fn parse(line: &str) -> Result<Verb, clap::Error> {
         arguments(std::iter::once("drill").chain(line.split(' '))).map(|command: Command| command.verb)
@@ -407,7 +406,7 @@ mod tests {
         let (file, text) = ("compose.yaml".to_owned(), drill::COMPOSE.as_bytes().to_vec());
         let files = Files { contents: [(file.clone(), text)].into(), ..Files::default() };
         let stack = Some("drill-shop".to_owned());
-        let options = compose::Options { files: vec![file], name: stack, profiles: BTreeSet::new() };
+        let options = compose::Options { files: vec![file], name: stack, ..Default::default() };
         let Reading::Done(declared) = compose::read(&files, &options) else { panic!("it needs other files") };
         assert!(declared.is_whole(), "{:?}", declared.remarks);
         let services: Vec<_> = declared.services.keys().collect();

@@ -17,6 +17,8 @@ pub enum Exit {
     Paused = 5,
     /// The command timed out; the cluster continues to work on the request.
     TimedOut = 6,
+    /// Another change replaced the one of this command before it had finished.
+    Superseded = 8,
     /// The command was interrupted; the cluster continues to work on the request.
     Interrupted = 130,
 }

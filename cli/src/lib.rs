@@ -11,6 +11,7 @@ mod address_pools;
 mod backup;
 mod ca;
 mod completion;
+mod compose;
 mod content;
 pub mod context;
 mod dashboard;
@@ -31,6 +32,7 @@ mod leave;
 mod local_tasks;
 mod login;
 mod logout;
+mod logs;
 mod network;
 mod node;
 pub mod output;
@@ -39,6 +41,7 @@ pub mod picture;
 pub mod prompt;
 mod ps;
 mod rejoin;
+mod restart;
 mod restore;
 mod run;
 mod service;
@@ -100,6 +103,8 @@ pub enum Command {
     Stack(stack::StackCommand),
     Up(up::Up),
     Down(down::Down),
+    Restart(restart::Restart),
+    Compose(compose::Compose),
     #[command(subcommand)]
     Network(network::NetworkCommand),
     #[command(subcommand)]
@@ -111,7 +116,7 @@ pub enum Command {
     Exec(task::exec::Exec),
     Attach(task::attach::Attach),
     Cp(task::cp::Cp),
-    Logs(service::logs::Logs),
+    Logs(logs::Logs),
     Top(task::top::Top),
     Stats(task::stats::Stats),
     Pause(task::pause::Pause),
@@ -189,6 +194,8 @@ impl Command {
             Self::Stack(command) => Box::pin(command.run(cx)),
             Self::Up(command) => Box::pin(command.run(cx)),
             Self::Down(command) => Box::pin(command.run(cx)),
+            Self::Restart(command) => Box::pin(command.run(cx)),
+            Self::Compose(command) => Box::pin(command.run(cx)),
             Self::Network(command) => Box::pin(command.run(cx)),
             Self::Http(command) => Box::pin(command.run(cx)),
             Self::Image(command) => Box::pin(command.run(cx)),

@@ -3,16 +3,34 @@
 use crate::Context;
 use crate::stack::deploy::{DeployOptions, deploy};
 use crate::stack::project::checked;
+use crate::stack::request::Mode;
 use crate::stack::source::{FileOptions, Source};
 use anyhow::Result;
 use rswarm_control::model::ComposeProject;
+use rswarm_formats::compose::service_name;
 use std::path::PathBuf;
+use std::time::Duration;
 
 /// Deploy the Compose project of this directory, and wait until it runs
 #[derive(Debug, clap::Args)]
 pub struct Up {
+    /// Services to deploy, with their dependencies [default: all]
+    #[arg(value_name = "SERVICE")]
+    services: Vec<String>,
     #[command(flatten)]
     project: ProjectOptions,
+    /// Neither deploy the services' dependencies, nor wait for them
+    #[arg(long)]
+    no_deps: bool,
+    /// Replace the services' tasks even if nothing has changed
+    #[arg(long)]
+    force_recreate: bool,
+    /// Wait although --detach is set
+    #[arg(long = "wait")]
+    waits: bool,
+    /// Like --wait, for at most this many seconds
+    #[arg(long, value_name = "SECONDS")]
+    wait_timeout: Option<u32>,
     /// Remove objects of the project that the files no longer name
     #[arg(long, visible_alias = "prune")]
     remove_orphans: bool,
@@ -31,24 +49,41 @@ pub struct ProjectOptions {
     #[arg(short = 'f', long = "file", value_name = "FILE")]
     files: Vec<PathBuf>,
     /// Name of the project [default: COMPOSE_PROJECT_NAME, `name:` in the file, or the name of its directory]
-    #[arg(short = 'p', long = "project-name", value_name = "NAME")]
+    #[arg(short = 'p', long = "project-name", global = true, value_name = "NAME")]
     name: Option<String>,
 }
 
 impl Up {
-    pub async fn run(self, cx: &mut Context) -> Result<()> {
+    pub async fn run(mut self, cx: &mut Context) -> Result<()> {
+        if self.waits || self.wait_timeout.is_some() {
+            let timeout = self.wait_timeout.filter(|seconds| *seconds > 0);
+            self.options.wait.insist(timeout.map(|seconds| Duration::from_secs(seconds.into())));
+        }
         let mut source = Source::open(&self.project.files, &self.options.source)?;
+        source.want(&self.services);
         let name = match &self.project.name {
             Some(name) => checked(name)?.to_owned(),
             None => source.name(cx)?,
         };
         let project =
             ComposeProject { anonymous_generation: self.renew_anon_volumes.into(), ..Default::default() };
-        deploy(cx, source, &name, (self.remove_orphans, Some(project)), &self.options).await
+        let mode = Mode {
+            prune: self.remove_orphans,
+            compose: Some(project),
+            named: self.services.iter().map(|key| service_name(&name, key)).collect(),
+            ignores_dependencies: self.no_deps,
+            recreates: self.force_recreate,
+        };
+        deploy(cx, source, &name, mode, &self.options).await
     }
 }
 
 impl ProjectOptions {
+    /// Whether the command line names a project.
+    pub fn is_named(&self) -> bool {
+        self.name.is_some() || !self.files.is_empty()
+    }
+
     /// The name of the project. Files are read only if it is not given.
     pub fn name(&self, cx: &mut Context, options: &FileOptions) -> Result<String> {
         match &self.name {

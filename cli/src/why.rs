@@ -34,8 +34,15 @@ impl Why {
         let mut client = cx.client().await?;
         let of = client.node(&self.of).await?;
         let request = pb::WhyRequest { of, r#type: self.kind };
-        let told = client.insight.why(request).await.answered();
-        let told = told.with_context(|| format!("cannot explain `{}`", self.of))?;
+        let mut told = client.insight.why(request.clone()).await;
+        // The leader may have changed during the call.
+        if told
+            .as_ref()
+            .is_err_and(|status| matches!(status.code(), tonic::Code::Unavailable | tonic::Code::Unknown))
+        {
+            told = client.insight.why(request).await;
+        }
+        let told = told.answered().with_context(|| format!("cannot explain `{}`", self.of))?;
         let text = match self.format {
             Some(format) => inspect::print(&[view(&told)], Some(&format))?,
             None => render(&told, cx.cluster_now_ms().await, self.no_trunc)?,

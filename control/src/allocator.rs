@@ -9,7 +9,7 @@ use crate::model::{
     PublishedPort, ServiceSpec, Subnet, Task,
 };
 use crate::plan::PlanBuilder;
-use crate::state::{Change, State};
+use crate::state::{Change, Owner, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
@@ -31,11 +31,31 @@ pub(crate) fn allocate(builder: &mut PlanBuilder) {
         .collect();
     new.sort_by_key(|task| task.meta.number);
     let mut used_up = BTreeSet::new();
+    let reserved = if new.is_empty() { BTreeSet::new() } else { static_addresses(builder.state()) };
     for task in new {
-        match addresses(builder.state(), &task, &mut used_up) {
+        reclaim(builder, &task);
+        match addresses(builder.state(), &task, &reserved, &mut used_up) {
             Ok(addresses) => builder.propose(Change::Allocate { task: task.id, addresses }),
             Err(note) if note != task.note => builder.propose(Change::Note { task: task.id, note }),
             Err(_) => {}
+        }
+    }
+}
+
+/// The addresses that services want for their tasks. The subnets of networks do not overlap.
+pub(crate) fn static_addresses(state: &State) -> BTreeSet<Ipv4Addr> {
+    let specs = state.services().flat_map(|service| [&service.spec, service.desired()]);
+    specs.flat_map(|spec| spec.task.addresses.values().copied()).collect()
+}
+
+/// Frees a task's static addresses. A holder on a lost node would keep them for a day, so it is given up.
+fn reclaim(builder: &mut PlanBuilder, task: &Task) {
+    for (network, address) in &task.spec.addresses {
+        let Some(Owner::Task(holder)) = builder.state().owner_of(*network, *address) else { continue };
+        let Some(holder) = builder.state().task(holder).cloned() else { continue };
+        if builder.state().is_lost(&holder) && !builder.state().keeps_place(&holder) {
+            let message = format!("its node is lost, and {} needs its address", task.name());
+            builder.propose(Change::EndTask { task: holder.id, observed: Observed::Orphaned, message });
         }
     }
 }
@@ -45,14 +65,16 @@ pub(crate) fn allocate(builder: &mut PlanBuilder) {
 fn addresses(
     state: &State,
     task: &Task,
+    reserved: &BTreeSet<Ipv4Addr>,
     used_up: &mut BTreeSet<NetworkId>,
 ) -> Result<Vec<(NetworkId, Ipv4Addr)>, String> {
     let mut addresses: Vec<(NetworkId, Ipv4Addr)> = Vec::new();
     for id in &task.spec.networks {
         let Some(network) = state.network(*id) else { return Err(format!("network {id} is gone")) };
-        let found = match used_up.contains(id) {
-            true => None,
-            false => free_address(state, network, task.meta.number),
+        let found = match task.spec.addresses.get(id) {
+            Some(address) => Some(holder(state, *id, *address).map_or(Ok(*address), Err)?),
+            None if used_up.contains(id) => None,
+            None => free_address(state, network, task.meta.number, reserved),
         };
         let Some(address) = found else {
             used_up.insert(*id);
@@ -63,21 +85,48 @@ fn addresses(
     Ok(addresses)
 }
 
+/// The message about a static address that is taken, if it is.
+fn holder(state: &State, network: NetworkId, address: Ipv4Addr) -> Option<String> {
+    match state.owner_of(network, address)? {
+        Owner::Gateway(_) => None,
+        Owner::Service(id) => {
+            Some(format!("address {address} is the virtual IP of service {}", state.service(id)?.spec.name))
+        }
+        Owner::Task(id) => {
+            let task = state.task(id)?;
+            let fix = format!("; `rswarm restart {}` gives that task another one", task.service_name);
+            let fix = if task.is_wanted() { fix.as_str() } else { "" };
+            Some(format!("address {address} is in use by task {}{fix}", task.name()))
+        }
+    }
+}
+
 /// The message about a network without free addresses.
 pub(crate) fn full(network: &Network) -> String {
-    format!("network {} has no free address left in {}", network.name, network.subnet)
+    format!(
+        "network {} has no free address left in {}",
+        network.name,
+        network.ip_range.unwrap_or(network.subnet)
+    )
 }
 
 /// A free address of a network, for the cluster's `number`th object. The search starts one address further
 /// for each object, so a released address stays unused for as long as possible and late packets for its
 /// former holder reach nobody.
-pub(crate) fn free_address(state: &State, network: &Network, number: u64) -> Option<Ipv4Addr> {
+pub(crate) fn free_address(
+    state: &State,
+    network: &Network,
+    number: u64,
+    reserved: &BTreeSet<Ipv4Addr>,
+) -> Option<Ipv4Addr> {
     // The first address names the network, and the last is for broadcasts.
-    let hosts = network.subnet.size().saturating_sub(2);
+    let range = network.ip_range.unwrap_or(network.subnet);
+    let hosts = range.size().saturating_sub(2);
     let start = number.checked_rem(hosts)?;
-    let at = |step: u64| network.subnet.nth(1 + (start + step) % hosts);
+    let at = |step: u64| range.nth(1 + (start + step) % hosts);
     let find = |is_free: &dyn Fn(Ipv4Addr) -> bool| {
-        (0..hosts).filter_map(at).find(|address| *address != network.gateway && is_free(*address))
+        let mut all = (0..hosts).filter_map(at);
+        all.find(|address| *address != network.gateway && !reserved.contains(address) && is_free(*address))
     };
     find(&|address| state.owner_of(network.id, address).is_none())
         // Gateways can do without theirs.
@@ -113,9 +162,10 @@ pub(crate) fn vips(
 ) -> Result<BTreeMap<NetworkId, Ipv4Addr>, String> {
     let vip = |id: &NetworkId| match (current.get(id), state.network(*id)) {
         (Some(vip), _) => Ok((*id, *vip)),
-        (None, Some(network)) => {
-            Ok((*id, free_address(state, network, number).ok_or_else(|| full(network))?))
-        }
+        (None, Some(network)) => Ok((
+            *id,
+            free_address(state, network, number, &static_addresses(state)).ok_or_else(|| full(network))?,
+        )),
         (None, None) => Err(format!("network {id} is gone")),
     };
     networks.iter().map(vip).collect()
@@ -140,8 +190,8 @@ pub(crate) fn ports(
         .collect();
     let mut ports = Vec::new();
     for port in &spec.ports {
-        let PortSpec { target, protocol, mode, proxy_protocol, .. } = *port;
-        let at = |published| PublishedPort { published, target, protocol, mode, proxy_protocol };
+        let PortSpec { target, protocol, mode, proxy_protocol, host_ip, .. } = *port;
+        let at = |published| PublishedPort { published, target, protocol, mode, proxy_protocol, host_ip };
         let published = match port.published {
             Some(published) => {
                 if let Some(holder) = state.port_holder(service, &at(published)) {

@@ -8,7 +8,8 @@ use crate::state::{Change, State};
 use crate::time::Timestamp;
 use crate::unchanged::UnchangedServices;
 use crate::{
-    allocator, authority, gateways, level, orchestrator, payloads, reaper, rebalance, scheduler, volumes,
+    allocator, authority, gateways, level, orchestrator, payloads, reaper, rebalance, rollout, scheduler,
+    volumes,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -89,6 +90,7 @@ impl ControlLoop {
         rebalance::step(builder);
         volumes::step(builder);
         orchestrator::start(builder);
+        rollout::activate(builder);
         self.unchanged.invalidate(builder.state(), builder.now);
         *builder.memory.of() = self.budget(builder);
         let mut looked_at = Vec::new();
@@ -109,6 +111,7 @@ impl ControlLoop {
             // The result of this turn may make moves worthwhile, or no longer so, and may let services start.
             let mut changed = rebalance::step(builder);
             changed.extend(orchestrator::start(builder));
+            changed.extend(rollout::activate(builder));
             if !gave_up && changed.is_empty() {
                 break;
             }
@@ -119,6 +122,7 @@ impl ControlLoop {
                 reaper::forget(builder, service);
             }
         }
+        rollout::record_outcomes(builder);
         reaper::remove_abandoned_networks(builder);
         gateways::step(builder);
         payloads::step(builder);

@@ -16,7 +16,7 @@ pub struct Progress {
     pub replicas: u32,
     /// Whether it is a job.
     pub job: bool,
-    /// For a job, the number of slots that have completed.
+    /// Number of slots that have completed: in a job, or in a service that [may](Service::may_complete).
     pub completed: u32,
     /// Number of slots with a running, healthy and ready task on a reachable node.
     pub running: u32,
@@ -139,9 +139,7 @@ pub fn progress(state: &State, service: ServiceId) -> Option<Progress> {
         held: None,
     };
     if service.held && progress.replicas > 0 {
-        let failure = failed_dependency(state, service);
-        progress.verdict = if failure.is_some() { Verdict::GivenUp } else { Verdict::Converging };
-        progress.held = failure.or_else(|| held(state, service));
+        progress.held = held(state, service);
         return Some(progress);
     }
     let mut waiting = None;
@@ -169,12 +167,18 @@ pub fn progress(state: &State, service: ServiceId) -> Option<Progress> {
     (progress.running, progress.current) = (count(running), count(current));
     let slots = slots(state, service.id);
     let moved = slots.values().find_map(|tasks| orchestrator::moving(state, service, tasks.first()?));
-    let given_up = slots.values().find(|tasks| is_given_up(service, tasks)).and_then(|tasks| tasks.last());
+    let ended = slots.values().filter(|tasks| is_given_up(service, tasks)).filter_map(|tasks| tasks.last());
+    let (done, failed): (Vec<_>, Vec<_>) = ended.partition(|task| task.observed == Observed::Completed);
+    let done = done.iter().filter(|task| orchestrator::is_open(state, service, task.slot)).count();
+    progress.completed += u32::try_from(done).unwrap_or(0);
+    let given_up = failed.first().copied();
     let paused = service.update_status.as_ref().filter(|status| status.state.is_paused());
     let updating = service.update_status.as_ref().is_some_and(|status| status.state.is_moving());
     let reached = match progress.job {
         true => progress.completed >= progress.replicas,
-        false => progress.current == progress.replicas && progress.running == progress.replicas,
+        false => {
+            progress.current + progress.completed == progress.replicas && progress.running == progress.current
+        }
     };
     let expired = service.expired_at.is_some() && !reached;
     // A job continues with its other slots after giving up one.
@@ -193,7 +197,8 @@ pub fn progress(state: &State, service: ServiceId) -> Option<Progress> {
         () => Verdict::Converging,
     };
     let culprit = paused.and_then(|status| status.failed_task).and_then(|id| state.task(id));
-    let failing = || last_failure(state, service);
+    let unhealthy = || state.tasks_of(service.id).find(|task| task.is_kept_unhealthy());
+    let failing = || unhealthy().or_else(|| last_failure(state, service));
     if expired {
         let last = state.tasks_of(service.id).filter(|task| task.observed != Observed::Completed);
         progress.trouble = last.max_by_key(|task| task.meta.number).map(|task| Trouble {
@@ -211,24 +216,10 @@ pub fn progress(state: &State, service: ServiceId) -> Option<Progress> {
     Some(progress)
 }
 
-/// The beginning of each message about a service that does not start because of another one. Compose uses the same
-/// words.
-const DEPENDENCY_FAILED: &str = "dependency failed to start";
-
-/// Why a new service has no tasks yet, if it waits for others: `waits for db to be healthy`.
+/// Why a new service has no tasks yet, or its pending spec has not taken effect: `waits for db to be healthy`.
 pub fn held(state: &State, service: &Service) -> Option<String> {
     let awaited = orchestrator::awaited(state, service);
     (!awaited.is_empty()).then(|| format!("waits for {}", awaited.join(", and for ")))
-}
-
-/// Why a service that waits for others counts as failed, if it does: another one has failed, or takes too long.
-pub(crate) fn held_in_vain(state: &State, service: &Service, now: Timestamp) -> Option<String> {
-    let failure = service.held.then(|| failed_dependency(state, service))?;
-    failure.or_else(|| overdue(state, service.id, now))
-}
-
-fn failed_dependency(state: &State, service: &Service) -> Option<String> {
-    orchestrator::failure(state, service).map(|why| format!("{DEPENDENCY_FAILED}: {why}"))
 }
 
 /// Whether a removed service has no tasks left except on lost nodes, where they end when the nodes return.
@@ -240,43 +231,39 @@ pub fn is_removed(state: &State, service: ServiceId) -> bool {
 /// A message if a service that was never updated is past the progress deadline of its updates. Updates check
 /// that deadline themselves.
 pub fn overdue(state: &State, service: ServiceId, now: Timestamp) -> Option<String> {
-    let never_updated = |service: &&Arc<Service>| {
-        service.update_status.is_none() && (service.held || !service.spec.mode.is_job())
-    };
-    let service = state.service(service).filter(never_updated)?;
+    let service = state.service(service)?;
+    let deadline = seconds(service.spec.update.progress_deadline);
+    due(state, service).filter(|due| *due <= now).map(|_| format!("no task came to run within {deadline}"))
+}
+
+/// When a service that was never updated is overdue, unless another task starts before.
+pub(crate) fn due(state: &State, service: &Service) -> Option<Timestamp> {
     let deadline = service.spec.update.progress_deadline;
-    if service.held {
-        let held = held(state, service).filter(|_| held_until(service).is_some_and(|until| until <= now))?;
-        return Some(format!("{DEPENDENCY_FAILED}: after {} the service still {held}", seconds(deadline)));
+    if service.update_status.is_some() || service.held || service.spec.mode.is_job() || deadline.is_zero() {
+        return None;
     }
     let last = state.tasks_of(service.id).filter_map(|task| task.status.running_at).max();
     // A service that waited for others has had no time before.
-    let since = service.spec_since.max(service.version_since).max(last.unwrap_or_default());
-    let late = !deadline.is_zero() && since.after(deadline) <= now;
-    late.then(|| format!("no task came to run within {}", seconds(deadline)))
+    Some(service.spec_since.max(service.version_since).max(last.unwrap_or_default()).after(deadline))
 }
 
-/// When a service that still waits for others counts as failed, if it has a deadline. It starts even after that if
-/// the others get there.
-pub(crate) fn held_until(service: &Service) -> Option<Timestamp> {
-    let deadline = service.spec.update.progress_deadline;
-    (service.held && !deadline.is_zero()).then(|| service.spec_since.after(deadline))
-}
-
-/// The youngest failed task in whose slot no later task runs. Except in jobs, a program that ends by itself has
-/// failed too.
+/// The youngest failed task of the current spec in whose slot no later task runs or has completed. A program that is
+/// meant to keep running has failed too if it exits with 0.
 fn last_failure<'a>(state: &'a State, service: &Service) -> Option<&'a Arc<Task>> {
+    let is_done = |task: &Task| {
+        task.observed == Observed::Completed && (service.spec.mode.is_job() || service.may_complete())
+    };
     let runs_in = |failed: &Task| {
         state.tasks_of(service.id).any(|task| {
             task.slot == failed.slot
                 && task.meta.number > failed.meta.number
-                && task.observed == Observed::Running
+                && (task.observed == Observed::Running || is_done(task))
         })
     };
-    let has_failed = |task: &Task| match task.observed {
-        Observed::Failed | Observed::Rejected => true,
-        Observed::Completed => !service.spec.mode.is_job() && task.spec_version == service.spec_version,
-        _ => false,
+    let has_failed = |task: &Task| {
+        matches!(task.observed, Observed::Failed | Observed::Rejected | Observed::Completed)
+            && task.spec_version == service.spec_version
+            && !is_done(task)
     };
     state
         .tasks_of(service.id)
@@ -289,7 +276,7 @@ fn last_failure<'a>(state: &'a State, service: &Service) -> Option<&'a Arc<Task>
 /// The description of a task that keeps its service from settling.
 pub fn trouble(task: &Task) -> Trouble {
     let words = match task.observed {
-        Observed::Completed => "it exited with code 0, and a service needs a program that goes on".into(),
+        Observed::Completed => "it exited with code 0 and is restarted; set the restart policy to `on-failure` if it should run only once".into(),
         _ => task.status_text(),
     };
     Trouble { task: task.id, name: task.name(), node: task.node, words }
@@ -312,7 +299,7 @@ mod tests {
         let trouble = progress(&testbed.state, service).and_then(|progress| progress.trouble);
         let trouble = trouble.expect("it is not as its spec says");
         assert_eq!(trouble.task, task);
-        assert!(trouble.words.contains("needs a program that goes on"), "{}", trouble.words);
+        assert!(trouble.words.contains("exited with code 0 and is restarted"), "{}", trouble.words);
     }
 
     #[test]

@@ -23,7 +23,7 @@ pub enum Status {
     Starting,
     /// The check has succeeded, and has not failed often enough since.
     Healthy,
-    /// The check has failed too often. This is final: the task is replaced.
+    /// The check has failed too often. This is final, unless the check [recovers](HealthCheck::recovers).
     Unhealthy,
 }
 
@@ -49,8 +49,9 @@ impl Monitor {
     /// Records a check that began at `asked_at` and ended at `now`, and returns the status after it.
     pub fn answered(&mut self, well: bool, asked_at: Timestamp, now: Timestamp) -> Status {
         match self.status {
-            Status::Unhealthy => return Status::Unhealthy,
+            Status::Unhealthy if !self.check.recovers => return Status::Unhealthy,
             _ if well => (self.status, self.failures) = (Status::Healthy, 0),
+            Status::Unhealthy => {}
             Status::Starting if asked_at < self.patience_ends_at() => {}
             Status::Starting | Status::Healthy => {
                 self.failures += 1;

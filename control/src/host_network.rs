@@ -164,7 +164,8 @@ mod tests {
     fn a_set_declares_the_nodes_own_network_among_the_networks() {
         let mut testbed = testbed();
         let mut apply = |network: Option<&str>, fields: &[&str]| {
-            let join = |name: &str| Joined { network: name.into(), aliases: Default::default() };
+            let join =
+                |name: &str| Joined { network: name.into(), aliases: Default::default(), address: None };
             let service = DeclaredService {
                 spec: spec("agent", 1),
                 fields: fields.iter().map(ToString::to_string).collect(),
@@ -177,7 +178,7 @@ mod tests {
                 services: vec![service],
                 contents: Vec::new(),
                 prune: true,
-                compose: None,
+                ..Default::default()
             };
             assert_eq!(testbed.words(&Request::ApplySet(set)), "done");
             let task = &named(&testbed, "agent").spec.task;

@@ -89,7 +89,7 @@ pub enum Unknown {
 pub fn choose(name: &str, answer: Answer, mut held: Vec<LocalImage>) -> Result<Choice, Unknown> {
     let words = match answer {
         Answer::Has { image, host } => {
-            return Ok(Choice { image, from: format!("as {host} says"), warning: None });
+            return Ok(Choice { image, from: format!("from {host}"), warning: None });
         }
         Answer::Lacks(ref words) | Answer::None(ref words) => words.clone(),
     };
@@ -101,7 +101,7 @@ pub fn choose(name: &str, answer: Answer, mut held: Vec<LocalImage>) -> Result<C
         });
     };
     let place = if first.typed { ", where the command was typed" } else { "" };
-    let from = format!("as manager {} has it{place}", first.manager);
+    let from = format!("from node {}", first.manager);
     let others = held.iter().filter(|other| other.by_hand && other.image.digest != first.image.digest);
     let others: Vec<String> =
         others.map(|other| format!("{} has {}", other.manager, short(&other.image.digest))).collect();
@@ -143,7 +143,8 @@ pub fn retained(state: &State) -> Vec<RetainedImage> {
     let mut images: BTreeMap<(&str, Option<&str>), RetainedImage> = BTreeMap::new();
     for service in state.services() {
         let former = service.previous.iter().map(|revision| (&revision.spec, None));
-        for (spec, since) in former.chain([(&service.spec, Some(service.spec_since))]) {
+        let pending = service.pending.iter().map(|pending| (&pending.spec, Some(service.rollout.at)));
+        for (spec, since) in former.chain([(&service.spec, Some(service.spec_since))]).chain(pending) {
             for container in &spec.task.containers {
                 let key = (container.image.as_str(), container.image_digest.as_deref());
                 let kept = images.entry(key).or_insert_with(|| RetainedImage {
@@ -186,7 +187,7 @@ pub fn needed(state: &State, is_manager: bool) -> BTreeSet<(&str, Option<&str>)>
     }
     for service in state.services() {
         needed.extend(service.previous.last().into_iter().flat_map(|previous| images(&previous.spec)));
-        needed.extend(images(&service.spec));
+        needed.extend(images(&service.spec).chain(images(service.desired())));
     }
     needed
 }
@@ -234,24 +235,20 @@ mod tests {
         let has = || Answer::Has { image: image('f'), host: "lan:5000".into() };
         let lacks = || Answer::Lacks("it has no such image".into());
         let silent = || Answer::None("it does not answer".into());
-        case(has(), &["n1=a", "n2=b!"], &expect!["sha256:ffffffffffff, as lan:5000 says"]);
+        case(has(), &["n1=a", "n2=b!"], &expect!["sha256:ffffffffffff, from lan:5000"]);
         case(
             silent(),
             &["n1=a", "n2=b!"],
             &expect![[r"
-                sha256:bbbbbbbbbbbb, as manager n2 has it, where the command was typed
+                sha256:bbbbbbbbbbbb, from node n2
                 managers have different images under the name app: n1 has sha256:aaaaaaaaaaaa, and n2 has sha256:bbbbbbbbbbbb, which is used, where the command was typed"]],
         );
-        case(
-            lacks(),
-            &["n1=a~", "n2=b!", "n3=b"],
-            &expect!["sha256:bbbbbbbbbbbb, as manager n2 has it, where the command was typed"],
-        );
+        case(lacks(), &["n1=a~", "n2=b!", "n3=b"], &expect!["sha256:bbbbbbbbbbbb, from node n2"]);
         case(
             silent(),
             &["n1=a~", "n3=c", "n4=d"],
             &expect![[r"
-                sha256:cccccccccccc, as manager n3 has it
+                sha256:cccccccccccc, from node n3
                 managers have different images under the name app: n4 has sha256:dddddddddddd, and n3 has sha256:cccccccccccc, which is used"]],
         );
         case(lacks(), &[], &expect![[r#"Nowhere("it has no such image")"#]]);

@@ -77,6 +77,10 @@ pub const CONDITIONS: u32 = 7;
 pub const ADDRESS_POOLS: u32 = 7;
 /// The level from which [volumes](crate::volumes) are objects with a home and a generation.
 pub const VOLUME_OBJECTS: u32 = 7;
+/// The level from which [rollouts](crate::rollout) have an identity and an outcome, and updates wait for dependencies.
+pub const ROLLOUTS: u32 = 7;
+/// The level from which nodes can bind a published port to one address, and keep unhealthy containers.
+pub const COMPOSE: u32 = 7;
 
 /// The level from which a daemon supports everything in a task's spec. An older one would silently ignore
 /// some of it.

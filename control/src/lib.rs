@@ -72,6 +72,7 @@ pub mod problems;
 mod reaper;
 mod rebalance;
 mod refused;
+pub mod rollout;
 mod scheduler;
 pub mod scrape;
 mod service_warnings;

@@ -1,8 +1,11 @@
 //! The warnings that users get when they create or change a service, with whichever client.
 
 use crate::ids::ServiceId;
+use crate::model::Node;
 use crate::state::State;
 use crate::{api_programs, conditions, host_network, nowhere, volumes, writers};
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
 
 /// All warnings about a service as it is now.
 pub fn service_warnings(state: &State, service: ServiceId) -> Vec<String> {
@@ -12,5 +15,24 @@ pub fn service_warnings(state: &State, service: ServiceId) -> Vec<String> {
     warnings.extend(host_network::warning(state, service));
     warnings.extend(api_programs::warning(state, service));
     warnings.extend(conditions::warnings(state, service));
+    warnings.extend(unknown_addresses(state, service));
     warnings
+}
+
+/// Warnings about ports that are bound to an address that no node seems to have.
+fn unknown_addresses(state: &State, service: ServiceId) -> Vec<String> {
+    let Some(spec) = state.service(service).map(|service| service.desired()) else { return Vec::new() };
+    let has = |node: &Node, address: IpAddr| {
+        node.addr.parse::<SocketAddr>().is_ok_and(|own| own.ip() == address)
+            || matches!(address, IpAddr::V4(address) if node.description.routes.iter().any(|route| route.contains(address)))
+    };
+    let addresses: BTreeSet<IpAddr> = spec.endpoint.ports.iter().filter_map(|port| port.host_ip).collect();
+    let unknown =
+        addresses.into_iter().filter(|it| !it.is_loopback() && !state.nodes().any(|node| has(node, *it)));
+    let name = &spec.name;
+    unknown
+        .map(|it| {
+            format!("service {name} publishes a port on {it}, which is not a known address of any node")
+        })
+        .collect()
 }

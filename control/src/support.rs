@@ -1,7 +1,7 @@
 //! Whether the managers and nodes of a cluster support what a request needs: some may run an older version.
 
 use crate::level;
-use crate::model::{Description, NodeStatus, ServiceSpec};
+use crate::model::{Description, NodeStatus, PortSpec, ServiceSpec};
 use crate::refused::Refused;
 use crate::state::State;
 
@@ -21,7 +21,17 @@ pub(crate) fn admits(state: &State, spec: &ServiceSpec, before: Option<&ServiceS
         has_level(state, level::HTTP_ROUTES)?;
         everywhere(state, level::HTTP_ROUTES, "answer requests over HTTP")?;
     }
+    let is_new = |port: &PortSpec| before.is_none_or(|before| !before.endpoint.ports.contains(port));
+    if spec.endpoint.ports.iter().any(|port| port.host_ip.is_some() && is_new(port)) {
+        has_level(state, level::COMPOSE)?;
+        everywhere(state, level::COMPOSE, "publish a port on one address")?;
+    }
     stores(state, spec)
+}
+
+/// Whether all nodes can run containers as Docker Compose does.
+pub(crate) fn follows_compose(state: &State) -> bool {
+    state.level() >= level::COMPOSE && everywhere(state, level::COMPOSE, "").is_ok()
 }
 
 /// Checks that the managers can store the whole spec. One of an earlier version would leave out what it does not know.

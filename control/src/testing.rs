@@ -209,5 +209,5 @@ pub(crate) fn with_task(mut spec: ServiceSpec, change: impl FnOnce(&mut TaskSpec
 }
 
 pub(crate) fn port(published: Option<u16>, target: u16, mode: PortMode) -> PortSpec {
-    PortSpec { published, target, protocol: Protocol::Tcp, mode, proxy_protocol: false }
+    PortSpec { published, target, protocol: Protocol::Tcp, mode, proxy_protocol: false, host_ip: None }
 }

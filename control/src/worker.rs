@@ -114,6 +114,8 @@ pub enum Observation {
     Healthy,
     /// The health check has failed too often; with its last output.
     Unhealthy(String),
+    /// As `Unhealthy`, but the container keeps running and may recover.
+    Degraded(String),
     /// The readiness probe permits connections.
     Ready,
     /// The readiness probe has failed too often; with its last output.
@@ -158,6 +160,8 @@ struct LocalTask {
     /// Whether the task is being stopped because the machine is shutting down.
     evicted: bool,
     health: Health,
+    /// Whether the task is stopped because it is unhealthy.
+    condemned: bool,
     /// The last result of the readiness probe.
     ready: Option<bool>,
     /// The last [`Observation::Warning`].
@@ -411,7 +415,7 @@ fn step(
             this.tuned = Some(Tuning::of(&task.spec));
             effects.push(Action::Prepare(Box::new(task.clone())));
         }
-        (Some(task), _) if this.health == Health::Unhealthy && !ended => {
+        (Some(task), _) if this.condemned && !ended => {
             // The managers first tell other nodes to send no more connections. The wait for that is limited.
             let (asked, delay) = match task.unhealthy {
                 true => (PendingRequest::Stop, Duration::ZERO),
@@ -494,6 +498,7 @@ impl LocalTask {
             fenced: false,
             evicted: false,
             health: Health::Unchecked,
+            condemned: false,
             ready: None,
             warning: String::new(),
             tuned: None,
@@ -513,7 +518,7 @@ impl LocalTask {
             (this.observed, words, this.pid, this.health, this.ready)
         };
         let before = said(self);
-        let ill = self.health == Health::Unhealthy;
+        let ill = self.condemned;
         let stopping = self.asked == PendingRequest::Stop && !ill;
         let settle = |this: &mut Self, observed, answers: PendingRequest| {
             this.observed = this.observed.max(observed);
@@ -523,7 +528,7 @@ impl LocalTask {
         };
         match seen {
             // A late result of a probe must not bring the task back into load balancing.
-            Observation::Ready | Observation::Unhealthy(_) if self.evicted => {}
+            Observation::Ready | Observation::Unhealthy(_) | Observation::Degraded(_) if self.evicted => {}
             Observation::Ended { exit_code, .. } if self.evicted => self.interrupt(exit_code, unwanted),
             Observation::Unpreparable(_) if self.evicted => self.interrupt(None, unwanted),
             Observation::Interrupted(exit_code) => self.interrupt(exit_code, unwanted),
@@ -552,9 +557,13 @@ impl LocalTask {
             Observation::Healthy if !ill && self.pid.is_some() => {
                 settle(self, Observed::Running, PendingRequest::Start);
                 self.message.clear();
+                if self.health == Health::Unhealthy {
+                    self.error.clear();
+                }
                 self.health = Health::Healthy;
             }
-            Observation::Unhealthy(words) if self.pid.is_some() => {
+            Observation::Unhealthy(ref words) | Observation::Degraded(ref words) if self.pid.is_some() => {
+                self.condemned = matches!(seen, Observation::Unhealthy(_));
                 let colon = if words.is_empty() { "" } else { ": " };
                 (self.health, self.error) = (Health::Unhealthy, format!("unhealthy container{colon}{words}"));
                 self.message.clear();
@@ -573,6 +582,7 @@ impl LocalTask {
             Observation::Ailing(_)
             | Observation::Healthy
             | Observation::Unhealthy(_)
+            | Observation::Degraded(_)
             | Observation::Unready(_) => {}
             Observation::Running { pid } => {
                 settle(self, Observed::Running, PendingRequest::Start);
@@ -647,7 +657,7 @@ impl LocalTask {
         self.exit_code = exit_code;
         self.error = error;
         self.pid = None;
-        if self.health != Health::Unhealthy {
+        if !self.condemned {
             self.health = Health::Unchecked;
         }
     }

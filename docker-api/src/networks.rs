@@ -226,6 +226,7 @@ mod tests {
             internal: false,
             isolated: false,
             declaration: None,
+            ip_range: None,
         };
         let passes = |text: &str| {
             let known = ["name", "scope", "type", "driver", "label"];

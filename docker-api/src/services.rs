@@ -255,6 +255,8 @@ mod tests {
             declaration: None,
             held: false,
             pins_host_paths: false,
+            pending: None,
+            rollout: Default::default(),
         }
     }
 

@@ -209,6 +209,8 @@ mod tests {
             declaration: None,
             held: false,
             pins_host_paths: false,
+            pending: None,
+            rollout: Default::default(),
         };
         let filters = Filters::read(r#"{"_up-to-date":{"true":true}}"#, &FILTERS).expect("a filter");
         for (image, desired, counts) in [

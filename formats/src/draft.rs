@@ -40,7 +40,7 @@ impl ServiceDraft {
     /// The error of the function that finds the id for a name.
     pub fn resolved<E>(self, id: impl Fn(&str) -> Result<NetworkId, E>) -> Result<ServiceSpec, E> {
         let Self { mut spec, networks, fields: _ } = self;
-        for Joined { network, aliases } in networks {
+        for Joined { network, aliases, address } in networks {
             let id = match id(&network) {
                 Err(_) if network == HOST_NETWORK => {
                     Arc::make_mut(&mut spec.task).set_on_host(true);
@@ -48,14 +48,17 @@ impl ServiceDraft {
                 }
                 found => found?,
             };
-            let joined = &mut Arc::make_mut(&mut spec.task).networks;
-            if !joined.contains(&id) {
-                joined.push(id);
+            let task = Arc::make_mut(&mut spec.task);
+            if !task.networks.contains(&id) {
+                task.networks.push(id);
             }
+            task.addresses.extend(address.map(|address| (id, address)));
             if !aliases.is_empty() {
                 spec.endpoint.aliases.entry(id).or_default().extend(aliases);
             }
         }
+        let task = Arc::make_mut(&mut spec.task);
+        task.addresses.retain(|id, _| task.networks.contains(id));
         Ok(spec)
     }
 }

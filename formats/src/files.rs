@@ -3,6 +3,7 @@
 use crate::draft::{ContentDraft, ServiceDraft};
 use crate::note::Place;
 use rswarm_control::admission::NetworkSpec;
+use rswarm_control::model::Mount;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -87,6 +88,8 @@ pub struct Declared {
     pub name: Option<String>,
     /// The services, by name.
     pub services: BTreeMap<String, ServiceDraft>,
+    /// The names of the services that the files have, but that are not wanted now.
+    pub disabled: BTreeSet<String>,
     /// The networks, by name.
     pub networks: BTreeMap<String, NetworkSpec>,
     /// The secrets and configs.
@@ -105,6 +108,31 @@ impl Declared {
     /// Whether everything that the files ask for is in the objects.
     pub fn is_whole(&self) -> bool {
         self.remarks.iter().all(|remark| remark.outcome != Outcome::Refused)
+    }
+
+    /// Leaves only the `named` services, with their dependencies if `has_dependencies`, and the objects that they use.
+    pub fn select(&mut self, named: &BTreeSet<String>, has_dependencies: bool) {
+        let (mut others, mut next) =
+            (std::mem::take(&mut self.services), Vec::from_iter(named.iter().cloned()));
+        while let Some(name) = next.pop() {
+            let Some(service) = others.remove(&name) else { continue };
+            next.extend(service.spec.depends_on.keys().filter(|_| has_dependencies).cloned());
+            self.services.insert(name, service);
+        }
+        self.disabled.extend(others.into_keys());
+        let mut used = BTreeSet::new();
+        for ServiceDraft { spec, networks, .. } in self.services.values() {
+            used.extend(networks.iter().map(|joined| ("network", joined.network.as_str())));
+            let files = spec.task.containers.iter().flat_map(|container| container.profile.files());
+            used.extend(files.map(|(kind, file)| (kind.word(), file.name.as_str())));
+            used.extend(spec.task.mounts().filter_map(|mount| match mount {
+                Mount::Volume { source, .. } => Some(("volume", source.as_str())),
+                Mount::Bind { .. } | Mount::Tmpfs { .. } => None,
+            }));
+        }
+        self.networks.retain(|name, _| used.contains(&("network", name.as_str())));
+        self.contents.retain(|content| used.contains(&(content.kind.word(), content.name.as_str())));
+        self.external.retain(|(kind, name)| used.contains(&(*kind, name.as_str())));
     }
 }
 

@@ -29,7 +29,7 @@ use crate::{
     handover::Handover,
     peer::{Accept, Mesh, Stream},
     supervisor,
-    table::{NetworkId, NodeId, Protocol, PublishedPort},
+    table::{Binding, NetworkId, NodeId, Protocol, PublishedPort},
     view::View,
 };
 
@@ -53,6 +53,8 @@ const GIVE_UP: Duration = Duration::from_secs(5);
 const HEADER_PATIENCE: Duration = Duration::from_secs(5);
 /// A port that could not be bound is tried again this often.
 const BIND_AGAIN: Duration = Duration::from_secs(2);
+/// The same, just after a listener was closed.
+const REBIND: Duration = Duration::from_millis(50);
 /// The most connections through this node's published ports at once.
 const CONNECTIONS: usize = 16 << 10;
 /// The most bytes of datagrams that wait on this node, of all published ports together.
@@ -172,22 +174,24 @@ impl Ingress {
     /// Keeps a listener for each published port, until stopped. Open connections survive their listener.
     async fn listen(self: Arc<Self>, events: mpsc::UnboundedSender<PortEvent>) {
         let mut view = self.view.clone();
-        let mut listeners: BTreeMap<(Protocol, u16, IpAddr), CancellationToken> = BTreeMap::new();
+        let mut listeners: BTreeMap<(Protocol, Binding, IpAddr), CancellationToken> = BTreeMap::new();
         loop {
             let table = view.borrow_and_update().table.clone();
-            let mut states = BTreeMap::new();
+            let (mut states, open) = (BTreeMap::new(), listeners.len());
             listeners.retain(|(protocol, port, _), listener| {
-                let keep =
-                    table.ports.iter().any(|wanted| wanted.protocol == *protocol && wanted.port == *port);
+                let keep = table.ports.iter().any(|it| it.protocol == *protocol && it.binding() == *port);
                 if !keep {
                     listener.cancel();
                 }
                 keep
             });
+            // A closed socket may still be in the way of a new one for the same port.
+            let retry = if listeners.len() < open { REBIND } else { BIND_AGAIN };
             for published in &table.ports {
-                let mut state = PortState::Open;
-                for ip in listen::addresses(self.listen) {
-                    let Entry::Vacant(vacant) = listeners.entry((published.protocol, published.port, ip))
+                let state = states.entry((published.protocol, published.port)).or_insert(PortState::Open);
+                for ip in listen::addresses(published.host_ip.unwrap_or(self.listen)) {
+                    let Entry::Vacant(vacant) =
+                        listeners.entry((published.protocol, published.binding(), ip))
                     else {
                         continue;
                     };
@@ -196,19 +200,18 @@ impl Ingress {
                         Ok(()) => {
                             vacant.insert(stop);
                         }
-                        Err(error) if state == PortState::Open => {
-                            state = PortState::Failed(explain(published, ip, &error));
+                        Err(error) if *state == PortState::Open => {
+                            *state = PortState::Failed(explain(published, ip, &error));
                         }
                         Err(_) => {}
                     }
                 }
-                states.insert((published.protocol, published.port), state);
             }
             let failed = states.values().any(|state| *state != PortState::Open);
             self.report(states, &events);
             tokio::select! {
                 () = self.closing.cancelled() => return,
-                () = tokio::time::sleep(BIND_AGAIN), if failed => {}
+                () = tokio::time::sleep(retry), if failed => {}
                 changed = view.changed() => if changed.is_err() { return },
             }
         }
@@ -223,14 +226,14 @@ impl Ingress {
     ) -> io::Result<()> {
         let address = SocketAddr::new(ip, published.port);
         let left = format!("{address}/{}", published.protocol);
-        let Some(socket) = listen::open(address, published.protocol, self.handover.take(&left))? else {
+        let Some(socket) = listen::open(address, published, self.handover.take(&left))? else {
             return Ok(());
         };
         let serving = self.serving.clone();
         match published.protocol {
             Protocol::Tcp => {
                 let listener = TcpListener::from_std(socket.into())?;
-                let port = published.port;
+                let port = published.binding();
                 serving.spawn(async move {
                     supervisor::keep("published port", || self.accept_clients(&listener, port, stop.clone()))
                         .await;
@@ -239,7 +242,7 @@ impl Ingress {
             }
             Protocol::Udp => {
                 let socket = UdpSocket::from_std(socket.into())?;
-                let (door, port) = (Arc::new(PortSocket::new(socket)?), published.port);
+                let (door, port) = (Arc::new(PortSocket::new(socket)?), published.binding());
                 serving.spawn(async move {
                     supervisor::keep("published port", || self.accept_datagrams(&door, port, stop.clone()))
                         .await;

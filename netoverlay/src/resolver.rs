@@ -4,7 +4,7 @@
 
 use std::{
     io,
-    net::SocketAddr,
+    net::{Ipv4Addr, SocketAddr},
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{
         Arc,
@@ -59,7 +59,7 @@ pub(crate) struct Resolver {
 /// One container's name server.
 struct Serving {
     resolver: Arc<Resolver>,
-    networks: Vec<NetworkId>,
+    networks: Vec<(NetworkId, Ipv4Addr)>,
     /// The container's own upstream servers; if there are none, the host's are asked.
     upstreams: Vec<SocketAddr>,
     forwarded: Queue,
@@ -79,7 +79,7 @@ impl Resolver {
     pub fn serve(
         self: &Arc<Self>,
         container: &str,
-        networks: Vec<NetworkId>,
+        networks: Vec<(NetworkId, Ipv4Addr)>,
         upstreams: Vec<SocketAddr>,
         sockets: DnsSockets,
         stop: CancellationToken,
@@ -281,7 +281,7 @@ mod tests {
         udp.set_nonblocking(true).unwrap();
         tcp.set_nonblocking(true).unwrap();
         let addresses = (udp.local_addr().unwrap(), tcp.local_addr().unwrap());
-        let networks = vec![NetworkId::new(1).unwrap()];
+        let networks = vec![(NetworkId::new(1).unwrap(), Ipv4Addr::UNSPECIFIED)];
         resolver.serve("web", networks, own, DnsSockets { udp, tcp }, stop).unwrap();
         (addresses.0, addresses.1, sender)
     }

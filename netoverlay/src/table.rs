@@ -4,7 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
-    net::{Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::Arc,
 };
 
@@ -82,6 +82,8 @@ pub struct Node {
 pub struct Network {
     /// Its number.
     pub id: NetworkId,
+    /// Its name, which may follow a name in it: `web.shop_default`.
+    pub name: String,
     /// First address of the subnet.
     pub subnet: Ipv4Addr,
     /// Length of the subnet's prefix in bits, at most 32.
@@ -102,7 +104,7 @@ impl Network {
     pub fn new(id: NetworkId, subnet: impl Into<Ipv4Addr>, prefix: u8) -> Self {
         let subnet = subnet.into();
         let gateway = (u32::from(subnet) | 1).into();
-        Self { id, subnet, prefix, gateway, mtu: 1400, internal: false, isolated: false }
+        Self { id, name: String::new(), subnet, prefix, gateway, mtu: 1400, internal: false, isolated: false }
     }
 
     /// Whether `address` lies in the subnet.
@@ -147,6 +149,8 @@ pub struct Service {
     pub name: String,
     /// Further names of it in this network.
     pub aliases: Vec<String>,
+    /// Its stack, whose names its tasks prefer to those of others; may be empty.
+    pub stack: String,
     /// Its virtual address; `None` for a service whose name resolves to its tasks' addresses.
     pub vip: Option<Ipv4Addr>,
     /// Whether a client's connections to the virtual address go to the same task as long as that accepts any.
@@ -166,6 +170,7 @@ impl Service {
             network,
             name: name.to_owned(),
             aliases: Vec::new(),
+            stack: String::new(),
             vip: Some(vip.into()),
             client_affinity: false,
             backends: Vec::new(),
@@ -226,6 +231,8 @@ pub struct Backend {
 pub struct PublishedPort {
     /// The port on each node.
     pub port: u16,
+    /// The only address on which the node listens; `None` means all.
+    pub host_ip: Option<IpAddr>,
     /// Its protocol.
     pub protocol: Protocol,
     /// The service it belongs to, for messages.
@@ -240,6 +247,22 @@ pub struct PublishedPort {
     pub client_affinity: bool,
     /// The tasks that take new connections now.
     pub backends: Vec<Backend>,
+}
+
+impl PublishedPort {
+    /// The key that tells the port from others of its protocol.
+    pub fn binding(&self) -> Binding {
+        Binding { port: self.port, host_ip: self.host_ip }
+    }
+}
+
+/// The number of a published port, and the address to which it is bound.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Binding {
+    /// The number.
+    pub port: u16,
+    /// The address; `None` means all.
+    pub host_ip: Option<IpAddr>,
 }
 
 /// A port of tasks to which every node's gateway may connect.
@@ -352,7 +375,7 @@ impl Table {
         }
         let mut ports = BTreeSet::new();
         for port in &self.ports {
-            twice(ports.insert((port.protocol, port.port)), &|| {
+            twice(ports.insert((port.protocol, port.binding())), &|| {
                 format!("port {}/{}", port.port, port.protocol)
             })?;
         }

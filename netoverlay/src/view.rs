@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use crate::{
     decide::names::Names,
-    table::{NodeId, Protocol, PublishedPort, Table},
+    table::{Binding, NodeId, Protocol, PublishedPort, Table},
 };
 
 /// The overlay's knowledge at one moment. Cheap to clone.
@@ -25,7 +25,10 @@ impl View {
     }
 
     /// The published port of that number.
-    pub fn port(&self, protocol: Protocol, port: u16) -> Option<&PublishedPort> {
-        self.table.ports.iter().find(|published| published.protocol == protocol && published.port == port)
+    pub fn port(&self, protocol: Protocol, port: Binding) -> Option<&PublishedPort> {
+        self.table
+            .ports
+            .iter()
+            .find(|published| published.protocol == protocol && published.binding() == port)
     }
 }

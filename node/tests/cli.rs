@@ -105,18 +105,18 @@ fn wrong_usage_ends_with_2() {
 #[test]
 fn an_unknown_word_is_answered_with_the_way_that_works() {
     let fake = Fake::start();
-    expect![[r"
+    expect![[r#"
         --- stderr
-        error: unrecognized subcommand 'restart'
+        error: unrecognized subcommand 'start'
 
-          tip: `rswarm service update --force SERVICE` replaces the tasks of a service, one by one
+          tip: `rswarm service scale SERVICE=1` starts a task of a service that was scaled to 0
 
         Usage: rswarm [OPTIONS] <COMMAND>
 
         For more information, try '--help'.
         --- exit 2
-    "]]
-    .assert_eq(&answer(&fake, &["restart", "web.1"]));
+    "#]]
+    .assert_eq(&answer(&fake, &["start", "web.1"]));
 }
 
 #[test]

@@ -66,11 +66,18 @@ fn of_message(path: &str, message: &[u8]) -> Option<u32> {
         What::CreateService(create) => create.spec?,
         What::UpdateService(update) => update.spec?,
         What::ApplySet(set) => {
+            let has_addresses =
+                set.services.iter().flat_map(|it| &it.networks).any(|it| !it.address.is_empty());
             let specs =
                 set.services.into_iter().filter_map(|service| ServiceSpec::try_from(service.spec?).ok());
             let renews = set.compose.is_some_and(|project| project.anonymous_generation != 0);
-            let needed =
-                specs.map(|spec| level::of_spec(&spec)).chain(renews.then_some(level::VOLUME_OBJECTS));
+            let has_options = renews
+                || has_addresses
+                || !set.recreates.is_empty()
+                || set.ignores_dependencies
+                || set.prune && !set.keep.is_empty()
+                || set.networks.iter().any(|network| !network.ip_range.is_empty());
+            let needed = specs.map(|spec| level::of_spec(&spec)).chain(has_options.then_some(level::COMPOSE));
             return needed.max().filter(|needed| *needed > level::DECLARATIONS);
         }
         // Daemons that do not know one of the others refuse it.

@@ -89,6 +89,7 @@ proptest! {
         prop_assert_eq!(&last, &service);
         service.previous.clear();
         service.spec.task = Arc::default();
+        service.pending.iter_mut().for_each(|pending| pending.spec.task = Arc::default());
         prop_assert_eq!(&without_tasks, &service);
     }
 

@@ -93,6 +93,7 @@ fn table() -> Result<Table> {
         proxy_protocol: false,
         client_affinity: false,
         backends: (1..NODES).map(|n| Backend { node: place::id(n), address: place::container(n) }).collect(),
+        host_ip: None,
     });
     Ok(table)
 }

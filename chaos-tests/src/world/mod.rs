@@ -716,8 +716,11 @@ impl World {
         if self.broken.is_none() && self.hopeless().is_empty() {
             let before = self.log.entries.len();
             self.run_for(IDLE);
-            if self.log.entries.len() != before && self.broken.is_none() {
-                let entry = &self.log.entries[before];
+            // A release whose tasks wait for ever fails when its time is up, once.
+            let is_outcome = |change: &_| matches!(change, rswarm_control::Change::SetOutcome { .. });
+            let written =
+                self.log.entries[before..].iter().find(|it| !it.proposal.changes.iter().all(is_outcome));
+            if let Some(entry) = written.filter(|_| self.broken.is_none()) {
                 self.fail(invariants::IDLE_IS_SILENT, format!("{:?}", entry.proposal.changes));
             }
         }

@@ -23,7 +23,11 @@ impl World {
             let declared = self.rng.between(0, 100);
             let fields = field_names().filter(|_| self.rng.percent(declared)).map(ToOwned::to_owned);
             let fields = fields.collect();
-            let joined = Joined { network: network.clone(), aliases: [format!("alias-{number}")].into() };
+            let joined = Joined {
+                network: network.clone(),
+                aliases: [format!("alias-{number}")].into(),
+                address: None,
+            };
             let networks = if self.rng.percent(50) { vec![joined] } else { Vec::new() };
             DeclaredService { spec, fields, networks }
         });
@@ -34,7 +38,7 @@ impl World {
             networks: vec![NetworkSpec::new(network)],
             origin: format!("commit {}", self.fresh()),
             prune: self.rng.percent(70),
-            compose: None,
+            ..Default::default()
         };
         let owner = set.owner.clone();
         let request = match self.rng.below(10) {

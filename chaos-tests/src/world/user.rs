@@ -387,6 +387,7 @@ impl World {
                 protocol: Protocol::Tcp,
                 mode,
                 proxy_protocol: false,
+                host_ip: None,
             });
         }
         let update = UpdateConfig {

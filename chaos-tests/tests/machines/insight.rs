@@ -74,7 +74,7 @@ fn a_cluster_explains_its_tasks_lists_events_and_applies_plans() {
         let told = cluster.ok("n1", &["service", "scale", "--dry-run", "web=3"])?;
         has(
             &told,
-            &["mode.replicas 2 → 3", "web.3", "starts", "2 tasks stay as they are", "Nothing was changed"],
+            &["deploy.replicas: 2 → 3", "web.3", "starts", "2 tasks stay as they are", "Nothing was changed"],
         )?;
         ensure!(cluster.runs("n1", "web", 2, 5)?.len() == 2);
 

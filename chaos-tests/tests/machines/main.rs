@@ -4,6 +4,7 @@
 
 mod cluster;
 mod clusters;
+mod compose;
 mod doctor;
 mod health;
 mod image;

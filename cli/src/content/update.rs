@@ -75,6 +75,12 @@ impl Update {
             return dry.rehearse(cx, &mut client, What::UpdateContent(request)).await.with_context(what);
         }
         let updated = client.control.update_content(request).await.answered().with_context(what)?;
+        if let Some(declaration) = before.declaration.filter(|_| file.is_some() && updated.changed) {
+            cx.warn(&[format!(
+                "{kind} {name} belongs to the stack {}; deployments keep this value until its file changes, so put it there too",
+                declaration.owner
+            )])?;
+        }
         writeln!(cx.out, "{name}")?;
         cx.out.flush()?;
         if !updated.changed {

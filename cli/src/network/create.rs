@@ -53,6 +53,7 @@ impl Create {
             isolated: self.isolated,
             mtu: self.mtu.unwrap_or(0),
             prefix: 0,
+            ip_range: String::new(),
         };
         let created = cx.client().await?.control.create_network(request).await.answered();
         let created = created.with_context(|| format!("cannot create the network `{}`", self.name))?;

@@ -1,7 +1,25 @@
 //! Sizes and ages, as people read them.
 
 pub use rswarm_formats::short::{cpus, duration, long_time, rfc3339, rough};
-pub use rswarm_formats::short::{parse_bytes, parse_cpus, parse_duration, parse_moment};
+pub use rswarm_formats::short::{parse_bytes, parse_cpus, parse_duration};
+
+/// Parses a time or a duration before `now_ms`, into milliseconds since the Unix epoch. A time without a zone is local.
+///
+/// # Errors
+/// If the text is neither.
+pub fn parse_moment(text: &str, now_ms: u64) -> Result<u64, String> {
+    use chrono::{DateTime, Local, TimeZone as _};
+    rswarm_formats::short::parse_moment_in(text, now_ms, |wall_ms| {
+        let wall = i64::try_from(wall_ms)
+            .ok()
+            .and_then(DateTime::from_timestamp_millis)
+            .unwrap_or_default()
+            .naive_utc();
+        // A time that a change to daylight saving time has skipped has no offset of its own.
+        let offset = Local.offset_from_local_datetime(&wall).earliest();
+        offset.unwrap_or_else(|| Local.offset_from_utc_datetime(&wall)).local_minus_utc()
+    })
+}
 
 use std::time::Duration;
 

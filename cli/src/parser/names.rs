@@ -8,6 +8,7 @@ pub const NAMES: &[(&str, &str)] = &[
     ("compose config", "stack config"),
     ("compose down", "down"),
     ("compose ls", "stack ls"),
+    ("compose restart", "restart"),
     ("compose up", "up"),
     ("container attach", "attach"),
     ("container cp", "cp"),
@@ -58,13 +59,16 @@ const COMPOSE_OPTIONS: [&str; 10] = [
     "-p",
 ];
 
-/// Moves the options between `compose` and its command behind the command, where `rswarm up` has them.
+/// Moves the options between `compose` and its command behind the command, if that has another name here.
 fn move_compose_options(words: &mut [OsString], compose: usize) {
     let mut command = compose + 1;
     while let Some(option) = words.get(command).filter(|word| word.as_encoded_bytes().starts_with(b"-")) {
         command += 1 + usize::from(COMPOSE_OPTIONS.iter().any(|known| option == known));
     }
-    if command < words.len() {
+    let is_renamed = |word: &OsString| {
+        NAMES.iter().any(|(name, _)| name.strip_prefix("compose ").is_some_and(|name| word == name))
+    };
+    if words.get(command).is_some_and(is_renamed) {
         words[compose + 1..=command].rotate_right(1);
     }
 }
@@ -151,6 +155,7 @@ mod tests {
             ("rswarm swarm", "rswarm swarm"),
             ("rswarm compose up -d", "rswarm up -d"),
             ("rswarm compose -f a --profile=b -p up up -d", "rswarm up -f a --profile=b -p up -d"),
+            ("rswarm compose -f a logs -f", "rswarm compose -f a logs -f"),
             ("rswarm compose -f a", "rswarm compose -f a"),
             ("rswarm deploy -c a b", "rswarm stack deploy -c a b"),
             ("rswarm -v", "rswarm --version"),

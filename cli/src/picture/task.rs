@@ -70,8 +70,9 @@ pub(super) fn all(
     }
     let shown = tasks.iter().filter(|task| task.is_live()).chain(failed.into_values());
     let one = |task: &model::Task| {
-        let is_past = !task.is_live() && live.contains(&(task.service, task.slot));
         let is_lost = task.is_live() && task.node.is_some_and(|node| lost.contains(&node.to_string()));
+        let is_past =
+            !task.is_live() && live.contains(&(task.service, task.slot)) || is_lost && !task.is_wanted();
         let is_outdated = versions.get(&task.service).is_some_and(|version| *version != task.spec_version);
         (task.id.to_string(), Task::new(task, is_lost, is_past, is_outdated))
     };

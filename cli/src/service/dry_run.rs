@@ -1,5 +1,6 @@
 //! `--dry-run` and `--plan-out FILE`, for all commands that support a dry run.
 
+use crate::context::Colour;
 use crate::output::table;
 use crate::output::units::{cpus, duration, memory, size};
 use crate::{Answered, Client, Context, Failure, pb};
@@ -7,7 +8,7 @@ use anyhow::{Context as _, Result};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use rswarm_proto::v1::planned_request::What;
-use rswarm_proto::v1::rehearsal::{Fate, Peak, Place};
+use rswarm_proto::v1::rehearsal::{Action, Fate, Peak, Place, ValueChange};
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -46,6 +47,15 @@ impl DryRun {
         let request = pb::PlannedRequest { what: Some(what) };
         let told = client.insight.rehearse(request).await.answered()?;
         cx.warn(&told.warnings)?;
+        for (action, line) in diff(&told) {
+            let colour = match action {
+                Action::Add => Colour::Green,
+                Action::Remove => Colour::Red,
+                Action::Change | Action::Unspecified => Colour::Yellow,
+            };
+            let line = cx.paint(colour, &line, &line);
+            writeln!(cx.out, "{line}")?;
+        }
         write!(cx.out, "{}", render(&told, &moving_volumes(client, &told).await)?)?;
         if let Some(path) = &self.plan_out {
             let text = serde_json::to_string_pretty(&file(&told))? + "\n";
@@ -103,13 +113,40 @@ async fn moving_volumes(client: &mut Client, told: &pb::Rehearsal) -> Vec<String
     moving.iter().map(line).collect()
 }
 
+/// The changes as the lines of a diff, by object.
+pub(crate) fn diff(told: &pb::Rehearsal) -> Vec<(Action, String)> {
+    // An older leader sends only the fields of the model.
+    if told.changes.is_empty() {
+        return told.differences.iter().map(|difference| (Action::Change, changed(difference))).collect();
+    }
+    let sign = |action| match action {
+        Action::Add => '+',
+        Action::Remove => '-',
+        Action::Change | Action::Unspecified => '~',
+    };
+    let line = |value: &ValueChange| {
+        let ValueChange { key, before, after, .. } = value;
+        let text = match value.action() {
+            Action::Add => after.clone(),
+            Action::Remove => before.clone(),
+            _ if before == after => format!("{after} (changed)"),
+            _ => format!("{before} → {after}"),
+        };
+        let text = format!("    {} {key}: {text}", sign(value.action()));
+        let escaped = |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
+        (value.action(), text.chars().map(escaped).collect())
+    };
+    let lines = told.changes.iter().flat_map(|change| {
+        let head = (change.action(), format!("{} {}", sign(change.action()), change.object));
+        std::iter::once(head).chain(change.values.iter().map(line))
+    });
+    lines.collect()
+}
+
 fn render(told: &pb::Rehearsal, volumes: &[String]) -> Result<String> {
     let mut text = String::new();
     if told.differences.is_empty() {
         text += "Nothing changes in what is asked for.\n";
-    }
-    for difference in &told.differences {
-        writeln!(text, "{}", changed(difference))?;
     }
     let stay = told.places.iter().filter(|place| place.fate() == Fate::Stays).count();
     if told.places.len() > stay {
@@ -248,7 +285,7 @@ mod tests {
 
     #[test]
     fn a_plan_is_printed_written_and_read_back() {
-        let text = render(&told(), &[]).expect("it renders");
+        let text = diff(&told()).remove(0).1 + &render(&told(), &[]).expect("it renders");
         for part in [
             "~ service web: task.containers[0].image \"demo:1\" → \"demo:2\"",
             "moves",

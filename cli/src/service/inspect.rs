@@ -76,6 +76,9 @@ fn pretty(service: &Service, names: &BTreeMap<String, String>) -> Result<String,
             writeln!(out, " Message:\t{}", status.message)?;
         }
     }
+    if service.pending.is_some() {
+        writeln!(out, "Pending Update:\twaits for its dependencies")?;
+    }
     pace(out, "Update", &spec.update)?;
     pace(out, "Rollback", &spec.rollback)?;
     placement(out, task)?;
@@ -114,6 +117,9 @@ fn pretty(service: &Service, names: &BTreeMap<String, String>) -> Result<String,
             writeln!(out, "Alias:\t\t{alias} on {}", named(network))?;
         }
     }
+    for (network, address) in &task.addresses {
+        writeln!(out, "Address:\t{address} on {}", named(network))?;
+    }
     for (network, vip) in &service.endpoint.vips {
         writeln!(out, "Virtual IP:\t{vip} on {}", named(network))?;
     }
@@ -124,6 +130,9 @@ fn pretty(service: &Service, names: &BTreeMap<String, String>) -> Result<String,
     for port in &service.endpoint.ports {
         writeln!(out, " PublishedPort = {}\n  Protocol = {}", port.published, port.protocol)?;
         writeln!(out, "  TargetPort = {}\n  PublishMode = {}", port.target, port.mode.name())?;
+        if let Some(address) = port.host_ip {
+            writeln!(out, "  HostIP = {address}")?;
+        }
     }
     Ok(text)
 }
@@ -208,7 +217,7 @@ fn mount(mount: &Mount) -> String {
             let name = if source.is_empty() { "(anonymous)" } else { source.as_str() };
             format!("volume {name}{device} at {target}{}", if *read_only { " (read-only)" } else { "" })
         }
-        Mount::Tmpfs { target, size_bytes, mode: _, exec } => {
+        Mount::Tmpfs { target, size_bytes, exec, .. } => {
             let size = size_bytes.map(|size| format!(" of {}", units::memory(size))).unwrap_or_default();
             format!("memory{size} at {target}{}", if *exec { " (executable)" } else { "" })
         }

@@ -27,10 +27,10 @@ pub struct LogOptions {
     /// Begin this many lines before the end; `all` begins with the first line
     #[arg(short = 'n', long, value_name = "LINES", default_value = "all", value_parser = tail)]
     tail: i64,
-    /// Begin at this time: 10m, or 2026-11-20T23:07:07Z
+    /// Begin at this time: 10m, or 2026-11-20T23:07:07, which is local without a zone
     #[arg(long, value_name = "MOMENT")]
     since: Option<String>,
-    /// End at this time: 10m, or 2026-11-20T23:07:07Z
+    /// End at this time: 10m, or 2026-11-20T23:07:07, which is local without a zone
     #[arg(long, value_name = "MOMENT")]
     until: Option<String>,
     /// Print the ids of task and node as details
@@ -40,7 +40,7 @@ pub struct LogOptions {
     #[arg(short, long)]
     timestamps: bool,
     /// Print only the lines
-    #[arg(long)]
+    #[arg(long, alias = "no-log-prefix")]
     raw: bool,
     /// Leave out the tasks' ids
     #[arg(long)]

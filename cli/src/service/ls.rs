@@ -98,7 +98,14 @@ pub fn without_digest(image: &str) -> &str {
 pub fn ports(service: &Service, mode: PortMode) -> String {
     let published = service.endpoint.ports.iter().filter(|port| port.mode == mode);
     let port = |port: &rswarm_control::model::PublishedPort| {
-        format!("*:{}->{}/{}", port.published, port.target, port.protocol)
+        let bound =
+            port.host_ip.map(|address| std::net::SocketAddr::new(address, port.published).to_string());
+        format!(
+            "{}->{}/{}",
+            bound.unwrap_or_else(|| format!("*:{}", port.published)),
+            port.target,
+            port.protocol
+        )
     };
     published.map(port).collect::<Vec<_>>().join(", ")
 }

@@ -6,6 +6,7 @@ use anyhow::Result;
 use pb::apply_set_response::{Done, Object};
 use rswarm_client::{Client, checked};
 use rswarm_control::model::Service;
+use std::time::Instant;
 
 /// Prints a line for each object, and waits until the services run as declared, or until the tasks of removed ones
 /// have stopped.
@@ -15,7 +16,8 @@ pub async fn finish(
     answer: pb::ApplySetResponse,
     options: &wait::Options,
 ) -> Result<()> {
-    let pb::ApplySetResponse { objects, warnings, mut images, .. } = answer;
+    let pb::ApplySetResponse { objects, warnings, mut images, owner, release, .. } = answer;
+    let started = Instant::now();
     // Many services may have the same image.
     images.sort();
     images.dedup();
@@ -28,7 +30,8 @@ pub async fn finish(
     }
     cx.out.flush()?;
     let services = objects.iter().filter(|object| object.kind == "service").map(awaited).collect();
-    wait::all(cx, client, services, options).await
+    wait::all(cx, client, services, options).await?;
+    Ok(wait::release(client, (&owner, release), started, options).await?)
 }
 
 /// Names the services that a changed secret or config updates, and waits for them.
@@ -69,9 +72,9 @@ pub(crate) fn line(object: &Object) -> String {
 fn awaited(object: &Object) -> Awaited {
     match object.done() {
         Done::Removed | Done::Leaving => Awaited::removed(&object.name, &object.id),
-        Done::Created => Awaited::changed(&object.name, object.version, 0),
+        Done::Created => Awaited::deployed(&object.name, object.version, 0),
         Done::Updated | Done::Unchanged | Done::Unspecified => {
-            Awaited::changed(&object.name, object.version, object.revision)
+            Awaited::deployed(&object.name, object.version, object.revision)
         }
     }
 }

@@ -127,6 +127,8 @@ impl Update {
             let failure = Failure::failed("it would join no network at all");
             return Err(failure.help("add another network with --network-add")).with_context(what);
         }
+        let task = Arc::make_mut(&mut spec.task);
+        task.addresses.retain(|network, _| task.networks.contains(network));
         absent.extend(self.absent(&spec));
         self.apply(&mut spec).with_context(what)?;
         cx.warn(&absent)?;

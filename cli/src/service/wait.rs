@@ -1,12 +1,15 @@
 //! Waits until a service runs as specified, and shows the progress.
 
 mod many;
+mod release;
+mod stream;
 
 pub use many::{Awaited, all};
+pub use release::release;
 
 use crate::context::{Colour, Context};
 use crate::output::units::{duration, parse_duration};
-use crate::{Answered, Client, Exit, Failure, pb, refused};
+use crate::{Client, Exit, Failure, pb};
 use anyhow::Result;
 use pb::service_progress::State;
 use std::collections::BTreeSet;
@@ -33,6 +36,11 @@ impl Default for Options {
 }
 
 impl Options {
+    /// Makes the command wait although `--detach` is given, and for no longer than `timeout`.
+    pub fn insist(&mut self, timeout: Option<Duration>) {
+        (self.detach, self.timeout) = (false, timeout.unwrap_or(self.timeout));
+    }
+
     /// Prints lines about a request unless `--quiet` is given, such as the images to which the names in a service's
     /// spec were resolved.
     ///
@@ -73,9 +81,7 @@ pub async fn revised(
     updated: &pb::UpdateServiceResponse,
     options: &Options,
 ) -> Result<()> {
-    let pb::UpdateServiceResponse { version, revision, .. } = *updated;
-    let request = pb::WatchServiceRequest { service: name.into(), version, removal: false, revision };
-    watch(cx, client, name, request, options).await
+    all(cx, client, vec![Awaited::changed(name, updated.version, updated.revision)], options).await
 }
 
 /// Waits until the tasks of a removed service are gone.
@@ -88,68 +94,7 @@ pub async fn removed(
     service: &pb::RemoveServiceResponse,
     options: &Options,
 ) -> Result<()> {
-    let request =
-        pb::WatchServiceRequest { service: service.id.clone(), removal: true, ..Default::default() };
-    watch(cx, client, &service.name, request, options).await
-}
-
-async fn watch(
-    cx: &mut Context,
-    client: &mut Client,
-    name: &str,
-    request: pb::WatchServiceRequest,
-    options: &Options,
-) -> Result<()> {
-    if options.detach {
-        return Ok(());
-    }
-    let (started, removal) = (Instant::now(), request.removal);
-    // During an update, tasks of the old version do not count.
-    let wanted = if request.revision == 0 { "running" } else { "up to date" };
-    let mut progress = cx.progress();
-    let mut stream = client.control.watch_service(request).await.answered()?;
-    let deadline = tokio::time::sleep(options.timeout);
-    tokio::pin!(deadline);
-    let mut last = pb::ServiceProgress::default();
-    let end = loop {
-        tokio::select! {
-            message = stream.message() => match message {
-                Ok(Some(message)) => {
-                    let verdict = verdict(name, &message, removal);
-                    // A success is printed on a line of its own; a failure is shown with the tasks that it
-                    // concerns.
-                    if !options.quiet && !matches!(verdict, Some(Ok(_))) {
-                        progress.show(&mut cx.err, lines(name, &message, removal, wanted))?;
-                    }
-                    last = message;
-                    if let Some(verdict) = verdict {
-                        break verdict;
-                    }
-                }
-                Ok(None) => break Err(Failure::failed("the manager stopped telling before the service had settled")
-                    .help(follow(name, removal))),
-                Err(status) => break Err(refused(&status)),
-            },
-            () = &mut deadline => break Err(timed_out(name, &last, options.timeout, removal)),
-            _ = tokio::signal::ctrl_c() => {
-                break Err(Failure::new(Exit::Interrupted, "interrupted; the operation goes on in the background")
-                    .help(follow(name, removal)));
-            }
-        }
-    };
-    match end {
-        Ok(words) if !options.quiet => {
-            progress.clear(&mut cx.err)?;
-            tell_end(cx, name, &words, started)
-        }
-        Ok(_) => Ok(()),
-        Err(failure) => {
-            if matches!(failure.exit, Exit::RolledBack | Exit::Paused | Exit::NotConverged | Exit::TimedOut) {
-                last_words(cx, client, &last).await?;
-            }
-            Err(failure.into())
-        }
-    }
+    all(cx, client, vec![Awaited::removed(&service.name, &service.id)], options).await
 }
 
 /// Prints how a change has ended, and how long it took.
@@ -216,6 +161,7 @@ fn lines(name: &str, progress: &pb::ServiceProgress, removal: bool, wanted: &str
                 counted(progress.desired as usize)
             )
         }
+        false if progress.superseded => format!("{name}: superseded"),
         false => format!("{name}: {} of {} {wanted}", progress.running, counted(progress.desired as usize)),
     };
     let state = match progress.state() {
@@ -252,10 +198,12 @@ pub fn task_line(task: &pb::TaskProgress) -> String {
     if !task.node_name.is_empty() {
         line += &format!(" on {}", task.node_name);
     }
-    if !task.words.is_empty() {
-        line += &format!(": {}", task.words);
-    }
-    line
+    line + &reason(task).map(|reason| format!(": {reason}")).unwrap_or_default()
+}
+
+/// Why a task is in its state, unless that only repeats the state.
+fn reason(task: &pb::TaskProgress) -> Option<&str> {
+    Some(task.words.as_str()).filter(|words| !task.observed.starts_with(words))
 }
 
 fn counted(tasks: usize) -> String {
@@ -280,6 +228,9 @@ fn verdict(name: &str, progress: &pb::ServiceProgress, removal: bool) -> Option<
             1 => "completed, its task has come to its end".into(),
             desired => format!("completed, {desired} tasks have come to their end"),
         })),
+        State::Settled if progress.completed > 0 && progress.completed >= progress.desired => {
+            Some(Ok("completed with exit code 0".into()))
+        }
         State::Settled => Some(Ok(match progress.desired {
             0 => "has no tasks to run".into(),
             1 => "converged, its task runs".into(),
@@ -290,6 +241,12 @@ fn verdict(name: &str, progress: &pb::ServiceProgress, removal: bool) -> Option<
             Some(nodes) => format!("removed; what runs on {nodes}, which is lost, stops when it is back"),
         })),
         State::Removed => end(Exit::Failed, "was removed meanwhile"),
+        State::Failed if progress.superseded => {
+            let what = format!("the change of `{name}` was superseded by {}", progress.words);
+            Some(Err(
+                Failure::new(Exit::Superseded, what).help(format!("see `rswarm service history {name}`"))
+            ))
+        }
         State::Failed if progress.job => end(Exit::NotConverged, "does not complete"),
         State::Failed => end(Exit::NotConverged, "does not converge"),
         State::Paused => end(Exit::Paused, "is paused in its update"),
@@ -306,8 +263,13 @@ fn away(tasks: &[pb::TaskProgress]) -> Option<String> {
 }
 
 fn timed_out(name: &str, last: &pb::ServiceProgress, after: Duration, removal: bool) -> Failure {
-    let waiting = last.tasks.iter().find(|task| !task.words.is_empty());
+    let blocked = || last.tasks.iter().filter(|task| removal || !task.serves);
+    let waiting = blocked().find(|task| reason(task).is_some());
+    let failing = format!("; task {}: {}", last.failing_task, last.words);
+    let failing = Some(failing).filter(|_| !last.failing_task.is_empty() && !last.words.is_empty());
     let why = waiting.map(|task| format!("; task {} is {}: {}", task.name, task.observed, task.words));
+    let why =
+        why.or(failing).or(blocked().next().map(|task| format!("; task {} is {}", task.name, task.observed)));
     let why = why.or(held(last).map(|words| format!("; it {words}")));
     let what = match removal {
         true => "still has tasks",
@@ -329,10 +291,13 @@ mod tests {
             node_name: node.into(),
             observed: observed.into(),
             words: words.into(),
+            serves: observed == "running",
             ..Default::default()
         };
-        let tasks =
-            vec![task("web.1", "n1", "running", ""), task("web.2", "", "pending", "no node has 8 GiB free")];
+        let tasks = vec![
+            task("web.1", "n1", "running", "running"),
+            task("web.2", "", "pending", "no node has 8 GiB free"),
+        ];
         pb::ServiceProgress { state: state.into(), running, desired, tasks, ..Default::default() }
     }
 
@@ -424,6 +389,15 @@ mod tests {
         let done = "completed, 5 tasks have come to their end";
         assert_eq!(end(&job(State::Settled, 0, 5)), Some(Ok(done.into())));
         assert_eq!(end(&job(State::Failed, 0, 3)), Some(Err("`pack` does not complete".into())));
+    }
+
+    #[test]
+    fn a_superseded_change_names_its_successor() {
+        let words = "release 3 of ci@build".to_owned();
+        let superseded = pb::ServiceProgress { superseded: true, words, ..progress(State::Failed, 0, 1) };
+        let failure = verdict("web", &superseded, false).expect("it ends").expect_err("it is superseded");
+        assert_eq!(failure.exit, Exit::Superseded);
+        assert_eq!(failure.to_string(), "the change of `web` was superseded by release 3 of ci@build");
     }
 
     #[test]

@@ -77,13 +77,12 @@ mod tests {
     use rswarm_control::model::ContentKind;
     use rswarm_formats::compose::{Options, read};
     use rswarm_formats::files::{Files, Outcome, Reading};
-    use std::collections::BTreeSet;
 
     #[test]
     fn the_monitoring_stack_needs_no_other_file() {
         let mut files = Files::default();
         let first = Builtin::Monitoring.add_to(&mut files.contents);
-        let options = Options { files: vec![first], name: Some("watch".into()), profiles: BTreeSet::new() };
+        let options = Options { files: vec![first], name: Some("watch".into()), ..Default::default() };
         let declared = match read(&files, &options) {
             Reading::Done(declared) => declared,
             Reading::Needs(names) => panic!("it needs {names:?}"),

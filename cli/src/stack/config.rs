@@ -1,18 +1,31 @@
 //! `rswarm stack config -c compose.yaml`
 
+use super::project::checked;
+use super::request::{self, Mode};
 use super::source::{FileOptions, Source};
 use crate::Context;
 use crate::output::table;
-use anyhow::Result;
+use anyhow::{Context as _, Result};
+use rswarm_control::admission::{ContentSpec, EmptyCluster};
+use rswarm_control::model::{ComposeProject, ContentKind, Mount};
 use rswarm_formats::compose::load;
+use rswarm_formats::draft::ContentDraft;
+use rswarm_formats::files::{Declared, Existing};
 use std::path::PathBuf;
+use std::sync::Arc;
 
-/// Print Compose files merged into one, with the values of all variables
+/// Validate Compose files, and print them merged into one with the values of all variables
 #[derive(Debug, clap::Args)]
 pub struct Config {
     /// Compose file, or `-` for standard input; several are merged [default: as for `rswarm up`]
     #[arg(short = 'c', long = "compose-file", value_name = "FILE", short_alias = 'f', alias = "file")]
     files: Vec<PathBuf>,
+    /// Name of the project [default: as for `rswarm up`]
+    #[arg(short = 'p', long = "project-name", value_name = "NAME")]
+    name: Option<String>,
+    /// Only validate the files
+    #[arg(short, long, conflicts_with_all = ["variables", "no_interpolate", "save"])]
+    quiet: bool,
     /// Print the variables that the files use, with their values
     #[arg(long)]
     variables: bool,
@@ -39,16 +52,56 @@ impl Config {
             write!(cx.out, "{}", load::write_unresolved(&project.root))?;
             return Ok(());
         }
+        let name = match &self.name {
+            Some(name) => checked(name)?.to_owned(),
+            None if source.is_nameless() => "default".to_owned(),
+            None => source.name(cx)?,
+        };
+        source.set_name(&name);
         let project = source.load(cx)?;
-        source.tell(cx, &project.remarks)?;
         if !self.variables {
-            write!(cx.out, "{}", load::write(&project.root))?;
-            return Ok(());
+            if !self.quiet {
+                write!(cx.out, "{}", load::write(&project.root))?;
+                cx.out.flush()?;
+            }
+            source.assume(Existing { takes_uploads: true, ..Existing::default() });
+            return validate(&name, source.declared(cx, &name)?);
         }
+        source.tell(cx, &project.remarks)?;
         let value =
             |value: &Option<String>| value.as_deref().unwrap_or("(not set)").escape_debug().to_string();
         let rows = project.variables.iter().map(|(name, text)| format!("{name}\t{}\n", value(text)));
         write!(cx.out, "{}", table::align(&format!("NAME\tVALUE\n{}", rows.collect::<String>())))?;
         Ok(())
     }
+}
+
+/// Checks that an empty cluster would accept the objects, from `up` or from `stack deploy`.
+fn validate(name: &str, mut declared: Declared) -> Result<()> {
+    let (mut cluster, mut contents) = (EmptyCluster::new()?, Vec::new());
+    for (kind, name) in &declared.external {
+        if let Some(kind) =
+            [ContentKind::Secret, ContentKind::Config].into_iter().find(|it| it.word() == *kind)
+        {
+            cluster.add_content(kind, name)?;
+        }
+    }
+    for ContentDraft { kind, name, labels, template, bytes } in std::mem::take(&mut declared.contents) {
+        let payload = cluster.add_payload(bytes).with_context(|| format!("{kind} {name}"))?;
+        contents.push(ContentSpec { kind, name, labels, template, payload, ..ContentSpec::default() });
+    }
+    let tasks = declared.services.values_mut().map(|service| Arc::make_mut(&mut service.spec.task));
+    for mount in tasks.flat_map(|task| &mut task.containers).flat_map(|container| &mut container.mounts) {
+        // The files of relative paths are not read.
+        if let Mount::Volume { upload: Some(upload), .. } = mount {
+            upload.digest = format!("sha256:{}", "0".repeat(64));
+        }
+    }
+    let check = |compose| {
+        let mut set =
+            request::set(name, String::new(), declared.clone(), Mode { compose, ..Mode::default() });
+        set.contents.clone_from(&contents);
+        cluster.check(set)
+    };
+    check(None).or_else(|_| check(Some(ComposeProject::default()))).context("a deployment would be rejected")
 }

@@ -1,7 +1,8 @@
 //! `rswarm stack deploy -c compose.yaml shop`
 
 use super::deployed::Deployed;
-use super::request::{ResolveImage, request};
+use super::project::no_such_service;
+use super::request::{Mode, ResolveImage, request};
 use super::source::{FileOptions, Source};
 use super::upload::{ConflictAction, Uploader};
 use crate::service::dry_run::DryRun;
@@ -10,7 +11,6 @@ use crate::service::results::finish;
 use crate::service::{anonymous, wait};
 use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
-use rswarm_control::model::ComposeProject;
 use rswarm_formats::files::Declared;
 use rswarm_proto::v1::planned_request::What;
 use std::path::PathBuf;
@@ -51,7 +51,7 @@ pub struct DeployOptions {
     #[command(flatten)]
     dry: DryRun,
     #[command(flatten)]
-    wait: wait::Options,
+    pub(crate) wait: wait::Options,
 }
 
 impl Deploy {
@@ -61,26 +61,29 @@ impl Deploy {
             Some(name) => name,
             None => source.name(cx)?,
         };
-        deploy(cx, source, &name, (self.prune, None), &self.options).await
+        deploy(cx, source, &name, Mode { prune: self.prune, ..Mode::default() }, &self.options).await
     }
 }
 
-/// Applies the files as the stack `name`, and waits for its services. The `mode` says whether to prune, and whether
-/// to keep data as Compose does.
+/// Applies the files as the stack `name`, and waits for its services.
 pub async fn deploy(
     cx: &mut Context,
     mut source: Source,
     name: &str,
-    mode: (bool, Option<ComposeProject>),
+    mode: Mode,
     options: &DeployOptions,
 ) -> Result<()> {
     let what = || format!("cannot deploy `{name}`");
     let (first, mut deployed) = (source.read(name)?, Deployed::default());
     if first.is_whole() && (!first.paths.is_empty() || has_volumes(&first)) {
-        deployed = Deployed::find(&mut cx.client().await?, name, &first, mode.0).await.with_context(what)?;
+        deployed =
+            Deployed::find(&mut cx.client().await?, name, &first, mode.prune).await.with_context(what)?;
         source.assume(deployed.existing.clone());
     }
     let mut declared = source.declared(cx, name)?;
+    if let Some(unknown) = mode.named.iter().find(|name| !declared.services.contains_key(*name)) {
+        return Err(no_such_service(name, unknown, declared.services.keys().chain(&declared.disabled)).into());
+    }
     if declared.services.is_empty() {
         cx.warn(&["the files declare no services, or only those of other profiles".to_owned()])?;
     }
@@ -88,10 +91,14 @@ pub async fn deploy(
     let mut uploader =
         Uploader { cx, client: &mut client, deployed, on_conflict: options.on_conflict, bytes: 0 };
     uploader.upload_all(source.directory(), &mut declared).await.with_context(what)?;
+    // Volumes of relative paths depend on all services, so the others are left out only now.
+    if !mode.named.is_empty() {
+        declared.select(&mode.named, !mode.ignores_dependencies);
+    }
     if options.with_registry_auth && !options.dry.is_asked() {
         share_logins(cx, &mut client, declared.services.values().map(|service| &service.spec)).await?;
     }
-    let (is_compose, names) = (mode.1.is_some(), declared.services.keys().cloned().collect::<Vec<_>>());
+    let (is_compose, names) = (mode.compose.is_some(), declared.services.keys().cloned().collect::<Vec<_>>());
     if is_compose {
         anonymous::warn_of_takeover(cx, &mut client, &names).await?;
     }

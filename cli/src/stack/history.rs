@@ -8,9 +8,10 @@ use crate::service::results::finish;
 use crate::service::wait;
 use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
+use rswarm_control::model::ReleaseOutcome;
 use rswarm_proto::v1::planned_request::What;
 
-/// Show the last releases of a stack, with authors and times
+/// Show the last releases of a stack, with their outcomes and changes
 #[derive(Debug, clap::Args)]
 pub struct History {
     /// Name of the stack
@@ -26,7 +27,7 @@ pub struct Rollback {
     /// Name of the stack
     #[arg(value_name = "STACK")]
     stack: String,
-    /// Release to go back to, as shown by `stack history` [default: the one before the present]
+    /// Release to go back to, as shown by `stack history` [default: the last earlier one that has not failed]
     #[arg(long, value_name = "RELEASE", value_parser = clap::value_parser!(u64).range(1..))]
     to: Option<u64>,
     /// Let tasks start without a host path or a device that their constraints then leave behind
@@ -46,9 +47,13 @@ pub const LISTING: Listing = Listing {
         ("Origin", "ORIGIN"),
         ("Images", "IMAGES"),
         ("At", "AT"),
+        ("Outcome", "OUTCOME"),
+        ("Reason", "REASON"),
+        ("Changes", "CHANGES"),
     ],
-    table: "{{.Release}}\t{{.Since}}\t{{.Author}}\t{{.Origin}}\t{{.Images}}",
-    raw: "release: {{.Release}}\nsince: {{.At}}\nauthor: {{.Author}}\norigin: {{.Origin}}\nimages: {{.Images}}\n",
+    table: "{{.Release}}\t{{.Since}}\t{{.Author}}\t{{.Origin}}\t{{.Images}}\t{{.Outcome}}\t{{.Changes}}",
+    raw: "release: {{.Release}}\nsince: {{.At}}\nauthor: {{.Author}}\norigin: {{.Origin}}\nimages: {{.Images}}\n\
+          outcome: {{.Outcome}}\nreason: {{.Reason}}\nchanges: {{.Changes}}\n",
 };
 
 impl History {
@@ -69,12 +74,32 @@ fn render(set: &pb::SetSummary, now_ms: u64, options: &Options) -> Result<String
         Struct::new("release")
             .with("At", Value::time_ms(release.at_ms))
             .with("Author", &release.author)
+            .with("Changes", changes(&set.owner, release))
+            .with(
+                "Outcome",
+                ReleaseOutcome::try_from(release.outcome()).map_or("unknown", ReleaseOutcome::word),
+            )
+            .with("Reason", &release.reason)
             .with("Images", images(&set.owner, release))
             .with("Origin", origin)
             .with("Release", release.number)
             .with("Since", units::ago(release.at_ms, now_ms))
     });
     LISTING.print(&rows.collect::<Vec<_>>(), "Release", options)
+}
+
+/// The objects that a release has changed, services by their short names: `+cache, ~web, -config site`.
+fn changes(owner: &str, release: &pb::Release) -> String {
+    let prefix = format!("{owner}_");
+    let changes = release.changes.iter().map(|(object, done)| {
+        let sign = match done.as_str() {
+            "created" => '+',
+            "updated" => '~',
+            _ => '-',
+        };
+        format!("{sign}{}", object.trim_start_matches("service ").replacen(&prefix, "", 1))
+    });
+    changes.collect::<Vec<_>>().join(", ")
 }
 
 /// The services of a release with their images: `api=shop/api:2, db=postgres:17`.
@@ -120,15 +145,20 @@ mod tests {
             images: [("shop_web".into(), format!("{image}@sha256:aa")), ("db".into(), "postgres:17".into())]
                 .into(),
             rollback_to,
+            outcome: if number == 2 { pb::ReleaseOutcome::Failed } else { pb::ReleaseOutcome::Succeeded }
+                .into(),
+            reason: String::new(),
+            changes: [("service shop_web".into(), if number == 1 { "created" } else { "updated" }.into())]
+                .into(),
         };
         let releases = vec![release(1, "nginx:1", 0), release(2, "nginx:2", 0), release(3, "nginx:1", 1)];
         let set = pb::SetSummary { owner: "shop".into(), releases, ..Default::default() };
-        expect![[r"
-            RELEASE   SINCE         AUTHOR    ORIGIN         IMAGES
-            3         2 hours ago   ann@n1    release 1      db=postgres:17, web=nginx:1
-            2         3 hours ago   ann@n1    compose.yaml   db=postgres:17, web=nginx:2
-            1         4 hours ago   ann@n1    compose.yaml   db=postgres:17, web=nginx:1
-        "]]
+        expect![[r#"
+            RELEASE   SINCE         AUTHOR    ORIGIN         IMAGES                        OUTCOME     CHANGES
+            3         2 hours ago   ann@n1    release 1      db=postgres:17, web=nginx:1   succeeded   ~web
+            2         3 hours ago   ann@n1    compose.yaml   db=postgres:17, web=nginx:2   failed      ~web
+            1         4 hours ago   ann@n1    compose.yaml   db=postgres:17, web=nginx:1   succeeded   +web
+        "#]]
         .assert_eq(&render(&set, 5 * 3_600_000, &Options::default()).expect("it renders"));
     }
 }

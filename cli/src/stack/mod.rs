@@ -14,6 +14,7 @@ pub mod ps;
 pub mod request;
 pub mod rm;
 mod scan;
+pub mod short_names;
 pub mod source;
 mod upload;
 pub mod volumes;

@@ -1,7 +1,7 @@
 //! The name and the files of a project, found as Compose finds them.
 
 use crate::Failure;
-use rswarm_control::spelling::shown;
+use rswarm_control::spelling::{hint, shown};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -61,6 +61,14 @@ pub fn checked(name: &str) -> Result<&str, Failure> {
     );
     let failure = Failure::usage(why);
     Err(if normal.is_empty() { failure } else { failure.help(format!("`{normal}` is possible")) })
+}
+
+/// The error for a service that is not among the `known` ones of a project. All names are those in the cluster.
+pub fn no_such_service<'a>(project: &str, name: &'a str, known: impl Iterator<Item = &'a String>) -> Failure {
+    let prefix = format!("{project}_");
+    let short = |name: &'a str| name.strip_prefix(&prefix).unwrap_or(name);
+    let hint = hint(short(name), known.map(|name| short(name)));
+    Failure::failed(format!("the project `{project}` has no service `{}`{hint}", shown(short(name))))
 }
 
 #[cfg(test)]

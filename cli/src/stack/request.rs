@@ -23,35 +23,61 @@ pub enum ResolveImage {
     Never,
 }
 
+/// How a deployment treats the services of a stack.
+#[derive(Clone, Debug, Default)]
+pub struct Mode {
+    /// Whether objects that the files no longer name are removed.
+    pub prune: bool,
+    /// Set if the services follow Docker Compose.
+    pub compose: Option<ComposeProject>,
+    /// The names of the services to deploy; empty means all.
+    pub named: BTreeSet<String>,
+    /// Whether their dependencies are neither deployed nor waited for.
+    pub ignores_dependencies: bool,
+    /// Whether their tasks are replaced even if nothing has changed.
+    pub recreates: bool,
+}
+
+/// The set that the files declare, without its secrets and configs.
+pub fn set(owner: &str, origin: String, declared: Declared, mode: Mode) -> DeclaredSet {
+    let Declared { services, networks, disabled, create_paths, .. } = declared;
+    let is_recreated =
+        |name: &&String| mode.recreates && (mode.named.is_empty() || mode.named.contains(*name));
+    let service = |ServiceDraft { spec, networks, fields }| DeclaredService { spec, fields, networks };
+    DeclaredSet {
+        owner: owner.to_owned(),
+        origin,
+        networks: networks.into_values().collect(),
+        contents: Vec::new(),
+        recreates: services.keys().filter(is_recreated).cloned().collect(),
+        services: services.into_values().map(service).collect(),
+        prune: mode.prune,
+        // To Swarm, the services of other profiles are not in the files.
+        keep: if mode.compose.is_some() { disabled } else { BTreeSet::new() },
+        ignores_dependencies: mode.ignores_dependencies,
+        compose: mode.compose.map(|project| ComposeProject { create_paths, ..project }),
+    }
+}
+
 /// A request for all declared objects. The bytes of secrets and configs are sent first: the request only names
 /// them.
 pub async fn request(
     client: &mut Client,
     owner: &str,
     origin: String,
-    declared: Declared,
-    (prune, compose): (bool, Option<ComposeProject>),
+    mut declared: Declared,
+    mode: Mode,
     resolve_image: ResolveImage,
 ) -> Result<pb::DeclaredSet> {
-    let Declared { services, networks, contents: drafts, external, create_paths, .. } = declared;
-    check(client, &external).await?;
+    check(client, &declared.external).await?;
     let mut contents = Vec::new();
-    for ContentDraft { kind, name, labels, template, bytes } in drafts {
+    for ContentDraft { kind, name, labels, template, bytes } in std::mem::take(&mut declared.contents) {
         let payload = client.add_payload(bytes.0.to_vec().into()).await;
         let payload = payload.with_context(|| format!("cannot send {kind} {name}"))?;
         let spec = ContentSpec { kind, name, labels, template, ..ContentSpec::default() };
         contents.push(pb::CreateContentRequest { payload, ..(&spec).into() });
     }
-    let service = |ServiceDraft { spec, networks, fields }| DeclaredService { spec, fields, networks };
-    let set = DeclaredSet {
-        owner: owner.to_owned(),
-        origin,
-        networks: networks.into_values().collect(),
-        contents: Vec::new(),
-        services: services.into_values().map(service).collect(),
-        prune,
-        compose: compose.map(|project| ComposeProject { create_paths, ..project }),
-    };
+    let set = set(owner, origin, declared, mode);
     let resolve_image = match resolve_image {
         ResolveImage::Always => pb::declared_set::ResolveImage::Unspecified,
         ResolveImage::Changed => pb::declared_set::ResolveImage::Changed,

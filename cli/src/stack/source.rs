@@ -92,13 +92,43 @@ impl Source {
             files.contents.insert(name.clone(), text);
             names.push(name);
         }
-        let options = compose::Options { files: names, name: None, profiles };
+        let options = compose::Options { files: names, profiles, ..Default::default() };
         Ok(Self { here, directory, options, files, notes, builtin })
     }
 
     /// The name of the project: that of a built-in stack, or the one in `COMPOSE_PROJECT_NAME`, or in the files, or that
     /// of their directory.
     pub fn name(&mut self, cx: &mut Context) -> Result<String> {
+        self.name_by(|source| {
+            // Other values may require the variable that is about to be set.
+            if let Ok(Ok(Project { name: None, .. })) = source.try_load(load::load_unresolved) {
+                return Ok(None);
+            }
+            Ok(source.load(cx)?.name)
+        })
+    }
+
+    /// The name of the project and the keys of all its services, also if variables are missing. Nothing is printed.
+    pub fn outline(&mut self) -> Option<(String, BTreeSet<String>)> {
+        self.options.profiles.insert("*".to_owned());
+        let mut load = |load: fn(&Files, &compose::Options) -> Loading| self.try_load(load).ok()?.ok();
+        let project = load(load::load).or_else(|| load(load::load_unresolved))?;
+        let keys = project.root.get("services")?.entries().iter().map(|(key, _)| key.name.clone()).collect();
+        Some((self.name_by(|_| Ok(project.name)).ok()?, keys))
+    }
+
+    /// Makes further readings include these services, whatever their profiles.
+    pub fn want(&mut self, keys: &[String]) {
+        self.options.services.extend(keys.iter().cloned());
+    }
+
+    /// Gives the project its name, which the files can use as a variable.
+    pub fn set_name(&mut self, name: &str) {
+        self.options.name = Some(name.to_owned());
+        self.files.variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.to_owned());
+    }
+
+    fn name_by(&mut self, in_files: impl FnOnce(&mut Self) -> Result<Option<String>>) -> Result<String> {
         // The variable names the project of the directory, to which the stack does not belong.
         if let Some(builtin) = self.builtin {
             return Ok(builtin.name().to_owned());
@@ -106,15 +136,24 @@ impl Source {
         if let Some(name) = project::value(&self.files.variables, "COMPOSE_PROJECT_NAME") {
             return Ok(project::checked(name)?.to_owned());
         }
-        if let Some(name) = self.load(cx)?.name {
+        if let Some(name) = in_files(self)? {
             return Ok(name);
         }
-        let directory = fs::canonicalize(&self.directory).unwrap_or_else(|_| self.directory.clone());
-        let name = directory.file_name().map(|name| project::normal(&name.to_string_lossy()));
-        name.filter(|name| !name.is_empty()).ok_or_else(|| {
+        self.directory_name().ok_or_else(|| {
             let failure = Failure::failed("neither the files nor their directory give the project a name");
             failure.help("add `name:` to the file, or set COMPOSE_PROJECT_NAME").into()
         })
+    }
+
+    /// Whether nothing gives the project a name.
+    pub fn is_nameless(&mut self) -> bool {
+        self.directory_name().is_none()
+            && self.name_by(|source| Ok(source.try_load(load::load)?.ok().and_then(|it| it.name))).is_err()
+    }
+
+    fn directory_name(&self) -> Option<String> {
+        let directory = fs::canonicalize(&self.directory).unwrap_or_else(|_| self.directory.clone());
+        Some(project::normal(&directory.file_name()?.to_string_lossy())).filter(|name| !name.is_empty())
     }
 
     /// The files merged, with remarks that are not printed yet.
@@ -129,18 +168,24 @@ impl Source {
         load: fn(&Files, &compose::Options) -> Loading,
     ) -> Result<Project> {
         self.tell_notes(cx)?;
-        let loaded = self.complete(|files, options| match load(files, options) {
-            Loading::Done(project) => Ok(Ok(*project)),
-            Loading::Refused(remarks) => Ok(Err(remarks)),
-            Loading::Needs(names) => Err(names),
-        })?;
-        match loaded {
+        match self.try_load(load)? {
             Ok(project) => Ok(project),
             Err(remarks) => {
                 self.tell(cx, &remarks)?;
                 Err(Failure::failed("the files cannot be read").into())
             }
         }
+    }
+
+    fn try_load(
+        &mut self,
+        load: fn(&Files, &compose::Options) -> Loading,
+    ) -> Result<Result<Project, Vec<Remark>>> {
+        self.complete(|files, options| match load(files, options) {
+            Loading::Done(project) => Ok(Ok(*project)),
+            Loading::Refused(remarks) => Ok(Err(remarks)),
+            Loading::Needs(names) => Err(names),
+        })
     }
 
     /// The objects that the files declare for a project or a stack of this name. Remarks are printed.
@@ -153,8 +198,7 @@ impl Source {
 
     /// The same objects, as far as they are not refused. Nothing is printed.
     pub fn read(&mut self, name: &str) -> Result<Declared> {
-        self.options.name = Some(name.to_owned());
-        self.files.variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.to_owned());
+        self.set_name(name);
         self.complete(|files, options| match compose::read(files, options) {
             Reading::Done(declared) => Ok(declared),
             Reading::Needs(names) => Err(names),

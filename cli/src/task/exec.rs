@@ -4,7 +4,8 @@ use super::input::{Room, feed};
 use super::{enter, input, show};
 use crate::service::env_file;
 use crate::service::flags::Env;
-use crate::{Answered, Context, Ended, Failure, pb};
+use crate::stack::short_names;
+use crate::{Answered, Client, Context, Ended, Failure, pb};
 use anyhow::{Context as _, Result, bail};
 use rswarm_proto::v1::enter_input::What as Input;
 use rswarm_proto::v1::enter_open::Door;
@@ -18,6 +19,20 @@ use tokio::sync::mpsc;
 /// Run a command in a running task
 #[derive(Debug, clap::Args)]
 pub struct Exec {
+    #[command(flatten)]
+    options: ExecOptions,
+    #[command(flatten)]
+    streams: Streams,
+    /// Task: a name such as `web.1`, an id, the beginning of one, or a service of this directory's project
+    task: String,
+    /// Command and its arguments
+    #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true, value_name = "COMMAND")]
+    command: Vec<String>,
+}
+
+/// The surroundings of a command in a task.
+#[derive(Debug, clap::Args)]
+pub struct ExecOptions {
     /// Start the command, and do not wait for it
     #[arg(short, long)]
     detach: bool,
@@ -27,58 +42,73 @@ pub struct Exec {
     /// Read environment variables from a file with one on each line
     #[arg(long, value_name = "FILE")]
     env_file: Vec<PathBuf>,
-    /// Forward standard input
-    #[arg(short, long)]
-    interactive: bool,
-    /// Give the command a terminal
-    #[arg(short, long)]
-    tty: bool,
     /// Run as this user: `user[:group]`, by name or number
     #[arg(short, long, value_name = "USER")]
     user: Option<String>,
     /// Run in this directory
     #[arg(short, long, value_name = "DIR")]
     workdir: Option<String>,
-    /// Task: a name such as `web.1`, an id, or the beginning of one
-    task: String,
-    /// Command and its arguments
-    #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true, value_name = "COMMAND")]
-    command: Vec<String>,
+}
+
+/// How a command is connected to this process.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub struct Streams {
+    /// Forward standard input
+    #[arg(short, long)]
+    pub interactive: bool,
+    /// Give the command a terminal
+    #[arg(short, long)]
+    pub tty: bool,
 }
 
 impl Exec {
-    /// Carries the command out, and ends with the exit code of the command in the task.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
+        let mut client = cx.client().await?;
+        let task = short_names::expand_to_task(&mut client, &self.task).await?;
+        self.options.run(cx, &mut client, &task, self.command, self.streams).await
+    }
+}
+
+impl ExecOptions {
+    /// Runs a command in a task, and ends with its exit code.
+    pub async fn run(
+        self,
+        cx: &mut Context,
+        client: &mut Client,
+        task: &str,
+        command: Vec<String>,
+        streams: Streams,
+    ) -> Result<()> {
         let stdin = std::io::stdin();
-        if self.tty && self.interactive && !self.detach && !stdin.is_terminal() {
+        if streams.tty && streams.interactive && !self.detach && !stdin.is_terminal() {
             let failure = Failure::failed("standard input is not a terminal");
             bail!(failure.help("leave out -t to pass on what comes from a file or a pipe"));
         }
         let door = pb::ExecDoor {
-            args: self.command,
+            args: command,
             env: variables(&self.env_file, self.env)?,
             user: self.user.unwrap_or_default(),
             workdir: self.workdir.unwrap_or_default(),
-            stdin: self.interactive && !self.detach,
-            tty: self.tty.then(window),
+            stdin: streams.interactive && !self.detach,
+            tty: streams.tty.then(window),
             detach: self.detach,
         };
         let with_stdin = door.stdin;
-        let (sender, mut output) = enter(&mut cx.client().await?, &self.task, Door::Exec(door)).await?;
+        let (sender, mut output) = enter(client, task, Door::Exec(door)).await?;
         let room = Room::default();
         loop {
-            let message = output.message().await.answered().with_context(|| self.task.clone())?;
+            let message = output.message().await.answered().with_context(|| task.to_owned())?;
             match message.and_then(|message| message.what) {
                 Some(Output::Opened(_)) if self.detach => return Ok(()),
                 Some(Output::Opened(_)) => break,
                 Some(Output::Room(bytes)) => room.grant(bytes),
-                Some(Output::Failed(failed)) => return Err(unstarted(cx, &self.task, &failed)?),
+                Some(Output::Failed(failed)) => return Err(unstarted(cx, task, &failed)?),
                 Some(_) => {}
-                None => bail!("{}: the node hung up", self.task),
+                None => bail!("{task}: the node hung up"),
             }
         }
-        let _raw = (self.tty && with_stdin).then(Raw::enter).flatten();
-        if self.tty {
+        let _raw = (streams.tty && with_stdin).then(Raw::enter).flatten();
+        if streams.tty {
             tokio::spawn(resize(sender.clone()));
         }
         if with_stdin {
@@ -86,7 +116,7 @@ impl Exec {
             let pass_on = move || feed(&sender, &room, |bytes| (bytes.to_vec(), false));
             std::thread::Builder::new().name("stdin".into()).spawn(pass_on)?;
         }
-        show(cx, &self.task, "the command", &mut output, &room).await
+        show(cx, task, "the command", &mut output, &room).await
     }
 }
 
@@ -159,7 +189,7 @@ mod tests {
     fn options_after_the_task_belong_to_the_command() {
         let words = ["exec", "-it", "-e", "A=b", "web.1", "ls", "-l", "--all", "-u"];
         let exec: Exec = arguments(words).expect("it parses");
-        assert!(exec.interactive && exec.tty && exec.user.is_none());
+        assert!(exec.streams.interactive && exec.streams.tty && exec.options.user.is_none());
         assert_eq!((exec.task.as_str(), exec.command.join(" ").as_str()), ("web.1", "ls -l --all -u"));
         assert!(arguments::<Exec>(["exec", "web.1"]).is_err());
     }
@@ -171,7 +201,10 @@ mod tests {
         let path = file.path().to_str().expect("a name");
         let words = ["exec", "--env-file", path, "-e", "A=3", "web.1", "env"];
         let exec: Exec = arguments(words).expect("it parses");
-        assert_eq!(variables(&exec.env_file, exec.env).expect("a file of variables"), ["A=1", "B=2", "A=3"]);
+        assert_eq!(
+            variables(&exec.options.env_file, exec.options.env).expect("a file of variables"),
+            ["A=1", "B=2", "A=3"]
+        );
         variables(&["/nothing/here".into()], Vec::new()).expect_err("there is no such file");
     }
 

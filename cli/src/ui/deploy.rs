@@ -6,7 +6,7 @@ use super::reply::{self, Reply};
 use super::to_json;
 use crate::service::{dry_run, results};
 use crate::stack::project;
-use crate::stack::request::{ResolveImage, request};
+use crate::stack::request::{Mode, ResolveImage, request};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use rswarm_client::Client;
@@ -52,13 +52,16 @@ pub(super) async fn plan(mut client: Client, body: &[u8]) -> Result<Reply, Refus
         return Ok(reply::json(to_json(&json!({ "remarks": remarks }))));
     }
     let origin = "rswarm ui".to_owned();
-    let asked = request(&mut client, name, origin, declared, (prune, None), ResolveImage::Always).await?;
+    let asked =
+        request(&mut client, name, origin, declared, Mode { prune, ..Mode::default() }, ResolveImage::Always)
+            .await?;
     let request = pb::PlannedRequest { what: Some(What::ApplySet(asked)) };
     let told = client.insight.rehearse(request).await?.into_inner();
     let answer = json!({
         "remarks": remarks,
         "warnings": told.warnings,
         "is_settled": told.settled,
+        "diff": dry_run::diff(&told).into_iter().map(|(_, line)| line).collect::<Vec<_>>(),
         "plan": dry_run::file(&told),
     });
     Ok(reply::json(to_json(&answer)))

@@ -68,7 +68,14 @@ pub fn service(name: &str) -> Service {
             propagation: Default::default(),
             scope: Default::default(),
         },
-        Mount::Tmpfs { target: "/tmp".into(), size_bytes: Some(64 << 20), mode: None, exec: false },
+        Mount::Tmpfs {
+            target: "/tmp".into(),
+            size_bytes: Some(64 << 20),
+            mode: None,
+            exec: false,
+            uid: 0,
+            gid: 0,
+        },
     ];
     let mut spec = ServiceSpec::new(name, 3, container);
     spec.labels = [("tier".into(), "front".into())].into();
@@ -77,8 +84,14 @@ pub fn service(name: &str) -> Service {
     task.resources.limits = Resources { nano_cpus: 500_000_000, memory_bytes: 64 << 20 };
     task.placement.constraints = vec!["node.labels.disk==ssd".parse().expect("a constraint")];
     let (protocol, mode) = (Protocol::Tcp, PortMode::Ingress);
-    spec.endpoint.ports =
-        vec![PortSpec { published: Some(8080), target: 80, protocol, mode, proxy_protocol: false }];
+    spec.endpoint.ports = vec![PortSpec {
+        published: Some(8080),
+        target: 80,
+        protocol,
+        mode,
+        proxy_protocol: false,
+        host_ip: None,
+    }];
     Service {
         id: "000000000000c".parse().expect("an id"),
         meta: meta(3),
@@ -92,13 +105,22 @@ pub fn service(name: &str) -> Service {
         expired_at: None,
         endpoint: Endpoint {
             vips: [(network, Ipv4Addr::new(10, 0, 1, 2))].into(),
-            ports: vec![PublishedPort { published: 8080, target: 80, protocol, mode, proxy_protocol: false }],
+            ports: vec![PublishedPort {
+                published: 8080,
+                target: 80,
+                protocol,
+                mode,
+                proxy_protocol: false,
+                host_ip: None,
+            }],
         },
         update_status: None,
         rebalance: None,
         declaration: None,
         held: false,
         pins_host_paths: false,
+        pending: None,
+        rollout: Default::default(),
     }
 }
 
@@ -132,6 +154,7 @@ pub fn network() -> Network {
         internal: false,
         isolated: false,
         declaration: None,
+        ip_range: None,
     }
 }
 

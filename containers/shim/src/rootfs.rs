@@ -168,7 +168,8 @@ fn detached(
                     continue;
                 }
                 let refused = |error| Failure::io(format_args!("option {key}"), &error);
-                let group = value.and_then(|value| value.parse().ok()).filter(|_| key == "gid");
+                let group =
+                    value.and_then(|value| value.parse().ok()).filter(|_| matches!(key, "uid" | "gid"));
                 let group = group.and_then(|gid| Some(users?.here(gid))).transpose()?;
                 let value = group.map(|gid| gid.to_string()).or(value.map(str::to_owned));
                 file_system.set(key, value.as_deref().map(str::as_bytes)).map_err(refused)?;
@@ -204,14 +205,15 @@ fn split(options: &[String]) -> (u64, Vec<(&str, Option<&str>)>) {
     (attributes, rest)
 }
 
-/// The container's own cgroup, read-only, for programs that size themselves by their limits: one mount, or a
+/// The container's own cgroup, read-only unless it is privileged, for programs that size themselves by their limits: one mount, or a
 /// directory with a mount for each of the old hierarchies. Those are bind mounts, because a new mount of a
 /// hierarchy takes the kernel milliseconds.
 fn cgroup_views(mount: &Mount, bundle: &Bundle) -> Result<Vec<(String, OwnedFd)>> {
     let Some(cgroup) = &bundle.launch.cgroup else {
         return Ok(Vec::new());
     };
-    let attributes = MOUNT_RDONLY | MOUNT_NOSUID | MOUNT_NODEV | MOUNT_NOEXEC;
+    let is_writable = mount.options.iter().any(|option| option == "rw");
+    let attributes = if is_writable { 0 } else { MOUNT_RDONLY } | MOUNT_NOSUID | MOUNT_NODEV | MOUNT_NOEXEC;
     let destination = &mount.destination;
     if cgroup.layout.unified_controls {
         return Ok(vec![(destination.clone(), FileSystem::open("cgroup2")?.mount(attributes)?)]);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::fs;
 use std::io;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use oci_spec::runtime::Spec;
@@ -191,12 +191,10 @@ fn spec(request: &ContainerRequest, home: &Path, meta: &Meta, memory_files: &Mem
     let cgroup = meta.cgroup.as_ref();
     let held = capabilities(request, cgroup);
     let capabilities: Vec<String> = held.iter().map(|name| format!("CAP_{name}")).collect();
-    let mut namespaces = vec![
-        json!({"type": "mount"}),
-        json!({"type": "pid"}),
-        json!({"type": "ipc"}),
-        json!({"type": "uts"}),
-    ];
+    let mut namespaces = vec![json!({"type": "mount"}), json!({"type": "uts"})];
+    let Profile { privileged, host_pid, host_ipc, .. } = request.profile;
+    namespaces.extend((!host_pid).then(|| json!({"type": "pid"})));
+    namespaces.extend((!host_ipc).then(|| json!({"type": "ipc"})));
     // A container without this entry stays in the daemon's network namespace.
     if !request.profile.host_network {
         namespaces.push(match &request.netns {
@@ -227,8 +225,9 @@ fn spec(request: &ContainerRequest, home: &Path, meta: &Meta, memory_files: &Mem
     sysctls.extend(request.profile.sysctls.iter().map(|(name, value)| (name.clone(), json!(value))));
     // Devices cannot be made in a user namespace; they are bind-mounted there.
     let bound = in_user_namespace();
+    let all = if privileged && !bound { host_devices(request) } else { Vec::new() };
     let devices: Vec<Value> =
-        request.profile.devices.iter().filter(|_| !bound).filter_map(device_node).collect();
+        request.profile.devices.iter().chain(&all).filter(|_| !bound).filter_map(device_node).collect();
     let (uid, gid) = numeric(&request.user);
     // Only another runtime needs the filter's names; the shim gets it compiled.
     let policy = meta.runtime.is_some().then(|| seccomp::policy(&request.profile.seccomp).ok().flatten());
@@ -257,8 +256,8 @@ fn spec(request: &ContainerRequest, home: &Path, meta: &Meta, memory_files: &Mem
             "uidMappings": ids,
             "gidMappings": ids,
             "rootfsPropagation": spreads(request).name(),
-            "maskedPaths": MASKED_PATHS,
-            "readonlyPaths": READONLY_PATHS,
+            "maskedPaths": if privileged { &[][..] } else { &MASKED_PATHS[..] },
+            "readonlyPaths": if privileged { &[][..] } else { &READONLY_PATHS[..] },
             "cgroupsPath": cgroup.map(|cgroup| format!("/{}", cgroup.path)),
             "resources": resources(request),
             "sysctl": sysctls,
@@ -289,6 +288,32 @@ fn rlimits(request: &ContainerRequest) -> Vec<Value> {
     limits.entry("nofile".into()).or_insert(Ulimit { soft: 65_536, hard: 65_536 });
     let json = |(name, limit): (&String, &Ulimit)| json!({"type": format!("RLIMIT_{}", name.to_uppercase()), "soft": limit.soft, "hard": limit.hard});
     limits.iter().map(json).collect()
+}
+
+/// The node's devices, for a privileged container, except those whose place in the container is taken.
+fn host_devices(request: &ContainerRequest) -> Vec<Device> {
+    const OWN: [&str; 6] = ["/dev/console", "/dev/fd", "/dev/mqueue", "/dev/ptmx", "/dev/pts", "/dev/shm"];
+    let taken = || {
+        let devices = request.profile.devices.iter().map(|device| device.target.as_str());
+        OWN.into_iter().chain(devices).chain(request.mounts.iter().map(Mount::target))
+    };
+    let (mut devices, mut directories) = (Vec::new(), vec![PathBuf::from("/dev")]);
+    while let Some(directory) = directories.pop() {
+        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+            let (path, Ok(kind)) = (entry.path(), entry.file_type()) else { continue };
+            if taken().any(|taken| path.starts_with(taken)) {
+                continue;
+            }
+            if kind.is_dir() {
+                directories.push(path);
+            } else if let Some(path) =
+                path.to_str().filter(|_| kind.is_char_device() || kind.is_block_device())
+            {
+                devices.push(Device { source: path.into(), target: path.into(), access: "rwm".into() });
+            }
+        }
+    }
+    devices
 }
 
 fn device_node(device: &Device) -> Option<Value> {
@@ -367,7 +392,10 @@ fn resources(request: &ContainerRequest) -> Value {
             allow(5, Some(0)), allow(5, Some(2)), allow(136, None),
         ],
     });
-    if let Value::Array(rules) = &mut resources["devices"] {
+    if request.profile.privileged {
+        resources["devices"] =
+            json!(["c", "b"].map(|kind| json!({"allow": true, "type": kind, "access": "rwm"})));
+    } else if let Value::Array(rules) = &mut resources["devices"] {
         for device in &request.profile.devices {
             let Ok((block, major, minor)) = device_numbers(Path::new(&device.source)) else { continue };
             let kind = if block { "b" } else { "c" };
@@ -418,6 +446,8 @@ fn mounts(
     let hardened = ["nosuid", "noexec", "nodev"];
     let with = |more: &[&'static str]| [&hardened[..], more].concat();
     let shm = format!("size={}", request.profile.shm_bytes.unwrap_or(64 << 20));
+    let Profile { privileged, host_ipc, .. } = request.profile;
+    let system = with(if privileged { &["rw"] } else { &["ro"] });
     let mut mounts = vec![
         file_system("/proc", "proc", &hardened),
         file_system("/dev", "tmpfs", &["nosuid", "mode=755", "size=65536k"]),
@@ -426,10 +456,13 @@ fn mounts(
             "devpts",
             &["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5"],
         ),
-        file_system("/dev/shm", "tmpfs", &[&hardened[..], &["mode=1777", &shm]].concat()),
+        match host_ipc {
+            true => bind("/dev/shm", "/dev/shm".into(), &with(&["rbind"])),
+            false => file_system("/dev/shm", "tmpfs", &[&hardened[..], &["mode=1777", &shm]].concat()),
+        },
         file_system("/dev/mqueue", "mqueue", &hardened),
-        file_system("/sys", "sysfs", &with(&["ro"])),
-        file_system("/sys/fs/cgroup", "cgroup", &with(&["ro"])),
+        file_system("/sys", "sysfs", &system),
+        file_system("/sys/fs/cgroup", "cgroup", &system),
     ];
     let targets: Vec<&str> = request.mounts.iter().map(Mount::target).collect();
     for name in ETC_FILES {
@@ -447,12 +480,15 @@ fn mounts(
             Mount::Bind { source, target, readonly } => {
                 let access = if *readonly { "ro" } else { "rw" };
                 let spread = request.propagation.get(target).copied().unwrap_or_default().name();
-                bind(target, source.clone(), &["rbind", "nosuid", "nodev", access, spread])
+                let limits = if privileged { ["suid", "dev"] } else { ["nosuid", "nodev"] };
+                bind(target, source.clone(), &["rbind", limits[0], limits[1], access, spread])
             }
-            Mount::Tmpfs { target, size_bytes, mode, exec } => {
+            Mount::Tmpfs { target, size_bytes, mode, exec, owner: (uid, gid) } => {
                 let mode = format!("mode={mode:o}");
                 let size = size_bytes.map(|bytes| format!("size={bytes}"));
-                let own = [Some(mode.as_str()), size.as_deref()];
+                let id = |key: &str, id: u32| (id != 0).then(|| format!("{key}={id}"));
+                let (uid, gid) = (id("uid", *uid), id("gid", *gid));
+                let own = [Some(mode.as_str()), size.as_deref(), uid.as_deref(), gid.as_deref()];
                 let usual = hardened.into_iter().filter(|option| !exec || *option != "noexec");
                 let options: Vec<&str> = usual.chain(own.into_iter().flatten()).collect();
                 file_system(target, "tmpfs", &options)

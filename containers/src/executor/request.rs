@@ -161,6 +161,8 @@ pub enum Mount {
         mode: u32,
         /// Programs in it can be executed.
         exec: bool,
+        /// The user and the group of its root directory.
+        owner: (u32, u32),
     },
 }
 

@@ -31,8 +31,20 @@ fn mounts_are_what_was_asked_for(bench: &mut Bench) {
         bind(shared.clone(), "/mnt/ro", true),
         bind(shared.clone(), "/mnt/deep/rw", false),
         bind(shared.join("file"), "/etc/one-file", true),
-        Mount::Tmpfs { target: "/scratch".into(), size_bytes: Some(1 << 20), mode: 0o1777, exec: false },
-        Mount::Tmpfs { target: "/programs".into(), size_bytes: None, mode: 0o1777, exec: true },
+        Mount::Tmpfs {
+            target: "/scratch".into(),
+            size_bytes: Some(1 << 20),
+            mode: 0o1777,
+            exec: false,
+            owner: (0, 0),
+        },
+        Mount::Tmpfs {
+            target: "/programs".into(),
+            size_bytes: None,
+            mode: 0o1777,
+            exec: true,
+            owner: (0, 0),
+        },
     ];
     request.privileges.read_only_root = true;
     let output = bench.succeeds(request);
@@ -59,8 +71,13 @@ fn links_in_the_image_do_not_lead_out(bench: &mut Bench) {
     symlink(&outside, layer.join("data/absolute")).unwrap();
     symlink("../../../../../../..", layer.join("data/climbing")).unwrap();
     symlink("/data/real", layer.join("data/inner")).unwrap();
-    let mount =
-        |target: &str| Mount::Tmpfs { target: target.into(), size_bytes: None, mode: 0o755, exec: false };
+    let mount = |target: &str| Mount::Tmpfs {
+        target: target.into(),
+        size_bytes: None,
+        mode: 0o755,
+        exec: false,
+        owner: (0, 0),
+    };
 
     let mut request = bench.request(&["write", "/data/real/under/x"]);
     request.lower.insert(0, layer.clone());
@@ -95,7 +112,7 @@ fn files_are_mounted_where_an_image_has_links_to_nothing(bench: &mut Bench) {
     request.mounts = vec![
         Mount::Bind { source: zone, target: "/etc/localtime".into(), readonly: true },
         // It covers the place to which the first link leads.
-        Mount::Tmpfs { target: "/run".into(), size_bytes: None, mode: 0o755, exec: false },
+        Mount::Tmpfs { target: "/run".into(), size_bytes: None, mode: 0o755, exec: false, owner: (0, 0) },
     ];
     let output = bench.succeeds(request);
     for path in paths {
@@ -180,7 +197,13 @@ fn files_are_copied_out_of_containers_and_their_remains(bench: &mut Bench) {
     fs::create_dir_all(volume.join("deep")).unwrap();
     fs::write(volume.join("deep/file"), "kept").unwrap();
     request.mounts = vec![
-        Mount::Tmpfs { target: "/scratch".into(), size_bytes: None, mode: 0o1777, exec: false },
+        Mount::Tmpfs {
+            target: "/scratch".into(),
+            size_bytes: None,
+            mode: 0o1777,
+            exec: false,
+            owner: (0, 0),
+        },
         Mount::Bind { source: volume.clone(), target: "/data/volume".into(), readonly: false },
         Mount::Bind { source: volume.join("deep/file"), target: "/data/volume/one".into(), readonly: true },
     ];

@@ -97,7 +97,13 @@ const ASKED: &[(&str, Change)] = &[
     }),
     ("mounts", |request| {
         request.mounts = vec![
-            Mount::Tmpfs { target: "/scratch".into(), size_bytes: Some(1 << 20), mode: 0o1777, exec: false },
+            Mount::Tmpfs {
+                target: "/scratch".into(),
+                size_bytes: Some(1 << 20),
+                mode: 0o1777,
+                exec: false,
+                owner: (0, 0),
+            },
             Mount::Bind { source: "/usr".into(), target: "/mnt/ro".into(), readonly: true },
             Mount::Bind { source: "/etc/hostname".into(), target: "/mnt/deep/file".into(), readonly: false },
         ];

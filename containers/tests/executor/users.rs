@@ -115,7 +115,13 @@ fn files_keep_the_numbers_that_users_have_inside(bench: &mut Bench) {
         request.profile.userns = userns;
         request.mounts = vec![
             mount(&volume, "/volume"),
-            Mount::Tmpfs { target: "/scratch".into(), size_bytes: None, mode: 0o755, exec: false },
+            Mount::Tmpfs {
+                target: "/scratch".into(),
+                size_bytes: None,
+                mode: 0o755,
+                exec: false,
+                owner: (0, 0),
+            },
         ];
         request.hostname = "named".into();
         let id = request.id.clone();

@@ -1,6 +1,6 @@
 //! Requests about secrets, configs and credentials.
 
-use super::{Admitted, Answer, Refused, out_of_sequence, service, validate};
+use super::{Admitted, Answer, Refused, out_of_sequence, pending, service, validate};
 use crate::ids::{ContentId, PayloadId};
 use crate::lookup::find_content;
 use crate::model::{
@@ -102,6 +102,11 @@ pub(super) fn update(
             let mut spec = user.spec.clone();
             if set_version(&mut spec, id, number + 1, payload) {
                 changes.extend(service::change(state, user, spec)?.0);
+            }
+            if let Some(mut next) = user.pending.as_deref().cloned()
+                && set_version(&mut next.spec, id, number + 1, payload)
+            {
+                changes.push(pending::set(user, &changes, Some(next)));
             }
         }
     }

@@ -2,7 +2,7 @@
 //! be removed while others still name it.
 
 use super::{DeclaredService, DeclaredSet, Refused, validate};
-use crate::model::{Dependencies, ServiceSpec, circle_through};
+use crate::model::{Dependencies, ServiceSpec, circle_through, dependency_order};
 use crate::state::State;
 use std::collections::BTreeMap;
 
@@ -26,7 +26,9 @@ pub(super) fn check(state: &State, spec: &ServiceSpec, before: Option<&ServiceSp
         true => Some(&spec.depends_on),
         false => state.service_named(name).map(|service| &service.spec.depends_on),
     };
-    let circle = if added.is_empty() { None } else { circle_through(&spec.name, of) };
+    // Nothing can lead back to a new service unless another one still names it.
+    let is_named = || state.services().any(|other| other.spec.depends_on.contains_key(&spec.name));
+    let circle = if added.is_empty() || !is_named() { None } else { circle_through(&spec.name, of) };
     circle.map_or(Ok(()), refuse)
 }
 
@@ -49,7 +51,14 @@ pub(super) fn check_set(state: &State, set: &DeclaredSet) -> Result<(), Refused>
         let known = || state.service_named(name).map(|service| &service.spec.depends_on);
         declared.get(name).copied().or_else(known)
     };
-    let circle = declared.keys().find_map(|name| circle_through(name, of));
+    let mut all: BTreeMap<&str, &Dependencies> =
+        state.services().map(|service| (service.spec.name.as_str(), &service.spec.depends_on)).collect();
+    all.extend(&declared);
+    let (_, cyclic) = dependency_order(&all);
+    let circle = cyclic
+        .into_iter()
+        .filter(|name| declared.contains_key(name))
+        .find_map(|name| circle_through(name, of));
     circle.map_or(Ok(()), refuse)
 }
 

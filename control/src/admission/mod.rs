@@ -3,6 +3,7 @@
 //! Values parsed from a request are validated here and nowhere else. This module reads no clock and no random
 //! numbers: secrets, seeds and the time come with the request.
 
+mod addresses;
 mod api_socket;
 mod cluster;
 mod content;
@@ -13,6 +14,8 @@ mod http;
 mod names;
 mod network;
 mod node;
+mod offline;
+mod pending;
 mod profile;
 mod restore;
 mod service;
@@ -35,12 +38,14 @@ pub use crate::support::has_level;
 pub use cluster::{Init, first_ids, init};
 pub use data_guard::DataPolicy;
 pub use node::{Join, NodeUpdate, Session};
-pub use profile::{LOG_BYTES_MIN, LOG_FILES_MAX, log_bytes};
+pub use offline::EmptyCluster;
+pub(crate) use pending::activate;
+pub use profile::{LOG_BYTES_MIN, LOG_FILES_MAX, log_bytes, log_options};
 pub use restore::{Founder, LEAP, Restored, number_leap, restore};
 pub use uploads::introduced as introduced_uploads;
 pub use volume::VolumeAction;
 
-pub use set::{Done, Outcome, Owned, field_names, find_release, outcomes, owners};
+pub use set::{Done, Outcome, Owned, field_names, find_release, outcomes, owners, set_warnings};
 
 use crate::authority::{self, NextRoot};
 use crate::ids::{NodeId, PayloadId, RaftId};
@@ -139,7 +144,7 @@ pub enum Request {
 /// Decides on a request. The changes are proposed together; if they turn out to be stale, the caller calls
 /// again.
 pub fn admit(state: &State, request: &Request, now: Timestamp) -> Admitted {
-    let (mut changes, answer) = decide(state, request, now)?;
+    let (mut changes, answer) = decide(state, request, request.data_policy(), now)?;
     let for_data = data_guard::check(state, &changes, request.data_policy(), now)?;
     changes.extend(for_data);
     Ok((changes, answer))
@@ -162,26 +167,28 @@ impl Request {
     }
 }
 
-fn decide(state: &State, request: &Request, now: Timestamp) -> Admitted {
+fn decide(state: &State, request: &Request, policy: DataPolicy, now: Timestamp) -> Admitted {
     match request {
-        Request::WithData { request, .. } => decide(state, request, now),
+        Request::WithData { request, .. } => decide(state, request, policy, now),
         Request::ChangeVolume { name, action } => volume::change(state, name, action, now),
         Request::CreateService { spec, networks } => service::create(state, spec, networks, now),
         Request::UpdateService { service, version, spec, networks } => {
-            service::update(state, service, *version, spec, networks)
+            service::update(state, service, *version, spec, networks).map(|it| pending::follow(state, it))
         }
-        Request::ScaleService { service, replicas } => service::scale(state, service, *replicas),
-        Request::RollbackService { service, to } => service::rollback(state, service, *to),
+        Request::ScaleService { service, replicas } => {
+            service::scale(state, service, *replicas).map(|it| pending::follow(state, it))
+        }
+        Request::RollbackService { service, to } => pending::rollback(state, service, *to),
         Request::PauseUpdate { service, pause } => service::pause(state, service, *pause),
         Request::Rebalance { services } => rebalance::admit(state, services, now),
         Request::By { author, request } => {
-            let (mut changes, answer) = decide(state, request, now)?;
+            let (mut changes, answer) = decide(state, request, policy, now)?;
             changes.iter_mut().for_each(|change| sign(change, author));
             Ok((changes, answer))
         }
         Request::RemoveService { service } => service::remove(state, service),
         Request::RemoveServiceWithin { service, stop_grace } => stop::remove(state, service, *stop_grace),
-        Request::ApplySet(set) => set::apply(state, set, now),
+        Request::ApplySet(set) => set::apply(state, set, policy, now),
         Request::RollbackSet { owner, to } => set::rollback(state, owner, *to, now),
         Request::RemoveSet { owner } => set::remove(state, owner, now),
         Request::CreateNetwork(spec) => network::create(state, spec, now),
@@ -239,6 +246,9 @@ fn sign(change: &mut Change, said: &str) {
         Change::CreateService(service) => service.author = clean,
         Change::UpdateService { author, .. } => *author = clean,
         Change::SetRebalance { rebalance: Some(rebalance), .. } => rebalance.author = clean,
+        Change::SetPending { pending: Some(pending), .. } if pending.author.is_empty() => {
+            pending.author = clean
+        }
         Change::AddRelease(release) => release.author = clean,
         _ => {}
     }

@@ -23,6 +23,9 @@ pub(super) fn create(state: &State, spec: &NetworkSpec, now: Timestamp) -> Admit
     if spec.isolated {
         support::enforced(state)?;
     }
+    if spec.ip_range.is_some() {
+        support::has_level(state, level::COMPOSE)?;
+    }
     if let Some(other) = state.network_named(&spec.name) {
         let (name, id) = (&spec.name, other.id);
         return Err(Refused::AlreadyExists(format!("a network named {name} exists already ({id})")));
@@ -70,6 +73,11 @@ pub(super) fn build(
     let gateway = gateway
         .filter(|gateway| subnet.contains(*gateway))
         .ok_or_else(|| Refused::Invalid(format!("the gateway must be an address of the subnet {subnet}")))?;
+    if let Some(range) =
+        spec.ip_range.filter(|it| !subnet.contains(it.base()) || it.prefix() < subnet.prefix())
+    {
+        return validate::invalid(format!("the range {range} must be a part of the subnet {subnet}"));
+    }
     let mtu = spec.mtu.unwrap_or(MTU);
     if !(576..=65_000).contains(&mtu) {
         return validate::invalid(format!("an MTU of {mtu} is not possible; give 576 to 65000"));
@@ -87,6 +95,7 @@ pub(super) fn build(
         internal: spec.internal,
         isolated: spec.isolated,
         declaration: None,
+        ip_range: spec.ip_range,
     })
 }
 

@@ -3,7 +3,7 @@
 use super::Refused;
 use super::validate::{invalid, is_path};
 use crate::model::{
-    Bounds, Device, LOG_DRIVERS, LogDriver, Profile, Seccomp, Ulimit, cdi_name, is_namespaced,
+    Bounds, Device, LOG_DRIVERS, LogDriver, Profile, Seccomp, Ulimit, Userns, cdi_name, is_namespaced,
 };
 use crate::spelling::shown;
 
@@ -98,6 +98,24 @@ pub(super) fn check(profile: &Profile) -> Result<(), Refused> {
     if profile.apparmor.len() > 255 || !profile.apparmor.bytes().all(|byte| byte.is_ascii_graphic()) {
         return invalid(format!("apparmor: `{}` is not the name of a profile", shown(&profile.apparmor)));
     }
+    if profile.userns == Userns::Auto && (profile.privileged || profile.host_pid || profile.host_ipc) {
+        return invalid(
+            "userns auto: a container with its own users cannot be privileged, or share its node's pid or ipc",
+        );
+    }
+    if profile.host_ipc {
+        if profile.shm_bytes.is_some() {
+            return invalid(
+                "shm size: a container that shares its node's ipc also shares its /dev/shm; leave it out",
+            );
+        }
+        let is_ipc = |name: &&String| !name.starts_with("net.") && *name != "kernel.domainname";
+        if let Some(name) = sysctls.keys().find(is_ipc) {
+            return invalid(format!(
+                "sysctl {name}: it would change the node, whose ipc the container shares"
+            ));
+        }
+    }
     log(&profile.log)
 }
 
@@ -110,11 +128,7 @@ fn log(log: &LogDriver) -> Result<(), Refused> {
             LOG_DRIVERS.join(", ")
         ));
     }
-    let known: &[&str] = match name {
-        "local" | "json-file" => &["max-size", "max-file", "compress"],
-        "journald" => &["tag"],
-        _ => &[],
-    };
+    let known = log_options(name);
     for (option, value) in &log.options {
         if !known.contains(&option.as_str()) {
             let known = if known.is_empty() { "none".into() } else { known.join(", ") };
@@ -137,20 +151,30 @@ fn log(log: &LogDriver) -> Result<(), Refused> {
     Ok(())
 }
 
+/// The options that a log driver has.
+pub fn log_options(driver: &str) -> &'static [&'static str] {
+    match driver {
+        "local" | "json-file" => &["max-size", "max-file", "compress"],
+        "journald" => &["tag"],
+        _ => &[],
+    }
+}
+
 /// Smallest size of a log file. Together with [`LOG_FILES_MAX`] it limits the cost of rotation: a full log
 /// renames every file while the container's writes wait.
 pub const LOG_BYTES_MIN: u64 = 64 << 10;
 /// Largest number of files of a log; see [`LOG_BYTES_MIN`].
 pub const LOG_FILES_MAX: u32 = 100;
 
-/// Parses `10m`, `100k`, `1g` or a number of bytes.
+/// Parses `10m`, `100kb`, `1GiB` or a number of bytes.
 pub fn log_bytes(text: &str) -> Option<u64> {
     let lower = text.to_ascii_lowercase();
+    let lower = lower.strip_suffix("ib").or(lower.strip_suffix('b')).unwrap_or(&lower);
     let (digits, shift) = match lower.strip_suffix(['k', 'm', 'g']) {
         Some(digits) if lower.ends_with('k') => (digits, 10),
         Some(digits) if lower.ends_with('m') => (digits, 20),
         Some(digits) => (digits, 30),
-        None => (lower.as_str(), 0),
+        None => (lower, 0),
     };
     digits.parse::<u64>().ok()?.checked_mul(1 << shift)
 }

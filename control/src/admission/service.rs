@@ -4,12 +4,12 @@ use super::{
     Admitted, Answer, Refused, api_socket, content, dependencies, find_network, find_service, http, names,
     no_cluster, out_of_sequence,
 };
-use super::{stop, validate};
+use super::{addresses, stop, validate};
 use crate::allocator;
 use crate::hidden;
 use crate::host_network;
 use crate::ids::ServiceId;
-use crate::model::{Endpoint, Meta, Service, ServiceSpec, UpdateState, UpdateStatus};
+use crate::model::{Endpoint, Meta, Rollout, Service, ServiceSpec, TaskSpec, UpdateState, UpdateStatus};
 use crate::state::{Change, Rollback, State};
 use crate::support;
 use crate::time::Timestamp;
@@ -46,6 +46,8 @@ pub(super) fn create(state: &State, spec: &ServiceSpec, networks: &[String], now
         declaration: None,
         held,
         pins_host_paths: state.level() >= crate::level::VOLUME_OBJECTS,
+        rollout: Rollout::default(),
+        pending: None,
     };
     Ok((vec![Change::CreateService(Box::new(service))], Answer::Service(id)))
 }
@@ -92,6 +94,7 @@ pub(super) fn scale(state: &State, text: &str, replicas: u32) -> Admitted {
         ));
     }
     validate::service(&spec)?;
+    addresses::validate(&spec)?;
     change(state, &service, spec)
 }
 
@@ -193,10 +196,14 @@ fn complete(
     if task.networks.is_empty() && !task.is_on_host() {
         task.networks.push(cluster.default_network);
     }
+    let TaskSpec { networks, addresses, .. } = task;
+    addresses.retain(|network, _| networks.contains(network));
     content::complete_files(state, &mut spec)?;
     api_socket::complete(state, &mut spec, before)?;
     validate::service(&spec)?;
+    addresses::validate(&spec)?;
     support::admits(state, &spec, before)?;
+    addresses::check(state, &spec)?;
     let is_standalone = spec.task.containers.iter().any(|container| container.profile.standalone);
     for id in &spec.task.networks {
         let network =

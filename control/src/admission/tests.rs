@@ -111,7 +111,7 @@ fn a_volume_may_be_named_by_a_template() {
 }
 
 fn tmpfs(target: &str) -> Mount {
-    Mount::Tmpfs { target: target.into(), size_bytes: None, mode: None, exec: false }
+    Mount::Tmpfs { target: target.into(), size_bytes: None, mode: None, exec: false, uid: 0, gid: 0 }
 }
 
 #[test]

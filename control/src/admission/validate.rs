@@ -11,7 +11,8 @@ use crate::model::{
 };
 use crate::model::{HealthSpec, HealthTest, HttpProbe, Probe, VolumeScope, signal_number};
 use crate::spelling::shown;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::time::Duration;
 
 /// Maximum number of tasks of a service.
@@ -377,15 +378,22 @@ fn endpoint(spec: &EndpointSpec) -> Result<(), Refused> {
             "client affinity: a dnsrr service has no virtual address, its clients pick a task themselves",
         );
     }
-    let mut seen = BTreeSet::new();
+    let mut seen: BTreeMap<_, Vec<Option<IpAddr>>> = BTreeMap::new();
     for port in &spec.ports {
         if port.target == 0 || port.published == Some(0) {
             return invalid("publish: port 0 does not exist");
         }
-        if let Some(published) = port.published
-            && !seen.insert((published, port.protocol))
-        {
-            return invalid(format!("publish: port {published} is given twice"));
+        if let Some(published) = port.published {
+            let taken = seen.entry((published, port.protocol)).or_default();
+            if taken.iter().any(|other| other.zip(port.host_ip).is_none_or(|(its, own)| its == own)) {
+                return invalid(format!("publish: port {published} is given twice"));
+            }
+            taken.push(port.host_ip);
+        }
+        if let Some(address) = port.host_ip.filter(|it| it.is_unspecified() || it.is_multicast()) {
+            return invalid(format!(
+                "publish: {address} is not an address of a node; leave it out to listen on all"
+            ));
         }
         if port.proxy_protocol && port.protocol != Protocol::Tcp {
             return invalid(format!("publish: port {}: the PROXY protocol is for TCP", port.target));

@@ -3,6 +3,8 @@
 //! everything at once and never fail. So the real request has the same result as long as nothing else
 //! happens.
 
+pub mod changes;
+mod compose_keys;
 mod contents;
 pub mod difference;
 mod new_names;
@@ -28,6 +30,8 @@ use std::time::Duration;
 pub struct Outcome {
     /// The differences in specs, path by path.
     pub differences: Vec<Difference>,
+    /// The same differences for people, object by object.
+    pub changes: Vec<changes::ObjectChange>,
     /// The nodes of all tasks of the affected services, slot by slot.
     pub places: Vec<SlotPlacement>,
     /// The highest reservations during the change, for each node on which they change.
@@ -99,8 +103,10 @@ pub fn simulate(state: &State, request: &Request, now: Timestamp) -> Result<(Out
         affected.retain(|id| asked_for(id) || places(state, without.state(), *id) != places(state, end, *id));
     }
     let settled = finished && affected.iter().all(|service| is_settled(end, *service));
+    let differences = new_names::instead_of_ids(state, &asked, differences(state, &asked));
     let outcome = Outcome {
-        differences: new_names::instead_of_ids(state, &asked, differences(state, &asked)),
+        changes: changes::between(state, &asked, &differences),
+        differences,
         places: affected.iter().flat_map(|service| places(state, end, *service)).collect(),
         peaks: stage.peaks(),
         took: stage.took(),
@@ -161,6 +167,7 @@ fn other(then: &[Difference], now: &[Difference]) -> Option<String> {
 fn is_settled(state: &State, id: ServiceId) -> bool {
     let Some(service) = state.service(id) else { return true };
     match service.spec.mode {
+        _ if service.pending.is_some() => false,
         Mode::Replicated { .. } | Mode::Global => {
             convergence::progress(state, id).is_none_or(|progress| progress.is_settled())
         }
@@ -171,7 +178,7 @@ fn is_settled(state: &State, id: ServiceId) -> bool {
 }
 
 fn spec(state: &State, id: ServiceId) -> Option<ServiceSpec> {
-    state.service(id).map(|service| service.spec.clone())
+    state.service(id).map(|service| service.desired().clone())
 }
 
 /// The services whose spec or tasks were changed.
@@ -184,14 +191,14 @@ fn affected(before: &State, asked: &State, after: &State, moved: &BTreeSet<Servi
         let known = after.service(*id).or_else(|| before.service(*id));
         known.map(|service| service.spec.name.clone())
     };
-    ids.sort_by_key(|id| name(id));
+    ids.sort_by_cached_key(name);
     ids
 }
 
 /// The differences in the specs of services, networks, contents and nodes.
 fn differences(before: &State, asked: &State) -> Vec<Difference> {
     let mut all = Vec::new();
-    let spec = |service: Option<&Arc<Service>>| service.map(|service| service.spec.clone());
+    let spec = |service: Option<&Arc<Service>>| service.map(|service| service.desired().clone());
     let mut services = before.service_ids();
     services.extend(asked.service_ids());
     for id in services {

@@ -39,7 +39,7 @@ mod tests {
     #[test]
     fn a_plan_with_a_new_network_holds_when_other_objects_were_created_since() {
         let mut testbed = testbed();
-        let joined = Joined { network: "back".into(), aliases: ["db".to_owned()].into() };
+        let joined = Joined { network: "back".into(), aliases: ["db".to_owned()].into(), address: None };
         let service = DeclaredService {
             spec: spec("db", 1),
             fields: ["networks".to_owned()].into(),

@@ -5,16 +5,20 @@ use crate::affected_nodes::{self, AffectedNodes};
 use crate::control_loop::ControlLoop;
 use crate::ids::{NodeId, ServiceId};
 use crate::liveness::Heartbeats;
-use crate::model::{Desired, Health, NodeStatus, Observed, Resources};
-use crate::orchestrator;
+use crate::model::{Desired, Health, NodeStatus, Observed, Resources, Service};
 use crate::state::{Change, Proposal, Report, Stale, State};
 use crate::time::Timestamp;
+use crate::{admission, orchestrator};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum number of turns of a dry run. For a service with thousands of tasks that are updated one by one,
 /// only the beginning is simulated.
 const TURNS_MAX: usize = 20_000;
+/// The longest chain of dependencies that is simulated in order. Each link takes turns over all services, so the rest of
+/// a longer one proceeds at once.
+const WAVES_MAX: usize = 16;
 /// Maximum simulated time.
 const HORIZON: Duration = Duration::from_secs(12 * 3600);
 
@@ -26,6 +30,8 @@ pub(super) struct Simulation {
     /// When a service was last changed.
     worked: Timestamp,
     control_loop: ControlLoop,
+    /// How often services have stopped waiting for their dependencies.
+    waves: usize,
     /// Services whose tasks have changed.
     moved: BTreeSet<ServiceId>,
     /// The initial and the highest reservations on nodes that were affected.
@@ -48,6 +54,7 @@ impl Simulation {
             began: now,
             worked: now,
             control_loop: ControlLoop::default(),
+            waves: 0,
             moved: BTreeSet::new(),
             peaks: BTreeMap::new(),
         }
@@ -66,7 +73,12 @@ impl Simulation {
         &self.moved
     }
 
-    pub(super) fn commit(&mut self, changes: Vec<Change>) -> Result<(), Stale> {
+    pub(super) fn commit(&mut self, mut changes: Vec<Change>) -> Result<(), Stale> {
+        // The outcome of a release would be examined in each turn, and is not shown.
+        changes.retain(|change| !matches!(change, Change::AddRelease(_)));
+        let opens =
+            |change: &Change| matches!(change, Change::StartService { .. } | Change::SetPending { .. });
+        self.waves += usize::from(changes.iter().any(opens));
         for change in &changes {
             let task = match change {
                 Change::CreateTask(new) => Some(new.service),
@@ -106,12 +118,19 @@ impl Simulation {
     pub(super) fn play(&mut self) -> bool {
         let end = self.began.after(HORIZON);
         for _ in 0..TURNS_MAX {
+            if self.waves > WAVES_MAX {
+                self.open_gates(|_, _| true);
+            }
             let plan = self.control_loop.turn(&self.state, &self.heartbeats, self.now);
             let work = if plan.changes.is_empty() { self.carry_out() } else { plan.changes };
             if !work.is_empty() {
                 if self.commit(work).is_err() {
                     return false;
                 }
+                continue;
+            }
+            // The end of a job is not simulated, so services that wait for one proceed after its beginning.
+            if self.open_gates(orchestrator::waits_only_for_jobs) {
                 continue;
             }
             match plan.wake_at {
@@ -122,7 +141,23 @@ impl Simulation {
         false
     }
 
-    /// The reports of nodes that carry out their orders at once, and what follows from the end of jobs.
+    /// Lets gated services proceed. Returns whether any has.
+    fn open_gates(&mut self, may_proceed: fn(&State, &Service) -> bool) -> bool {
+        let gated = self.state.services().filter(|it| it.is_gated() && may_proceed(&self.state, it));
+        let (gated, waves, mut has_opened): (Vec<Arc<Service>>, _, _) =
+            (gated.cloned().collect(), self.waves, false);
+        for service in gated {
+            let changes = match &service.pending {
+                Some(pending) => admission::activate(&self.state, &service, pending, self.now).ok(),
+                None => Some(vec![Change::StartService { service: service.id }]),
+            };
+            has_opened |= changes.is_some_and(|changes| self.commit(changes).is_ok());
+        }
+        self.waves = waves + usize::from(has_opened);
+        has_opened
+    }
+
+    /// The reports of nodes that carry out their orders at once.
     fn carry_out(&self) -> Vec<Change> {
         let mut reports = Vec::new();
         for task in self.state.tasks().filter(|task| task.is_live()) {
@@ -150,11 +185,6 @@ impl Simulation {
             }
         }
         reports.extend(crate::volumes::simulated_reports(&self.state));
-        if reports.is_empty() {
-            // The end of a job is not simulated, so services that wait for one start after its beginning.
-            let started = orchestrator::start_after_jobs(&self.state);
-            reports.extend(started.map(|service| Change::StartService { service }));
-        }
         reports
     }
 

@@ -1,6 +1,6 @@
 //! The warnings that would come with the answer to a request.
 
-use crate::admission::{Request, admit};
+use crate::admission::{DeclaredSet, Request, admit, set_warnings};
 use crate::service_warnings;
 use crate::state::{Proposal, State};
 use crate::time::Timestamp;
@@ -9,11 +9,21 @@ use crate::time::Timestamp;
 pub fn warnings(state: &State, request: &Request, now: Timestamp) -> Vec<String> {
     let Ok((changes, _)) = admit(state, request, now) else { return Vec::new() };
     let mut asked = state.clone();
-    if changes.is_empty() || asked.apply(state.index() + 1, &Proposal { changes, at: now }).is_err() {
+    if asked.apply(state.index() + 1, &Proposal { changes, at: now }).is_err() {
         return Vec::new();
     }
     let is_changed = |id: &_| super::spec(state, *id) != super::spec(&asked, *id);
-    asked.service_ids().into_iter().filter(is_changed).flat_map(|id| service_warnings(&asked, id)).collect()
+    let of_services =
+        asked.service_ids().into_iter().filter(is_changed).flat_map(|id| service_warnings(&asked, id));
+    set(request).map(|set| set_warnings(&asked, set)).into_iter().flatten().chain(of_services).collect()
+}
+
+fn set(request: &Request) -> Option<&DeclaredSet> {
+    match request {
+        Request::By { request, .. } | Request::WithData { request, .. } => set(request),
+        Request::ApplySet(set) => Some(set),
+        _ => None,
+    }
 }
 
 #[cfg(test)]

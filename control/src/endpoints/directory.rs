@@ -2,8 +2,9 @@
 //! subscribes to the parts that it needs and derives its own [`Table`] from them. So a change is computed and
 //! encoded once for all nodes.
 
+use super::names::{self, Discovery};
 use super::{Backend, NetworkTable, PublishedPort, Route, RoutedService, ServiceEntry, Table};
-use crate::ids::{NetworkId, NodeId, ServiceId};
+use crate::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use crate::model::{self, Allow, ChallengeAnswer, HttpRoute, Labels, Network, NodeStatus, PortMode, Slot};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -43,6 +44,8 @@ pub struct NodeEntry {
     pub status: NodeStatus,
     /// Whether it is left out where nodes answer HTTP.
     pub without_http: bool,
+    /// Its host name, for those of containers that contain it.
+    pub hostname: String,
 }
 
 /// The services and tasks of one part.
@@ -72,6 +75,12 @@ pub struct ServiceAccess {
     pub client_affinity: bool,
     /// Its published ports; only in the part for these.
     pub ports: Vec<model::PublishedPort>,
+    /// Those that are bound to one address. An older node must not see them, since it would open them on all.
+    pub bound_ports: Vec<model::PublishedPort>,
+    /// Whether tasks that are not healthy get connections while no other does.
+    pub fails_open: bool,
+    /// The settings from which the names of its tasks follow; only in a network's part.
+    pub discovery: Discovery,
     /// The allow list: services whose tasks may connect to it; only in a network's part.
     pub allow: Vec<Allow>,
     /// Its routes over HTTP; only in the part for published ports.
@@ -83,7 +92,7 @@ pub struct ServiceAccess {
 impl ServiceAccess {
     /// Whether every node takes connections for the service.
     fn is_on_every_node(&self) -> bool {
-        let has_port = self.ports.iter().any(|port| port.mode == PortMode::Ingress);
+        let has_port = self.ports.iter().chain(&self.bound_ports).any(|port| port.mode == PortMode::Ingress);
         has_port || !self.http.is_empty() || !self.http_labels.is_empty()
     }
 }
@@ -113,6 +122,10 @@ pub struct TaskEntry {
     pub standing: TrafficState,
     /// The version of the task spec that the task runs, for the counts of gateways.
     pub spec_version: u64,
+    /// Whether the task is wanted and its container runs, but it is not healthy or not ready.
+    pub is_ailing: bool,
+    /// The task's id, which gives its default host name; only in a network's part, and [not for all](names::id).
+    pub task: TaskId,
 }
 
 /// The traffic that a task may get, judged by the task's own state.
@@ -146,9 +159,10 @@ impl Directory {
                 let is_needed = |row: &TaskEntry| has_tasks || row.service != GATEWAYS || is_here(row);
                 let route = |((_, address), row): (&NetworkAddress, &TaskEntry)| {
                     let node = home(row).filter(|_| is_needed(row))?.id;
-                    Some((*address, Route { node, service: Some(row.service) }))
+                    Some((*address, Route { node, service: Some(row.service), names: Vec::new() }))
                 };
-                let routes = section.rows.iter().filter_map(route).collect();
+                let mut routes = section.rows.iter().filter_map(route).collect();
+                names::add(&self.nodes, section, me, &mut routes);
                 (network.id, NetworkTable { routes, services: self.services(section, me), network })
             })
             .collect();
@@ -181,11 +195,11 @@ impl Directory {
             let is_lost =
                 |row: &TaskEntry| self.nodes.get(&row.node).is_none_or(|place| place.status.is_lost());
             let backends: Vec<Backend> =
-                self.usable(&rows, me).into_iter().map(|(_, backend)| backend).collect();
+                self.usable(&rows, reached.fails_open, me).into_iter().map(|(_, backend)| backend).collect();
             // A task on a suspect node gets no new connections and keeps those that it has: its node may be back soon.
             let is_used = |address| backends.iter().any(|backend| backend.address == address);
             let keeps = |((_, address), row): &&(NetworkAddress, TaskEntry)| match row.standing {
-                TrafficState::Draining => !is_lost(row),
+                TrafficState::Draining => !is_lost(row) && !is_used(*address),
                 TrafficState::Serving => !is_lost(row) && !is_used(*address),
                 TrafficState::Routed => false,
             };
@@ -199,6 +213,7 @@ impl Directory {
                 backends,
                 draining,
                 allow: reached.allow.clone(),
+                stack: reached.discovery.stack.clone(),
             }
         };
         section.services.iter().map(entry).collect()
@@ -207,9 +222,27 @@ impl Directory {
     /// The tasks to which `me` may give new connections. A node's own tasks stay usable when the managers
     /// lose contact with it. If all tasks are on suspect nodes, trying one is better than refusing for
     /// certain.
-    fn usable(&self, rows: &[(NetworkAddress, TaskEntry)], me: NodeId) -> Vec<(u32, Backend)> {
+    fn usable(
+        &self,
+        rows: &[(NetworkAddress, TaskEntry)],
+        fails_open: bool,
+        me: NodeId,
+    ) -> Vec<(u32, Backend)> {
+        match self.reachable(rows.iter().filter(|(_, row)| row.standing == TrafficState::Serving), me) {
+            none if none.is_empty() && fails_open => {
+                self.reachable(rows.iter().filter(|(_, row)| row.is_ailing), me)
+            }
+            serving => serving,
+        }
+    }
+
+    fn reachable<'a>(
+        &self,
+        rows: impl Iterator<Item = &'a (NetworkAddress, TaskEntry)>,
+        me: NodeId,
+    ) -> Vec<(u32, Backend)> {
         let (mut seen, mut suspect) = (Vec::new(), Vec::new());
-        for ((vni, address), row) in rows.iter().filter(|(_, row)| row.standing == TrafficState::Serving) {
+        for ((vni, address), row) in rows {
             let Some(place) = self.nodes.get(&row.node) else { continue };
             let backend = (
                 *vni,
@@ -225,11 +258,11 @@ impl Directory {
         if seen.is_empty() { suspect } else { seen }
     }
 
-    fn reached(&self, me: NodeId) -> Vec<Reached<'_>> {
+    fn reached<'a>(&'a self, me: NodeId) -> Vec<Reached<'a>> {
         let Some(section) = self.sections.get(&Part::Published) else { return Vec::new() };
         let mut rows = by_service(section);
-        let reached = |(service, access): (&ServiceId, _)| {
-            let usable = self.usable(&rows.remove(service).unwrap_or_default(), me);
+        let reached = |(service, access): (&ServiceId, &'a ServiceAccess)| {
+            let usable = self.usable(&rows.remove(service).unwrap_or_default(), access.fails_open, me);
             // All backends are on one network.
             let vni = usable.first().map_or(0, |(vni, _)| *vni);
             let backends = usable.into_iter().filter(|(on, _)| *on == vni).map(|(_, backend)| backend);
@@ -253,7 +286,7 @@ impl Directory {
 fn ports(reached: &[Reached<'_>], me: NodeId) -> Vec<PublishedPort> {
     let mut ports = Vec::new();
     for Reached { service, access, vni, backends } in reached {
-        for port in &access.ports {
+        for port in access.ports.iter().chain(&access.bound_ports) {
             let mut backends = backends.clone();
             if port.mode == PortMode::Host {
                 backends.retain(|backend| backend.node == me);
@@ -272,10 +305,11 @@ fn ports(reached: &[Reached<'_>], me: NodeId) -> Vec<PublishedPort> {
                 client_affinity: access.client_affinity,
                 vni: *vni,
                 backends,
+                host_ip: port.host_ip,
             });
         }
     }
-    ports.sort();
+    ports.sort_by(|one, other| (one.host_ip.is_some(), one).cmp(&(other.host_ip.is_some(), other)));
     ports
 }
 

@@ -5,12 +5,14 @@
 //! derives its [`Table`] from them.
 
 mod directory;
+mod names;
 mod news;
 
 pub use directory::{
     Directory, GATEWAYS, Mismatch, NetworkAddress, NodeEntry, Part, Section, ServiceAccess, TaskEntry,
     TrafficState,
 };
+pub use names::Discovery;
 pub(crate) use news::is_routed;
 pub use news::{NodesNews, Piece, SectionNews, between, is_published, parts, takes_out, whole};
 
@@ -21,7 +23,7 @@ use crate::model::{
 };
 use crate::state::State;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 /// The table of one node.
@@ -53,13 +55,15 @@ pub struct NetworkTable {
 }
 
 /// The destination of an address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Route {
     /// The node that has the address.
     pub node: NodeId,
     /// The service whose task has the address; it may no longer exist. `None` if the sender of the table does
     /// not know it.
     pub service: Option<ServiceId>,
+    /// The DNS names of the task.
+    pub names: Vec<String>,
 }
 
 /// A service, as seen on one network. Its name resolves to `vip`, or to the backends if there is none;
@@ -83,6 +87,8 @@ pub struct ServiceEntry {
     pub draining: Vec<Ipv4Addr>,
     /// The allow list: services whose tasks may connect to it.
     pub allow: Vec<Allow>,
+    /// Its stack; may be empty.
+    pub stack: String,
 }
 
 /// A task that may be given new connections.
@@ -118,6 +124,8 @@ pub struct PublishedPort {
     pub vni: u32,
     /// Tasks that may be given new connections, by address.
     pub backends: Vec<Backend>,
+    /// The only address on which the node listens; `None` means all.
+    pub host_ip: Option<IpAddr>,
 }
 
 /// A service with routes over HTTP, or with middlewares for those of others.

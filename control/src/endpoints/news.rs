@@ -5,9 +5,12 @@ use super::directory::{
     Directory, GATEWAYS, Mismatch, NetworkAddress, NodeEntry, Part, Section, ServiceAccess, TaskEntry,
     TrafficState,
 };
+use super::names::{self, Discovery};
 use crate::diff::sides;
-use crate::ids::{NetworkId, ServiceId};
-use crate::model::{ChallengeAnswer, Labels, Network, Node, NodeStatus, Observed, Service, Slot, Task};
+use crate::ids::{NetworkId, ServiceId, TaskId};
+use crate::model::{
+    ChallengeAnswer, Health, Labels, Network, Node, NodeStatus, Observed, Service, Slot, Task,
+};
 use crate::state::{Owner, State};
 use imbl::ordmap::DiffItem;
 use rswarm_routes::labels;
@@ -172,7 +175,7 @@ pub fn whole(state: &State, part: Part) -> Piece {
     for network in state.networks().filter(|network| id.is_none_or(|id| id == network.id)) {
         for (address, _) in state.owners_in(network.id) {
             let row = row(state, network.id, address).filter(|row| part != Part::Published || row.published);
-            news.rows.extend(row.map(|found| ((network.vni, address), found.row)));
+            news.rows.extend(row.map(|found| ((network.vni, address), found.of(part))));
         }
     }
     Piece::Section(part, news)
@@ -250,7 +253,9 @@ pub fn between(before: &State, after: &State) -> BTreeMap<Part, Piece> {
         let (was, is) = (row(before, id, address), row(after, id, address));
         let spot = (network.vni, address);
         sections.note(Part::Network(id), spot, was.map(|found| found.row), is.map(|found| found.row));
-        let published = |found: Option<Found>| found.filter(|found| found.published).map(|found| found.row);
+        let published = |found: Option<Found>| {
+            found.filter(|found| found.published).map(|found| found.of(Part::Published))
+        };
         sections.note(Part::Published, spot, published(was), published(is));
     }
 
@@ -348,14 +353,27 @@ struct Found {
     published: bool,
 }
 
+impl Found {
+    fn of(self, part: Part) -> TaskEntry {
+        if part == Part::Published { TaskEntry { task: TaskId(0), ..self.row } } else { self.row }
+    }
+}
+
 /// The task or the gateway at an address. Only live tasks have one.
 fn row(state: &State, network: NetworkId, address: Ipv4Addr) -> Option<Found> {
     let task = match state.owner_of(network, address)? {
         Owner::Task(task) => state.task(task)?,
         Owner::Gateway(node) => {
             let (slot, node) = (Slot::Node(node), state.node(node)?.meta.number);
-            let row =
-                TaskEntry { service: GATEWAYS, slot, node, standing: TrafficState::Routed, spec_version: 0 };
+            let row = TaskEntry {
+                service: GATEWAYS,
+                slot,
+                node,
+                standing: TrafficState::Routed,
+                spec_version: 0,
+                is_ailing: false,
+                task: TaskId(0),
+            };
             return Some(Found { row, published: false });
         }
         Owner::Service(_) => return None,
@@ -367,6 +385,8 @@ fn row(state: &State, network: NetworkId, address: Ipv4Addr) -> Option<Found> {
         node,
         standing: standing(task),
         spec_version: task.spec_version,
+        is_ailing: is_ailing(task),
+        task: names::id(task),
     };
     let service = state.service(task.service);
     let publishes = service.is_some_and(|service| has_clients(state, service));
@@ -381,14 +401,25 @@ fn standing(task: &Task) -> TrafficState {
     }
 }
 
+fn is_ailing(task: &Task) -> bool {
+    let is_probed = task.status.unready || matches!(task.status.health, Health::Starting | Health::Unhealthy);
+    is_probed && task.is_wanted() && matches!(task.observed, Observed::Starting | Observed::Running)
+}
+
 /// The properties of a task that appear in its row, or decide whether it has one.
 fn shows(task: &Task) -> impl PartialEq {
-    (task.node, standing(task), task.is_live(), task.addresses.clone(), task.spec_version)
+    (task.node, standing(task), is_ailing(task), task.is_live(), task.addresses.clone(), task.spec_version)
 }
 
 fn place(node: &Node) -> NodeEntry {
     let without_http = !node.answers_http();
-    NodeEntry { id: node.id, addr: node.addr.clone(), status: node.status, without_http }
+    NodeEntry {
+        id: node.id,
+        addr: node.addr.clone(),
+        status: node.status,
+        without_http,
+        hostname: node.hostname.clone(),
+    }
 }
 
 fn reached(state: &State, service: &Service, part: Part) -> Option<ServiceAccess> {
@@ -399,6 +430,14 @@ fn reached(state: &State, service: &Service, part: Part) -> Option<ServiceAccess
         vip: None,
         client_affinity: spec.client_affinity,
         ports: Vec::new(),
+        bound_ports: Vec::new(),
+        fails_open: service
+            .spec
+            .task
+            .containers
+            .iter()
+            .any(|it| it.keeps_unhealthy && it.readiness.is_none()),
+        discovery: Discovery::default(),
         allow: Vec::new(),
         http: Vec::new(),
         http_labels: Labels::new(),
@@ -406,14 +445,21 @@ fn reached(state: &State, service: &Service, part: Part) -> Option<ServiceAccess
     match part {
         Part::Nodes => None,
         Part::Published => has_clients(state, service).then(|| ServiceAccess {
-            ports: endpoint.ports.clone(),
+            ports: endpoint.ports.iter().filter(|port| port.host_ip.is_none()).copied().collect(),
+            bound_ports: endpoint.ports.iter().filter(|port| port.host_ip.is_some()).copied().collect(),
             http: spec.http.clone(),
             http_labels: if labels_count(state) { labels::only(&service.spec.labels) } else { Labels::new() },
             ..reached
         }),
         Part::Network(network) => service.named_on().contains(&network).then(|| ServiceAccess {
             aliases: spec.aliases.get(&network).cloned().unwrap_or_default(),
-            vip: endpoint.vips.get(&network).copied(),
+            // The name of a service with a static address resolves to that.
+            vip: endpoint
+                .vips
+                .get(&network)
+                .copied()
+                .filter(|_| !service.spec.task.addresses.contains_key(&network)),
+            discovery: Discovery::of(service),
             allow: spec.allow.clone(),
             ..reached
         }),

@@ -15,6 +15,9 @@ impl Asked<'_> {
         let (name, id) = (node.hostname.clone(), node.id.to_string());
         let live: Vec<&Arc<Task>> = self.state.tasks_on(node.id).filter(|task| task.is_live()).collect();
         let mut told = Explanation { id, name, summary: how(node, live.len()), ..Explanation::default() };
+        if node.status == NodeStatus::Down && !node.description.shutting_down {
+            told.summary = self.loss(&live);
+        }
         let status = format!("{:?}", node.status).to_lowercase();
         let message = if node.message.is_empty() { String::new() } else { format!(": {}", node.message) };
         told.facts.push(("Status", format!("{status}{message}")));
@@ -33,6 +36,8 @@ impl Asked<'_> {
             let problem = problems::of_condition(Some(self.state), Subject::Cluster, condition);
             told.facts.push(("Problem", problem.words));
         }
+        told.facts
+            .extend(live.iter().find_map(|task| self.decision(task)).map(|advice| ("What to do", advice)));
         for reason in closed(node) {
             told.refusals.push((reason, 1));
         }
@@ -42,6 +47,23 @@ impl Asked<'_> {
             past(node, node.status_since, 0, status, &node.message),
         ];
         told
+    }
+
+    /// The fate of the tasks of a node that is down.
+    fn loss(&self, live: &[&Arc<Task>]) -> String {
+        let (own, others): (Vec<&Arc<Task>>, Vec<_>) =
+            live.iter().partition(|task| task.slot.node().is_some());
+        let waiting = others.iter().filter(|task| self.decision(task).is_some()).count();
+        let parts = [
+            (waiting, "waiting for it"),
+            (others.len() - waiting, "replaced, or about to be"),
+            (own.len(), "global and not replaced"),
+        ];
+        let parts = parts.into_iter().filter(|(count, _)| *count > 0).map(|(count, what)| match count {
+            1 => format!("; 1 task is {what}"),
+            _ => format!("; {count} tasks are {what}"),
+        });
+        format!("is down{}", parts.collect::<String>())
     }
 
     fn waits_of_node(&self, node: &Arc<Node>, live: &[&Arc<Task>]) -> Vec<Wait> {
@@ -57,8 +79,14 @@ impl Asked<'_> {
             return waits;
         }
         // Tasks that are still there although the node should be empty.
+        let mut live = live.to_vec();
+        live.sort_by_key(|task| self.decision(task).is_none());
         for task in live {
-            let mut found = if task.is_wanted() { Vec::new() } else { self.waits_of(task) };
+            let mut found = if task.is_wanted() && self.decision(task).is_none() {
+                Vec::new()
+            } else {
+                self.waits_of(task)
+            };
             let successor = self.state.tasks_of(task.service).find(|other| {
                 other.slot == task.slot && other.meta.number > task.meta.number && other.is_live()
             });
@@ -100,7 +128,7 @@ fn how(node: &Node, live: usize) -> String {
         (NodeStatus::Ready, Availability::Drain) => format!("is being drained; {tasks} {are} still there"),
         (NodeStatus::Unknown, _) => "has joined, and was not heard from yet".into(),
         (NodeStatus::Suspect, _) => format!("is silent; nothing new is sent to its {tasks}"),
-        (NodeStatus::Down, _) => format!("is down; {tasks} of it {are} replaced, or will be"),
+        (NodeStatus::Down, _) => "is down".into(),
         (NodeStatus::Left, _) => "has left the cluster".into(),
     }
 }

@@ -6,6 +6,7 @@ use crate::model::{Service, UpdateStatus};
 use crate::nowhere;
 use crate::orchestrator::{awaited, slots};
 use crate::plan::{HoldReason, HoldSubject};
+use crate::rollout;
 use std::sync::Arc;
 
 impl Asked<'_> {
@@ -15,7 +16,11 @@ impl Asked<'_> {
         if let Some(progress) = convergence::progress(self.state, service.id) {
             let (running, replicas, current) = (progress.running, progress.replicas, progress.current);
             told.summary = match convergence::held(self.state, service) {
-                Some(held) => held,
+                Some(held) if service.held => held,
+                Some(held) => format!("runs {running}/{replicas}, and its update {held}"),
+                None if progress.is_settled() && running == 0 && progress.completed > 0 => {
+                    "has completed".into()
+                }
                 None if progress.is_settled() => format!("runs as asked for, {running}/{replicas}"),
                 None if current < running => {
                     format!("runs {running}/{replicas}, of which {current} are as asked for now")
@@ -26,7 +31,7 @@ impl Asked<'_> {
                 told.facts.push(("Trouble", format!("{}: {}", trouble.name, trouble.words)));
             }
         }
-        let held_in_vain = convergence::held_in_vain(self.state, service, self.now);
+        let held_in_vain = rollout::blocked(self.state, service, self.now);
         for why in held_in_vain.into_iter().chain(nowhere::reasons(self.state, service.id)) {
             told.facts.push(("Trouble", why));
         }
@@ -39,6 +44,10 @@ impl Asked<'_> {
         if let Some(status) = &service.update_status {
             told.facts.push(("Update", update(status)));
         }
+        let decision = self.state.tasks_of(service.id).find_map(|task| self.decision(task));
+        told.facts.extend(decision.map(|advice| ("What to do", advice)));
+        let replaced = self.state.tasks_of(service.id).filter(|task| self.is_replaced(task));
+        told.facts.extend(self.replaced(replaced));
         told.waits = cut(self.waits_of_service(service));
         told.past = self.past_of_service(service);
         told
@@ -46,9 +55,12 @@ impl Asked<'_> {
 
     fn waits_of_service(&self, service: &Arc<Service>) -> Vec<Wait> {
         let mut waits = Vec::new();
-        let until = convergence::held_until(service).filter(|until| *until > self.now);
+        let until = rollout::deadline(service).filter(|until| *until > self.now);
         for what in awaited(self.state, service) {
-            let (who, since) = (service.spec.name.clone(), Some(service.meta.created_at));
+            let (who, since) = match service.held {
+                true => (service.spec.name.clone(), Some(service.meta.created_at)),
+                false => ("the update".into(), Some(service.rollout.at)),
+            };
             waits.push(Wait { who, what, since, next: until });
         }
         let status = service.update_status.as_ref();
@@ -62,7 +74,12 @@ impl Asked<'_> {
             let since = status.map(|status| status.since);
             waits.push(Wait { who: who.into(), what: words(hold.why).into(), since, next: hold.until });
         }
-        for (slot, tasks) in slots(self.state, service.id) {
+        let mut slots: Vec<_> = slots(self.state, service.id).into_iter().collect();
+        // Slots that need a decision come first.
+        slots.sort_by_key(|(_, tasks)| {
+            !tasks.iter().any(|task| task.is_live() && self.state.keeps_place(task))
+        });
+        for (slot, tasks) in slots {
             let found = match tasks.iter().rfind(|task| task.is_live() && task.is_wanted()).or(tasks.last()) {
                 Some(task) => self.waits_of(task),
                 None => Vec::new(),
@@ -80,7 +97,9 @@ impl Asked<'_> {
             }
             waits.extend(found);
             // Tasks that are being replaced, and what still keeps them.
-            for task in tasks.iter().filter(|task| task.is_live() && !task.is_wanted()) {
+            for task in
+                tasks.iter().filter(|task| task.is_live() && !self.is_replaced(task) && !task.is_wanted())
+            {
                 waits.extend(self.waits_of(task));
             }
         }

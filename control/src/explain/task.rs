@@ -1,12 +1,13 @@
 //! Explains a task's state.
 
 use super::{Asked, Explanation, Past, Wait, words};
-use crate::model::{Actor, Desired, NodeStatus, Observed, Service, Step, Task, UpdateOrder};
+use crate::model::{Actor, Desired, NodeStatus, Observed, OnNodeLoss, Service, Step, Task, UpdateOrder};
 use crate::orchestrator::is_given_up;
 use crate::plan::{HoldReason, HoldSubject};
-use crate::scheduler;
 use crate::time::Timestamp;
 use crate::worker::{UNTUNED, WAITING_FOR};
+use crate::{scheduler, volume_use};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl Asked<'_> {
@@ -31,6 +32,7 @@ impl Asked<'_> {
         {
             told.facts.push(("Followed by", format!("{} ({})", next.id, next.observed)));
         }
+        told.facts.extend(self.decision(task).map(|advice| ("What to do", advice)));
         if waits_for_a_node(task) {
             let refusals = scheduler::refusals(self.state, self.now, task);
             if let Some(refusals) = refusals {
@@ -49,6 +51,49 @@ impl Asked<'_> {
         self.state.tasks_of(task.service).filter(|other| other.slot == task.slot && other.id != task.id)
     }
 
+    /// Whether a task on a lost node has a successor, so that nothing waits for it.
+    pub(super) fn is_replaced(&self, task: &Task) -> bool {
+        task.is_live()
+            && self.state.is_lost(task)
+            && (!task.is_wanted() || self.others(task).any(|other| other.meta.number > task.meta.number))
+    }
+
+    /// One line for all tasks that were replaced on lost nodes.
+    pub(super) fn replaced<'t>(
+        &self,
+        tasks: impl Iterator<Item = &'t Arc<Task>>,
+    ) -> Option<(&'static str, String)> {
+        let nodes: Vec<String> = tasks.filter_map(|task| Some(self.hostname(task.node?))).collect();
+        let names = nodes
+            .iter()
+            .map(String::as_str)
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .collect::<Vec<_>>()
+            .join(", ");
+        let tasks = if nodes.len() == 1 { "1 task".to_owned() } else { format!("{} tasks", nodes.len()) };
+        (!nodes.is_empty())
+            .then(|| ("Replaced", format!("{tasks} on {names}, to be cleaned up when the node returns")))
+    }
+
+    /// The choices for a task that keeps its slot on a lost node.
+    pub(super) fn decision(&self, task: &Task) -> Option<String> {
+        let waits = task.is_live() && task.is_wanted() && self.state.node_loss(task) == OnNodeLoss::Wait;
+        let node = &self.state.home(task).filter(|_| waits && self.state.keeps_place(task))?.hostname;
+        let result = if self.volumes(task).is_empty() { "" } else { " without its data" };
+        Some(format!(
+            "bring {node} back, or run `rswarm node rm --force {node}` to start {} elsewhere{result}",
+            task.name()
+        ))
+    }
+
+    fn volumes(&self, task: &Task) -> String {
+        let written = volume_use::of_task(self.state, task).into_iter().filter(|used| used.member);
+        let names: Vec<_> =
+            written.map(|used| if used.source.is_empty() { used.name } else { used.source }).collect();
+        if names.is_empty() { task.spec.volumes().collect::<Vec<_>>().join(", ") } else { names.join(", ") }
+    }
+
     fn how(&self, task: &Task) -> String {
         let node = task.node.map(|node| self.hostname(node)).unwrap_or_default();
         if !task.is_live() {
@@ -62,6 +107,7 @@ impl Asked<'_> {
         }
         let lost = self.state.is_lost(task);
         match task.observed {
+            _ if self.is_replaced(task) => format!("was lost with {node}, and has been replaced"),
             _ if lost => format!("is {} on {node} as far as anybody knows: that node is lost", task.observed),
             Observed::New => "waits for its addresses".into(),
             Observed::Pending => "waits for a node".into(),
@@ -86,12 +132,19 @@ impl Asked<'_> {
         if !task.is_live() {
             return self.after(task);
         }
+        if self.is_replaced(task) {
+            return waits;
+        }
         if let Some(node) = node.filter(|node| node.status != NodeStatus::Ready) {
             let held = self.holds(HoldSubject::Node(node.id)).find_map(|hold| hold.until);
             let why = self.brake().map_or(String::new(), |brake| format!("; {brake}"));
             let what = match node.status {
                 NodeStatus::Suspect => format!("a sign of life from {}{why}", node.hostname),
-                _ => format!("{} to come back, unless another task takes its place", node.hostname),
+                _ if self.decision(task).is_none() => format!("{} to come back", node.hostname),
+                _ => match self.volumes(task).as_str() {
+                    "" => format!("{} to come back; it is not replaced", node.hostname),
+                    volumes => format!("{} to come back, which has its volume {volumes}", node.hostname),
+                },
             };
             waits.push(wait(what, node.status_since, held));
         }

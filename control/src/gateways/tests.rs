@@ -45,7 +45,7 @@ fn each_gateway_has_an_address_where_a_service_has_routes() {
         assert_eq!(restored.owner_of(network, address), Some(Owner::Gateway(*node)));
         for other in [*node, home] {
             let table = endpoints::of(&testbed.state, other);
-            let expected = Route { node: *node, service: Some(GATEWAYS) };
+            let expected = Route { node: *node, service: Some(GATEWAYS), names: Vec::new() };
             assert_eq!(table.networks[&network].routes[&address], expected);
         }
     }

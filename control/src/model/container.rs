@@ -3,6 +3,7 @@
 use super::{HealthSpec, Labels, Placement, Profile, Readiness, VolumeScope, VolumeSpec};
 use crate::ids::{NetworkId, PayloadId};
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 declare! {
@@ -25,6 +26,8 @@ declare! {
         pub force: u64 [json always "ForceUpdate"],
         /// The treatment of the task's slot when its node is lost; for `None`, [`TaskSpec::node_loss`] decides.
         pub on_node_loss: Option<OnNodeLoss> [json "OnNodeLoss"],
+        /// The task's static addresses. On other networks, it gets any free one.
+        pub addresses: BTreeMap<NetworkId, Ipv4Addr> [level 7] [json elsewhere],
     }
 }
 
@@ -143,8 +146,11 @@ declare! {
         pub mounts: Vec<Mount> [json "Mounts"],
         /// Time between the stop signal and the killing of the container.
         pub stop_grace: Duration [wire stop_grace_ns] [json always "StopGracePeriod"],
-        /// The health check; an unhealthy container is replaced.
+        /// The health check.
         pub health: HealthSpec [json "Healthcheck"],
+        /// Whether an unhealthy container keeps running instead of being replaced, as under Docker Compose. It gets
+        /// connections only while the service has no healthy task.
+        pub keeps_unhealthy: bool [level 7] [json "KeepUnhealthy"],
         /// The readiness probe, which decides whether the container gets connections.
         pub readiness: Option<Readiness> [json "Readiness" by readiness],
         /// All further options.
@@ -173,6 +179,7 @@ impl ContainerSpec {
             init: false,
             tty: false,
             health: HealthSpec::default(),
+            keeps_unhealthy: false,
             readiness: None,
             profile: Profile::default(),
         }
@@ -238,6 +245,10 @@ declare! {
             mode: Option<u32>,
             /// Whether programs in it can be executed.
             exec: bool [level 6],
+            /// The owner of the root directory.
+            uid: u32 [level 7],
+            /// The group of the root directory.
+            gid: u32 [level 7],
         },
     }
 }

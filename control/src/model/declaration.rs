@@ -24,8 +24,8 @@ declare! {
 }
 
 declare! {
-    /// Marks services that keep their data as under Docker Compose: replicas share their volumes, and anonymous
-    /// volumes pass from one task to the next.
+    /// Marks services that follow Docker Compose: replicas share their volumes, and anonymous volumes pass from one
+    /// task to the next.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct ComposeProject [level 7] [wire ComposeProject] {
         /// The node on which the project was deployed, where `~` and `${PWD}` were expanded.

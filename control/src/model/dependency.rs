@@ -1,9 +1,9 @@
-//! Services for which the first tasks of a new service wait.
+//! Services for which another one waits before it starts, or before a deployment updates it.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 
-/// The services for which a service waits when it is new, by name, with the condition for each.
+/// The services for which a service waits, by name, with the condition for each.
 pub type Dependencies = BTreeMap<String, Condition>;
 
 declare! {
@@ -43,4 +43,30 @@ pub fn circle_through<'a>(
         }
     }
     None
+}
+
+/// The services with each after its dependencies (Kahn's algorithm), and then those that are on a cycle or depend on
+/// one. Dependencies outside of `services` are ignored.
+pub fn dependency_order<'a>(services: &BTreeMap<&'a str, &Dependencies>) -> (Vec<&'a str>, Vec<&'a str>) {
+    let mut dependents: BTreeMap<&str, Vec<&'a str>> = BTreeMap::new();
+    let mut missing: BTreeMap<&'a str, usize> = services.keys().map(|name| (*name, 0)).collect();
+    for (name, dependencies) in services {
+        for dependency in dependencies.keys().filter(|dependency| services.contains_key(dependency.as_str()))
+        {
+            dependents.entry(dependency).or_default().push(name);
+            *missing.entry(name).or_default() += 1;
+        }
+    }
+    let mut order: Vec<&str> =
+        missing.iter().filter(|(_, count)| **count == 0).map(|(name, _)| *name).collect();
+    let mut next = 0;
+    while let Some(name) = order.get(next).copied() {
+        for dependent in dependents.remove(name).unwrap_or_default() {
+            let count = missing.entry(dependent).or_default();
+            *count -= 1;
+            order.extend((*count == 0).then_some(dependent));
+        }
+        next += 1;
+    }
+    (order, missing.into_iter().filter(|(_, count)| *count > 0).map(|(name, _)| name).collect())
 }

@@ -3,7 +3,7 @@
 use super::{Allow, HttpRoute};
 use crate::ids::NetworkId;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 declare! {
     /// How a service is reached.
@@ -53,6 +53,8 @@ declare! {
         /// Whether each connection begins with a header of the PROXY protocol, version 2, that contains the
         /// client's address.
         pub proxy_protocol: bool [level 4] [json "ProxyProtocol" by proxy_version],
+        /// The only address on which nodes listen; `None` means all.
+        pub host_ip: Option<IpAddr> [level 7] [json "HostIP"],
     }
 }
 
@@ -103,5 +105,15 @@ declare! {
         /// Whether each connection begins with a header of the PROXY protocol, version 2, that contains the
         /// client's address.
         pub proxy_protocol: bool [level 4],
+        /// The only address on which nodes listen; `None` means all.
+        pub host_ip: Option<IpAddr> [level 7],
+    }
+}
+
+impl PublishedPort {
+    /// Whether the two ports would need the same socket on a node.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        (self.published, self.protocol) == (other.published, other.protocol)
+            && self.host_ip.zip(other.host_ip).is_none_or(|(own, its)| own == its)
     }
 }

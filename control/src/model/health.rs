@@ -112,6 +112,8 @@ declare! {
         pub start_period: Duration [wire start_period_ns],
         /// As `interval`, but during the start period.
         pub start_interval: Duration [wire start_interval_ns],
+        /// Whether the checks go on after the container has become unhealthy, so that it can recover.
+        pub recovers: bool [level 7],
     }
 }
 
@@ -126,6 +128,7 @@ impl HealthCheck {
             retries: 3,
             start_period: Duration::ZERO,
             start_interval: seconds(5),
+            recovers: false,
         }
     }
 }
@@ -144,7 +147,7 @@ impl HealthSpec {
             retries: self.retries.or(image.retries).unwrap_or(known.retries).max(1),
             start_period: time(self.start_period, image.start_period, known.start_period),
             start_interval: time(self.start_interval, image.start_interval, known.start_interval),
-            probe: known.probe,
+            ..known
         })
     }
 }

@@ -20,6 +20,7 @@ mod node;
 mod placement;
 pub(crate) mod problem_kind;
 mod profile;
+mod rollout;
 mod service;
 mod set;
 mod signal;
@@ -50,7 +51,7 @@ pub use content::{
     CERTIFICATE_LABEL, Content, ContentFile, ContentKind, ContentVersion, OnChange, Opaque, Payload,
 };
 pub use declaration::{ComposeProject, Declaration, STACK_LABEL};
-pub use dependency::{Condition, Dependencies, circle_through};
+pub use dependency::{Condition, Dependencies, circle_through, dependency_order};
 pub use endpoint::{Endpoint, EndpointMode, EndpointSpec, PortMode, PortSpec, Protocol, PublishedPort};
 pub use generic::{Claims, Need, NotGeneric, Stock, Stocks, stock_texts, stocks};
 pub use health::{Health, HealthCheck, HealthSpec, HealthTest, HttpProbe, Probe, Readiness};
@@ -64,6 +65,7 @@ pub use profile::{
     Device, DnsConfig, LOG_DRIVERS, LogDriver, OWN_NODE, Profile, Seccomp, Ulimit, Userns, cdi_name,
     is_namespaced,
 };
+pub use rollout::{PendingSpec, ReleaseOutcome, Rollout};
 pub use rswarm_routes::{AddressBlock, GatewaySettings};
 pub use service::{Mode, Rebalance, Revision, Service, ServiceSpec};
 pub use set::{ContentSpec, DeclaredService, DeclaredSet, Joined, NetworkSpec, Release};
@@ -93,7 +95,7 @@ macro_rules! each_declared {
             Rebalance Release Report Resources RestartCondition RestartPolicy Revision Role Rollback Rotation
             Seccomp Service ServiceSpec Settings Slot Step Swap Task TaskResources TaskSpec TaskStatus
             Transition Ulimit UpdateConfig UpdateOrder UpdateState UpdateStatus Userns VolumeSpec
-            OnConflict Upload
+            OnConflict Upload PendingSpec ReleaseOutcome Rollout
             ComposeProject CopyLocation MoveStage StaleCopy Volume VolumeCopy VolumeKind VolumeMove VolumeOrigin
             VolumeReport VolumeScope VolumeState
         }

@@ -36,5 +36,7 @@ declare! {
         pub isolated: bool [level 4],
         /// The set to which the network belongs, if it belongs to one.
         pub declaration: Option<Declaration> [level 6],
+        /// The part of the subnet from which addresses are allocated; `None` is all of it.
+        pub ip_range: Option<Subnet> [level 7],
     }
 }

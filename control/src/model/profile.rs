@@ -45,6 +45,12 @@ declare! {
         pub new_privileges: bool [level 6] [json "NewPrivileges"],
         /// The container's AppArmor profile: empty for the default, `unconfined`, or one that is loaded on the node.
         pub apparmor: String [level 7] [json "AppArmorProfile" by apparmor_profile],
+        /// Whether the container has all capabilities and devices of its node, and is not confined.
+        pub privileged: bool [level 7] [json "Privileged"],
+        /// Whether the container shares its node's process ids.
+        pub host_pid: bool [level 7] [json "HostPID"],
+        /// Whether the container shares its node's System V IPC objects, message queues and `/dev/shm`.
+        pub host_ipc: bool [level 7] [json "HostIPC"],
         /// Secrets as files in the container.
         pub secrets: Vec<ContentFile> [level 6] [json "Secrets" by secret_files],
         /// Configs as files in the container.

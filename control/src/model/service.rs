@@ -1,7 +1,7 @@
 //! Services, as users specify them and as the cluster runs them.
 
 use super::{ContainerSpec, Declaration, Dependencies, Endpoint, EndpointMode, EndpointSpec, Labels, Meta};
-use super::{TaskSpec, UpdateConfig, UpdateStatus};
+use super::{PendingSpec, RestartCondition, Rollout, TaskSpec, UpdateConfig, UpdateStatus};
 use crate::ids::{ContentId, NetworkId, ServiceId, TaskId};
 use crate::time::Timestamp;
 use std::collections::BTreeMap;
@@ -43,11 +43,14 @@ declare! {
         /// The set to which the service belongs, if it belongs to one.
         pub declaration: Option<Declaration> [level 6],
         /// Whether the service is new and has no tasks yet, because it [waits](ServiceSpec::depends_on) for others.
-        /// Once it has started, it never waits again.
         pub held: bool [level 6],
         /// Whether writable host paths pin the service's tasks. Services from before level 7 may rely on shared
         /// storage that nobody has declared.
         pub pins_host_paths: bool [level 7],
+        /// The latest change of the service's tasks.
+        pub rollout: Rollout [level 7],
+        /// The spec that follows the current one once its dependencies are met.
+        pub pending: Option<Box<PendingSpec>> [level 7],
     }
 }
 
@@ -71,6 +74,21 @@ declare! {
 }
 
 impl Service {
+    /// The spec that was submitted last: the pending one, or else the current one.
+    pub fn desired(&self) -> &ServiceSpec {
+        self.pending.as_ref().map_or(&self.spec, |pending| &pending.spec)
+    }
+
+    /// Whether the first tasks of the service, or its pending spec, wait for other services.
+    pub fn is_gated(&self) -> bool {
+        self.held || self.pending.is_some()
+    }
+
+    /// Whether a task that exits with 0 has done its work, although the service is not a job.
+    pub fn may_complete(&self) -> bool {
+        !self.spec.mode.is_job() && self.spec.task.restart.condition != RestartCondition::Any
+    }
+
     /// The first revision with this version of the task spec, as far as earlier specs are kept.
     pub fn revision_of(&self, spec_version: u64) -> Option<u64> {
         let (mut version, mut first, mut task) = (self.spec_version, self.revision, &self.spec.task);
@@ -167,7 +185,7 @@ declare! {
         pub rollback: UpdateConfig [json always "RollbackConfig"],
         /// How the service is reached.
         pub endpoint: EndpointSpec [json always "EndpointSpec"],
-        /// The services for which the first tasks of the service wait, when it is new.
+        /// The services for which the first tasks of the service wait, and so do its updates in a deployment.
         pub depends_on: Dependencies [level 6] [json "DependsOn"],
     }
 }

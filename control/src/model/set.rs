@@ -1,9 +1,9 @@
 //! Sets of objects that are declared together, and the releases that record them.
 
-use super::{ComposeProject, ContentKind, Labels, ServiceSpec, Subnet};
+use super::{ComposeProject, ContentKind, Labels, ReleaseOutcome, ServiceSpec, Subnet};
 use crate::ids::PayloadId;
 use crate::time::Timestamp;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 declare! {
@@ -22,8 +22,14 @@ declare! {
         pub services: Vec<DeclaredService>,
         /// Whether the owner's objects that the set does not name are removed. Volumes stay.
         pub prune: bool,
-        /// Set if the services keep their data as under Docker Compose.
+        /// Set if the services follow Docker Compose instead of Swarm.
         pub compose: Option<ComposeProject> [level 7],
+        /// Services that are not pruned although the set does not name them, and neither are their objects.
+        pub keep: BTreeSet<String> [level 7],
+        /// Whether the services start and are updated without waiting for their dependencies.
+        pub ignores_dependencies: bool [level 7],
+        /// Services whose tasks are replaced even if their specs are unchanged.
+        pub recreates: BTreeSet<String> [level 7],
     }
 }
 
@@ -48,6 +54,8 @@ declare! {
         pub network: String,
         /// Further names of the service on that network.
         pub aliases: BTreeSet<String>,
+        /// The static address of the service's task on that network.
+        pub address: Option<Ipv4Addr> [level 7],
     }
 }
 
@@ -74,6 +82,8 @@ declare! {
         pub internal: bool,
         /// Whether tasks take connections only from services that theirs allows.
         pub isolated: bool [level 4],
+        /// The part of the subnet from which addresses are allocated; `None` is all of it.
+        pub ip_range: Option<Subnet> [level 7],
     }
 }
 
@@ -82,7 +92,18 @@ impl NetworkSpec {
     pub fn new(name: impl Into<String>) -> Self {
         let (labels, subnet, prefix, gateway, mtu) = (Labels::new(), None, None, None, None);
         let (attachable, internal, isolated) = (false, false, false);
-        Self { name: name.into(), labels, subnet, prefix, gateway, mtu, attachable, internal, isolated }
+        Self {
+            name: name.into(),
+            labels,
+            subnet,
+            prefix,
+            gateway,
+            mtu,
+            attachable,
+            internal,
+            isolated,
+            ip_range: None,
+        }
     }
 }
 
@@ -115,6 +136,16 @@ declare! {
         pub rollback_to: Option<u64>,
         /// The set. Services name the version of each secret and config that the set does not declare itself.
         pub set: DeclaredSet,
+        /// The index of the log entry that applied the set; 0 if the outcome is not known.
+        pub index: u64 [level 7],
+        /// The outcome of its rollout; `None` if it was recorded at an earlier level.
+        pub outcome: Option<ReleaseOutcome> [level 7],
+        /// Why the release has not succeeded, for people.
+        pub reason: String [level 7],
+        /// The change to each object: `service shop_web` was `updated`.
+        pub changes: BTreeMap<String, String> [level 7],
+        /// The services of `set` that the deployment did not name. They do not count for the outcome.
+        pub unnamed: BTreeSet<String> [level 7],
     }
 }
 

@@ -83,6 +83,14 @@ impl Task {
             && matches!(self.status.health, Health::Unchecked | Health::Healthy)
     }
 
+    /// Whether the task's health check fails, and the task keeps running nevertheless.
+    pub fn is_kept_unhealthy(&self) -> bool {
+        self.is_live()
+            && self.is_wanted()
+            && self.status.health == Health::Unhealthy
+            && self.spec.containers.iter().any(|container| container.keeps_unhealthy)
+    }
+
     /// The problem of a task that serves nevertheless, such as a limit that it has hit.
     pub fn warning(&self) -> Option<&str> {
         Some(self.status.message.as_str())

@@ -1,11 +1,12 @@
-//! New services that wait for others. Such a service is [held](Service::held): it has no tasks until all services on
-//! which it depends are as it wants them. Its start is a change in the log, so it waits once and never again, whatever
-//! happens to the others, to nodes or to the managers.
+//! Services that wait for others. A new one is [held](Service::held): it has no tasks until its dependencies are met. A
+//! deployment that changes an existing one leaves it a [pending](Service::pending) spec. The end of either wait is a
+//! change in the log, so restarts, node failures and new leaders never make a service wait again.
 
+use super::global;
 use super::slots::{is_given_up, slots};
-use super::{global, job};
+use super::update::is_settled_on;
 use crate::ids::ServiceId;
-use crate::model::{Condition, NodeStatus, Observed, Service, Task};
+use crate::model::{Condition, FailureAction, NodeStatus, Observed, Service, ServiceSpec, Task};
 use crate::plan::PlanBuilder;
 use crate::state::{Change, State};
 use std::collections::BTreeSet;
@@ -22,17 +23,7 @@ pub(crate) fn start(builder: &mut PlanBuilder) -> Vec<ServiceId> {
     started
 }
 
-/// The services that would start if each task on whose end they wait had ended successfully.
-pub(crate) fn start_after_jobs(state: &State) -> impl Iterator<Item = ServiceId> {
-    let has_begun = move |name: &str| is_met(state, name, Condition::Started);
-    let may_start = move |service: &&Arc<Service>| {
-        let mut left = unmet(state, service);
-        service.held && left.all(|(name, condition)| condition == Condition::Completed && has_begun(name))
-    };
-    state.services().filter(may_start).map(|service| service.id)
-}
-
-/// The conditions for which a held service still waits, in words: `db to be healthy`.
+/// The conditions for which a gated service still waits, in words: `db to be healthy`.
 pub(crate) fn awaited(state: &State, service: &Service) -> Vec<String> {
     let words = |(name, condition): (&str, Condition)| match condition {
         _ if state.service_named(name).is_none() => format!("{name}, which was removed"),
@@ -43,43 +34,60 @@ pub(crate) fn awaited(state: &State, service: &Service) -> Vec<String> {
     unmet(state, service).map(words).collect()
 }
 
-/// Why a held service will not start by itself: another one has failed for good. The others may wait, too, and then
-/// theirs count as well.
-pub(crate) fn failure(state: &State, service: &Service) -> Option<String> {
-    let (mut next, mut seen) = (vec![service], BTreeSet::from([service.id]));
+/// The services for which a gated service waits, directly or through others that are gated, each with its condition.
+pub(crate) fn blockers<'a>(state: &'a State, service: &'a Service) -> Vec<(&'a Service, Condition)> {
+    let (mut next, mut seen, mut found) = (vec![service], BTreeSet::from([service.id]), Vec::new());
     while let Some(waiting) = next.pop() {
-        for other in unmet(state, waiting).filter_map(|(name, _)| state.service_named(name)) {
-            if let Some(why) = failure_of(state, other) {
-                return Some(why);
-            }
+        for (name, condition) in unmet(state, waiting) {
+            let Some(other) = state.service_named(name) else { continue };
+            found.push((&**other, condition));
             if seen.insert(other.id) {
                 next.push(other);
             }
         }
     }
-    None
+    found
 }
 
-fn failure_of(state: &State, service: &Service) -> Option<String> {
-    if service.expired_at.is_some() {
-        return Some(format!("{} was stopped at its deadline", service.spec.name));
-    }
-    let slots = slots(state, service.id);
-    let given_up = slots.values().filter(|tasks| is_given_up(service, tasks));
-    let mut last = given_up.filter_map(|tasks| tasks.last());
-    let failed = last.find(|task| matches!(task.observed, Observed::Failed | Observed::Rejected))?;
-    Some(format!("{} has failed: {}", failed.name(), failed.status_text()))
+/// Whether a dependency has returned to an earlier spec since `waiting` was deployed. Whatever it runs now is not what
+/// the deployment waits for.
+pub(crate) fn is_undone(dependency: &Service, waiting: &Service) -> bool {
+    dependency.rollout.index > waiting.rollout.index
+        && dependency.update_status.as_ref().is_some_and(|status| status.state.is_rollback())
 }
 
-fn unmet<'a>(state: &'a State, service: &'a Service) -> impl Iterator<Item = (&'a str, Condition)> {
-    let all = service.spec.depends_on.iter().filter(move |_| service.held);
+/// Whether a gated service would proceed if each task for whose end it waits had ended successfully.
+pub(crate) fn waits_only_for_jobs(state: &State, service: &Service) -> bool {
+    let has_begun = |name| state.service_named(name).is_some_and(|it| is_met(state, it, Condition::Started));
+    unmet(state, service).all(|(name, condition)| condition == Condition::Completed && has_begun(name))
+}
+
+/// The dependencies for which a gated service still waits.
+pub(crate) fn unmet<'a>(
+    state: &'a State,
+    service: &'a Service,
+) -> impl Iterator<Item = (&'a str, Condition)> {
+    let all = service.desired().depends_on.iter().filter(move |_| service.is_gated());
     let all = all.map(|(name, condition)| (name.as_str(), *condition));
-    all.filter(move |(name, condition)| !is_met(state, name, *condition))
+    all.filter(move |(name, condition)| {
+        let other = state.service_named(name);
+        !other.is_some_and(|other| !is_undone(other, service) && is_met(state, other, *condition))
+    })
 }
 
-/// Whether a service is as another one wants it before it starts.
-fn is_met(state: &State, name: &str, condition: Condition) -> bool {
-    let Some(service) = state.service_named(name) else { return false };
+/// Whether all dependencies of a spec are met.
+pub(crate) fn are_met(state: &State, spec: &ServiceSpec) -> bool {
+    let mut all = spec.depends_on.iter();
+    all.all(|(name, condition)| state.service_named(name).is_some_and(|it| is_met(state, it, *condition)))
+}
+
+/// Whether the latest spec of a service has come as far as another one wants it.
+fn is_met(state: &State, service: &Service, condition: Condition) -> bool {
+    let may_be_undone = service.spec.update.failure_action == FailureAction::Rollback
+        && service.update_status.as_ref().is_some_and(|status| status.state.is_moving());
+    if service.pending.is_some() || may_be_undone {
+        return false;
+    }
     let slots = slots(state, service.id);
     let (there, left): (Vec<_>, Vec<_>) =
         slots.iter().partition(|(_, tasks)| has_come_so_far(state, service, tasks, condition));
@@ -96,21 +104,28 @@ fn is_met(state: &State, name: &str, condition: Condition) -> bool {
 /// Whether a slot is as `condition` asks. One that has completed and stays empty has also started.
 fn has_come_so_far(state: &State, service: &Service, tasks: &[Arc<Task>], condition: Condition) -> bool {
     let is_job = service.spec.mode.is_job();
+    let is_done = || {
+        tasks
+            .iter()
+            .any(|task| task.observed == Observed::Completed && task.spec_version == service.spec_version)
+    };
     let is_over = || match is_job {
-        true => job::is_done(tasks),
+        true => is_done(),
         false => {
             let last = tasks.last().is_some_and(|task| task.observed == Observed::Completed);
             last && is_given_up(service, tasks)
         }
     };
     let is_present = |task: &&Arc<Task>| {
-        task.is_wanted() && state.home(task).is_some_and(|node| node.status == NodeStatus::Ready)
+        task.is_wanted()
+            && is_settled_on(state, service, task)
+            && state.home(task).is_some_and(|node| node.status == NodeStatus::Ready)
     };
     let mut present = tasks.iter().filter(is_present);
     match condition {
         Condition::Started => present.any(|task| has_process(task)) || is_over(),
         Condition::Healthy => present.any(|task| task.serves()) || is_over(),
-        Condition::Completed => job::is_done(tasks),
+        Condition::Completed => is_done(),
     }
 }
 

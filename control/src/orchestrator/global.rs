@@ -39,7 +39,7 @@ pub(super) fn scale(builder: &mut PlanBuilder, service: &Service) {
 }
 
 /// Whether a slot may get a task. Only the slot of an unsuitable node may not.
-pub(super) fn is_open(state: &State, service: &Service, slot: Slot) -> bool {
+pub(crate) fn is_open(state: &State, service: &Service, slot: Slot) -> bool {
     let Some(node) = slot.node() else { return true };
     state.node(node).is_some_and(|node| may_begin(node, &service.spec.task))
 }

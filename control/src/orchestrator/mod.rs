@@ -14,8 +14,8 @@ mod turn_budget;
 mod update;
 
 pub(crate) use data::moving;
-pub(crate) use dependencies::{awaited, failure, start, start_after_jobs};
-pub(crate) use global::{holders, wanted};
+pub(crate) use dependencies::{are_met, awaited, blockers, is_undone, start, unmet, waits_only_for_jobs};
+pub(crate) use global::{holders, is_open, wanted};
 pub(crate) use job::{completed, is_done};
 pub(crate) use slot_cache::SlotCache;
 pub(crate) use slots::{is_given_up, slots};

@@ -12,7 +12,7 @@ use crate::level;
 use crate::model::{
     Availability, FailureAction, Node, Observed, OnNodeLoss, Service, Slot, Step, Task, TaskSpec, Transition,
 };
-use crate::model::{UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, matching};
+use crate::model::{UpdateOrder, UpdateState, UpdateStatus, matching};
 use crate::plan::{HoldReason, HoldSubject, Occupied, PlanBuilder, Start};
 use crate::scheduler;
 use crate::state::{Change, Rollback, State};
@@ -446,7 +446,7 @@ fn too_many_failures<'a>(
     }
     let made =
         |task: &Task| task.spec_version == service.spec_version && task.meta.created_at >= status.since;
-    let failed = |task: &&Arc<Task>| made(task) && failed_early(task, pace);
+    let failed = |task: &&Arc<Task>| made(task) && failed_early(service, task);
     let failures: Vec<_> = all.values().filter_map(|tasks| tasks.iter().find(failed)).collect();
     let affected = |tasks: &&Vec<Arc<Task>>| {
         tasks.iter().any(|task| made(task) || task.is_live() && !is_current(state, service, task))
@@ -456,10 +456,16 @@ fn too_many_failures<'a>(
     last.filter(|_| failures.len() * 1000 > allowed).copied()
 }
 
-/// Whether a task ended by itself within the monitor time.
-fn failed_early(task: &Task, pace: &UpdateConfig) -> bool {
-    let early = task.status.running_at.is_none_or(|began| task.status.at.since(began) < pace.monitor);
-    early && matches!(task.observed, Observed::Completed | Observed::Failed | Observed::Rejected)
+/// Whether a task ended by itself within the monitor time, or keeps running although it has never become healthy.
+fn failed_early(service: &Service, task: &Task) -> bool {
+    let monitor = service.pace().monitor;
+    let early = task.status.running_at.is_none_or(|began| task.status.at.since(began) < monitor);
+    match task.observed {
+        Observed::Failed | Observed::Rejected => early,
+        Observed::Completed => early && !service.may_complete(),
+        Observed::Starting => task.is_kept_unhealthy(),
+        _ => false,
+    }
 }
 
 /// Pauses an update that cannot continue, or rolls it back to the last good spec if the service asks for

@@ -118,7 +118,7 @@ pub fn problems(state: &State, now: Timestamp) -> Vec<Problem> {
     let mut found = nodes::problems(state, now);
     found.extend(hosts::problems(state));
     found.extend(services::problems(state, now));
-    found.extend(state.services().filter_map(|service| updates::problem(service, now)));
+    found.extend(state.services().filter_map(|service| updates::problem(state, service, now)));
     found.extend(volumes::problems(state));
     found.extend(certificates::ordered(state, now));
     found

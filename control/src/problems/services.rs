@@ -5,6 +5,7 @@ use super::{Kind, Problem, Severity, Subject};
 use crate::convergence;
 use crate::model::{Service, UpdateConfig};
 use crate::orchestrator::slots;
+use crate::rollout;
 use crate::state::State;
 use crate::time::Timestamp;
 use std::collections::BTreeMap;
@@ -87,8 +88,8 @@ fn held(look: &Look<'_>, service: &Service, missing: usize) -> Option<Trouble> {
         return None;
     }
     let usual = service.spec_since.after(UpdateConfig::default().progress_deadline);
-    let is_long = convergence::held_until(service).is_none() && usual <= look.now;
-    let words = convergence::held_in_vain(look.state, service, look.now)
+    let is_long = rollout::deadline(service).is_none() && usual <= look.now;
+    let words = rollout::blocked(look.state, service, look.now)
         .or_else(|| convergence::held(look.state, service).filter(|_| is_long))?;
     Some(Trouble { kind: Kind::Slow, since: Some(service.spec_since), words, is_down: true })
 }

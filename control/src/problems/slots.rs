@@ -244,12 +244,13 @@ impl<'a> Look<'a> {
         if task.observed == Observed::Running || status.health == Health::Unhealthy {
             let why = task.status_text();
             let words = match why.strip_prefix("not ready: ").unwrap_or(&why) {
+                why if task.is_kept_unhealthy() => format!("{name} keeps running: {why}"),
                 why if why == task.observed.to_string() => format!("{name} runs, and is not ready"),
                 why => format!("{name} runs, and is not ready: {why}"),
             };
             // The status of a task that was ready before does not say when it ceased to be.
             let since = Some(status.at).filter(|_| status.running_at.is_none());
-            return Some(Trouble { kind: Kind::Unhealthy, since, words, is_down: true });
+            return Some(Trouble { kind: Kind::Unhealthy, since, words, is_down: !task.is_kept_unhealthy() });
         }
         let since = task.meta.created_at.max(task.start_at);
         // A node that names what a task is waiting for has already waited for too long.

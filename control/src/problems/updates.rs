@@ -1,16 +1,40 @@
-//! Updates that were paused or rolled back.
+//! Updates that were paused or rolled back, or that wait for their dependencies in vain.
 
 use super::{Kind, Problem, Severity, Subject};
 use crate::model::{Service, UpdateState};
+use crate::state::State;
 use crate::time::Timestamp;
+use crate::{convergence, rollout};
 use std::time::Duration;
 
 /// Time for which a completed automatic rollback is reported.
 const REMEMBERED: Duration = Duration::from_secs(24 * 3600);
 
-pub(super) fn problem(service: &Service, now: Timestamp) -> Option<Problem> {
+pub(super) fn problem(state: &State, service: &Service, now: Timestamp) -> Option<Problem> {
+    let blocked = service.pending.as_ref().and_then(|_| rollout::blocked(state, service, now));
+    let blocked =
+        blocked.map(|why| (Kind::UpdatePaused, service.rollout.at, format!("update not started: {why}")));
+    let (kind, since, words) = blocked.or_else(|| of_update(state, service, now))?;
+    let name = &service.spec.name;
+    Some(Problem {
+        severity: Severity::Warning,
+        kind,
+        subject: Subject::Service(name.clone(), service.id),
+        since: Some(since),
+        words,
+        command: format!("rswarm why {name}"),
+    })
+}
+
+fn of_update(state: &State, service: &Service, now: Timestamp) -> Option<(Kind, Timestamp, String)> {
     let status = service.update_status.as_ref()?;
+    let has_completed = || {
+        let progress = convergence::progress(state, service.id);
+        progress.is_some_and(|progress| progress.is_settled() && progress.completed > 0)
+    };
     let (kind, since) = match status.state {
+        // A later attempt has done the work.
+        UpdateState::Paused if has_completed() => return None,
         UpdateState::Paused | UpdateState::RollbackPaused => {
             (Kind::UpdatePaused, status.completed_at.unwrap_or(service.meta.updated_at))
         }
@@ -24,13 +48,5 @@ pub(super) fn problem(service: &Service, now: Timestamp) -> Option<Problem> {
         | UpdateState::RollbackStarted
         | UpdateState::RollbackCompleted => return None,
     };
-    let name = &service.spec.name;
-    Some(Problem {
-        severity: Severity::Warning,
-        kind,
-        subject: Subject::Service(name.clone(), service.id),
-        since: Some(since),
-        words: status.message.clone(),
-        command: format!("rswarm why {name}"),
-    })
+    Some((kind, since, status.message.clone()))
 }

@@ -12,6 +12,7 @@ use crate::model::{
     Slot, Task,
 };
 use crate::model::{NodeCondition, Rebalance, Subnet, UpdateState, UpdateStatus, Volume, VolumeReport};
+use crate::model::{PendingSpec, ReleaseOutcome};
 use crate::time::Timestamp;
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -131,6 +132,9 @@ declare! {
         } [level 3],
         /// Lets a new service have tasks, since it no longer has to wait for others. Stale if it has started already.
         StartService { service: ServiceId } [level 6],
+        /// Sets or drops the spec that waits for a service's dependencies. There is no version if the same proposal has
+        /// changed the service before.
+        SetPending { service: ServiceId, version: Option<u64>, pending: Option<Box<PendingSpec>> } [level 7],
         /// Stops the run of a job at its deadline.
         ExpireJob { service: ServiceId, spec_version: u64 },
         /// Removes a service, with its name, addresses and ports, at once; its tasks are marked for removal.
@@ -173,6 +177,9 @@ declare! {
         LabelNetwork { network: NetworkId, labels: Labels } [level 6],
         /// Records a set that the same proposal applies. The release's number must be the next of its owner.
         AddRelease(release: Box<Release>) [level 6],
+        /// Records the outcome of the release that the entry `index` has applied. Never stale: ignored if that release
+        /// is gone.
+        SetOutcome { owner: String, index: u64, outcome: ReleaseOutcome, reason: String } [level 7],
         /// Forgets the releases of an owner whose objects are removed.
         DropReleases { owner: String } [level 6],
 
@@ -221,7 +228,9 @@ impl Change {
     pub fn versioned(&self) -> Option<u64> {
         match self {
             Self::UpdateNode { node, .. } | Self::RemoveNode { node, .. } => Some(node.0),
-            Self::UpdateService { service, .. } | Self::RemoveService { service, .. } => Some(service.0),
+            Self::UpdateService { service, .. }
+            | Self::SetPending { service, .. }
+            | Self::RemoveService { service, .. } => Some(service.0),
             Self::UpdateNetwork { network, .. } => Some(network.0),
             Self::UpdateContent { content, .. } | Self::RemoveContent { content, .. } => Some(content.0),
             Self::SetTokens { .. }

@@ -58,7 +58,7 @@ impl State {
 
     /// The name of a service that uses a content, if there is one.
     pub fn content_user(&self, id: ContentId) -> Option<&str> {
-        let users = self.services().find(|service| service.spec.uses(id));
+        let users = self.services().find(|service| service.desired().uses(id));
         users.map(|service| service.spec.name.as_str())
     }
 
@@ -127,7 +127,7 @@ impl State {
     fn needed_payloads(&self) -> BTreeSet<PayloadId> {
         let mut needed = BTreeSet::new();
         for service in self.services() {
-            needed.extend(service.spec.task.payloads());
+            needed.extend(service.spec.task.payloads().chain(service.desired().task.payloads()));
             needed.extend(service.previous.iter().flat_map(|revision| revision.spec.task.payloads()));
         }
         needed.extend(self.releases().flat_map(|release| release.payloads()));

@@ -175,6 +175,11 @@ impl State {
         self.requests.answer(request).copied()
     }
 
+    /// When a request was carried out, if it is still remembered.
+    pub fn answered_at(&self, request: RequestId) -> Option<Timestamp> {
+        self.requests.time(request)
+    }
+
     /// The seed of all ids; zero before the cluster is initialised.
     pub fn id_seed(&self) -> u64 {
         self.cluster.as_ref().map_or(0, |cluster| cluster.id_seed)

@@ -2,6 +2,7 @@
 
 use super::State;
 use crate::model::Release;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl State {
@@ -33,9 +34,9 @@ impl State {
 
 /// Lets services that two releases declare alike take their memory only once.
 fn share_specs(release: &mut Release, last: &Release) {
+    let former: BTreeMap<&str, _> = last.set.services.iter().map(|it| (it.spec.name.as_str(), it)).collect();
     for service in &mut release.set.services {
-        let name = &service.spec.name;
-        let before = last.set.services.iter().find(|before| before.spec.name == *name);
+        let before = former.get(service.spec.name.as_str());
         if let Some(before) = before.filter(|before| before.spec.task == service.spec.task) {
             service.spec.task = before.spec.task.clone();
         }

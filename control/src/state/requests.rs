@@ -63,6 +63,11 @@ impl<A: Clone> Requests<A> {
         self.answers.get(&request)
     }
 
+    /// When a request was carried out, if it is still remembered.
+    pub fn time(&self, request: RequestId) -> Option<Timestamp> {
+        self.order.iter().rev().find(|(known, _)| *known == request).map(|(_, at)| *at)
+    }
+
     /// Remembers a request, and forgets those that are too old or too many. Returns `false` and changes
     /// nothing if it is already known.
     pub fn note(&mut self, request: RequestId, at: Timestamp, answer: A) -> bool {

@@ -15,6 +15,7 @@ mod disk;
 mod imports;
 mod plans;
 mod properties;
+mod rollouts;
 mod scenarios;
 mod sets;
 mod updates;

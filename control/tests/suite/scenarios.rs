@@ -308,6 +308,7 @@ pub fn described(words: &[&str], mut spec: ServiceSpec) -> ServiceSpec {
                     protocol: Protocol::Tcp,
                     mode,
                     proxy_protocol: false,
+                    host_ip: None,
                 });
             }
             other => panic!("no such option: {other}"),

@@ -65,7 +65,8 @@ fn set(form: &Form, texts: [PayloadId; 2]) -> DeclaredSet {
             let (name, mode) = ("shop_conf".into(), ContentFile::MODE);
             container.profile.configs.push(ContentFile { name, mode, ..ContentFile::default() });
         }
-        let back = Joined { network: "shop_back".into(), aliases: [format!("alias{number}")].into() };
+        let back =
+            Joined { network: "shop_back".into(), aliases: [format!("alias{number}")].into(), address: None };
         let networks = form.has_network.then_some(back).into_iter().collect();
         DeclaredService { spec, fields: form.fields.iter().cloned().collect(), networks }
     });
@@ -78,7 +79,7 @@ fn set(form: &Form, texts: [PayloadId; 2]) -> DeclaredSet {
         contents: form.has_config.then_some(config).into_iter().collect(),
         services: services.collect(),
         prune: form.prune,
-        compose: None,
+        ..Default::default()
     }
 }
 

@@ -512,6 +512,7 @@ impl World {
             // The result of a probe does not change the container's state.
             Observation::Healthy
             | Observation::Unhealthy(_)
+            | Observation::Degraded(_)
             | Observation::Ready
             | Observation::Unready(_)
             | Observation::Ailing(_) => {}

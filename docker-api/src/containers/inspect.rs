@@ -111,6 +111,12 @@ fn host_config(container: &Container) -> Json {
         let driver = log.name.as_deref().unwrap_or("local");
         shown["LogConfig"] = json!({ "Type": driver, "Config": log.options });
         shown["ReadonlyRootfs"] = json!(spec.read_only);
+        shown["Privileged"] = json!(spec.profile.privileged);
+        for (key, is_shared) in [("PidMode", spec.profile.host_pid), ("IpcMode", spec.profile.host_ipc)] {
+            if is_shared {
+                shown[key] = json!("host");
+            }
+        }
         shown["Init"] = json!(spec.init);
         shown["CapAdd"] = json!(spec.profile.cap_add);
         shown["CapDrop"] = json!(spec.profile.cap_drop);

@@ -8,11 +8,14 @@ use std::collections::BTreeMap;
 /// The ports of a container with their protocols, each with the ports of this machine that lead there.
 ///
 /// A port in ingress mode leads to any container of the service. As in Docker, it belongs to none of them.
-pub(super) struct Ports(BTreeMap<(u32, String), Vec<u32>>);
+pub(super) struct Ports(BTreeMap<(u32, String), Vec<Binding>>);
+
+/// An address and a port of this machine.
+type Binding = (String, u32);
 
 impl Ports {
     pub(super) fn of(container: &Container, image: Option<&Image>) -> Self {
-        let mut ports: BTreeMap<(u32, String), Vec<u32>> = BTreeMap::new();
+        let mut ports: BTreeMap<(u32, String), Vec<Binding>> = BTreeMap::new();
         let exposed = image.and_then(|image| image.config["ExposedPorts"].as_object());
         for name in exposed.filter(|_| container.runs()).into_iter().flat_map(Map::keys) {
             let (port, protocol) = name.split_once('/').unwrap_or((name.as_str(), "tcp"));
@@ -23,7 +26,8 @@ impl Ports {
         for port in &container.state.ports {
             let own = ports.entry((port.target, protocol(port).to_owned())).or_default();
             if port.mode() == pb::PortMode::Host {
-                own.push(port.published);
+                let address = if port.host_ip.is_empty() { "0.0.0.0" } else { &port.host_ip };
+                own.push((address.to_owned(), port.published));
             }
         }
         Self(ports)
@@ -36,9 +40,9 @@ impl Ports {
             if published.is_empty() {
                 all.push(json!({ "PrivatePort": target, "Type": protocol }));
             }
-            for port in published {
+            for (address, port) in published {
                 all.push(json!({
-                    "IP": "0.0.0.0",
+                    "IP": address,
                     "PrivatePort": target,
                     "PublicPort": port,
                     "Type": protocol,
@@ -50,8 +54,9 @@ impl Ports {
 
     /// The ports in the details of a container, by names such as `80/tcp`.
     pub(super) fn by_name(&self) -> Json {
-        let port = |((target, protocol), published): (&(u32, String), &Vec<u32>)| {
-            let place = |port: &u32| json!({ "HostIp": "0.0.0.0", "HostPort": port.to_string() });
+        let port = |((target, protocol), published): (&(u32, String), &Vec<Binding>)| {
+            let place =
+                |(address, port): &Binding| json!({ "HostIp": address, "HostPort": port.to_string() });
             let places: Vec<Json> = published.iter().map(place).collect();
             (format!("{target}/{protocol}"), if places.is_empty() { Json::Null } else { places.into() })
         };

@@ -251,6 +251,7 @@ mod tests {
             internal: false,
             isolated: false,
             declaration: None,
+            ip_range: None,
         };
         Containers {
             all: vec![Container { id: container_id(task), state, task: Some(assigned) }],

@@ -16,6 +16,7 @@ mod text;
 mod write;
 mod yaml;
 
+pub(crate) use dotenv::add_variables;
 pub use dotenv::{variables, variables_noting, variables_over};
 pub use write::{write, write_unresolved};
 
@@ -85,12 +86,12 @@ impl<'a> Loader<'a> {
 
     fn load(mut self, options: &Options) -> Loading {
         let scope = Scope { number: 0, folder: String::new(), variables: self.files.variables.clone() };
-        let mut root = self.model(&options.files, &scope, &mut Vec::new());
+        let (mut root, mut disabled) = (self.model(&options.files, &scope, &mut Vec::new()), BTreeSet::new());
         if let Some(root) = &mut root
             && self.needs.is_empty()
         {
             self.marks.remove_reset(root);
-            self.select(root, &options.profiles);
+            disabled = self.select(root, options);
         }
         let is_refused = self.remarks.iter().any(|remark| remark.outcome == Outcome::Refused);
         match root {
@@ -103,6 +104,7 @@ impl<'a> Loader<'a> {
             Some(root) => Loading::Done(Box::new(Project {
                 name: options.name.clone().or_else(|| Some(root.get("name")?.text()?.to_owned())),
                 root,
+                disabled,
                 variables: self.used.values,
                 remarks: self.remarks,
             })),
@@ -113,24 +115,32 @@ impl<'a> Loader<'a> {
     fn model(&mut self, names: &[String], scope: &Scope, including: &mut Vec<String>) -> Option<Node> {
         let mut whole: Option<Node> = None;
         for name in names {
-            let Some(mut tree) = self.tree(name, &scope.folder, scope, &start(name)) else { continue };
-            if let Some(includes) = take(&mut tree, "include") {
-                including.push(name.clone());
-                whole = self.include(whole, &includes, scope, including);
-                including.pop();
+            for mut tree in self.documents(name, &scope.folder, scope, &start(name)).unwrap_or_default() {
+                if let Some(includes) = take(&mut tree, "include") {
+                    including.push(name.clone());
+                    whole = self.include(whole, &includes, scope, including);
+                    including.pop();
+                }
+                self.extend(name, &mut tree, whole.as_ref(), scope);
+                whole = match whole {
+                    Some(base) => self.merged(base, tree, &[]),
+                    None => Some(tree),
+                };
             }
-            self.extend(name, &mut tree, whole.as_ref(), scope);
-            whole = match whole {
-                Some(base) => self.merged(base, tree, &[]),
-                None => Some(tree),
-            };
         }
         whole
     }
 
-    /// The tree of one file, with the values of its variables, if the file is there and can be read. `from`
-    /// is the place that names the file.
+    /// The documents of one file, merged.
     fn tree(&mut self, name: &str, folder: &str, scope: &Scope, from: &At) -> Option<Node> {
+        let mut documents = self.documents(name, folder, scope, from)?.into_iter();
+        let first = documents.next()?;
+        documents.try_fold(first, |base, over| self.merged(base, over, &[]))
+    }
+
+    /// The documents of one file, with the values of its variables, if the file is there and can be read. `from`
+    /// is the place that names the file.
+    fn documents(&mut self, name: &str, folder: &str, scope: &Scope, from: &At) -> Option<Vec<Node>> {
         let files = self.files;
         let Some(bytes) = files.contents.get(name) else {
             match files.missing.get(name) {
@@ -144,18 +154,20 @@ impl<'a> Loader<'a> {
         let file: Arc<str> = name.into();
         let read = text::decoded(bytes);
         let read = read.and_then(|text| yaml::parse(&file, &text, &mut self.budget, &mut self.marks));
-        let mut tree = match read {
-            Ok(tree) => tree,
+        let mut documents = match read {
+            Ok(documents) => documents,
             Err(fault) => {
                 self.refuse(&At { file, line: fault.line, column: 1 }, &[], fault.text);
                 return None;
             }
         };
-        if self.resolves {
-            self.interpolate(&mut tree, &mut Vec::new(), &scope.variables);
+        for tree in &mut documents {
+            if self.resolves {
+                self.interpolate(tree, &mut Vec::new(), &scope.variables);
+            }
+            paths::move_from(folder, tree);
         }
-        paths::move_from(folder, &mut tree);
-        self.is_project(&tree).then_some(tree)
+        documents.iter().all(|tree| self.is_project(tree)).then_some(documents)
     }
 
     /// Whether the tree has the form that all Compose files have; if not, the user is told.

@@ -4,7 +4,7 @@ mod declare;
 pub mod load;
 pub mod tree;
 
-pub use declare::{KnownKey, keys, read};
+pub use declare::{KnownKey, keys, read, service_name};
 
 use crate::files::Remark;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +19,8 @@ pub struct Options {
     pub name: Option<String>,
     /// The profiles whose services are wanted; `*` means all.
     pub profiles: BTreeSet<String>,
+    /// The keys of services that the command names, whose profiles are wanted too.
+    pub services: BTreeSet<String>,
 }
 
 /// Merged files, with all variables, profiles and references to other files resolved.
@@ -28,6 +30,8 @@ pub struct Project {
     pub name: Option<String>,
     /// The whole file.
     pub root: Node,
+    /// The keys of the services that are left out because of their profiles.
+    pub disabled: BTreeSet<String>,
     /// The variables that the files use, with their values.
     pub variables: BTreeMap<String, Option<String>>,
     /// Remarks about the files.

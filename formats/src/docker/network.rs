@@ -41,7 +41,8 @@ pub fn network(network: &Network) -> Value {
 pub fn described(network: &Network) -> Struct {
     let config = Struct::new("IPAMConfig")
         .with("Subnet", network.subnet.to_string())
-        .with("Gateway", network.gateway.to_string());
+        .with("Gateway", network.gateway.to_string())
+        .maybe("IPRange", network.ip_range.map(|range| range.to_string()));
     let ipam = Struct::new("IPAM").with("Driver", "default").with("Config", vec![config]);
     let options =
         [("com.docker.network.driver.mtu", network.mtu.to_string()), ("vni", network.vni.to_string())];

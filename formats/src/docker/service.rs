@@ -32,6 +32,7 @@ pub fn described(
     super::object("Service", service.id, &service.meta)
         .with("Spec", spec(&service.spec))
         .maybe("PreviousSpec", service.previous.last().map(|previous| spec(&previous.spec)))
+        .maybe("PendingSpec", service.pending.as_ref().map(|pending| spec(&pending.spec)))
         .with("Endpoint", endpoint)
         .with("Revision", service.revision)
         .maybe("Author", Some(service.author.clone()).filter(|author| !author.is_empty()))
@@ -85,7 +86,9 @@ pub(super) fn networks(task: &TaskSpec) -> Vec<Struct> {
 fn joined(task: &TaskSpec, endpoint: &EndpointSpec) -> Vec<Struct> {
     let network = |id: &NetworkId| {
         let aliases = endpoint.aliases.get(id).into_iter().flatten().cloned().collect::<Vec<_>>();
-        Struct::new("NetworkAttachmentConfig").with("Target", id.to_string()).maybe("Aliases", aliases)
+        let joined =
+            Struct::new("NetworkAttachmentConfig").with("Target", id.to_string()).maybe("Aliases", aliases);
+        joined.maybe("IPv4Address", task.addresses.get(id).map(ToString::to_string))
     };
     let host = || Struct::new("NetworkAttachmentConfig").with("Target", HOST_NETWORK);
     task.networks.iter().map(network).chain(task.is_on_host().then(host)).collect()
@@ -194,11 +197,13 @@ fn docker_mount(mount: &Mount) -> Struct {
                 .maybe("VolumeOptions", options)
                 .maybe("Upload", upload)
         }
-        Mount::Tmpfs { target, size_bytes, mode, exec } => {
+        Mount::Tmpfs { target, size_bytes, mode, exec, uid, gid } => {
             let flags: Vec<Vec<&str>> = exec.then(|| vec!["exec"]).into_iter().collect();
             let options = Struct::new("TmpfsOptions")
                 .maybe("SizeBytes", *size_bytes)
                 .maybe("Mode", *mode)
+                .maybe("UID", *uid)
+                .maybe("GID", *gid)
                 .maybe("Options", flags);
             Struct::new("Mount").with("Type", "tmpfs").with("Target", target).maybe("TmpfsOptions", options)
         }
@@ -213,6 +218,6 @@ fn job_status(service: &Service) -> Struct {
 }
 
 pub(super) fn published(port: &PublishedPort) -> Struct {
-    let PublishedPort { published, target, protocol, mode, proxy_protocol } = *port;
-    PortSpec { protocol, target, published: Some(published), mode, proxy_protocol }.keys()
+    let PublishedPort { published, target, protocol, mode, proxy_protocol, host_ip } = *port;
+    PortSpec { protocol, target, published: Some(published), mode, proxy_protocol, host_ip }.keys()
 }

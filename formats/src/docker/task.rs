@@ -170,6 +170,7 @@ mod tests {
             internal: false,
             isolated: false,
             declaration: None,
+            ip_range: None,
         };
         let networks = BTreeMap::from([(network.id, network)]);
         serde_json::from_str(&task(sample, None, &networks).to_json()).expect("it is JSON")

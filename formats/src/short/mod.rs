@@ -15,9 +15,9 @@ pub use amounts::{cpus, duration, parse_bytes, parse_cpus, parse_duration, rough
 pub use containers::{capability, device, host, host_address, host_address_text, label, ulimit, userns};
 pub use content_files::{content_file, on_change, permission_bits};
 pub use limits::{huge_pages, permille, rate, storage, swap};
-pub use moments::{long_time, parse_moment, rfc3339};
+pub use moments::{long_time, parse_moment, parse_moment_in, rfc3339};
 pub(crate) use mounts::{ShortMount, scope};
 pub use mounts::{mount, tmpfs, volume};
+pub(crate) use ports::{host_ip, port_pairs, protocol};
 pub use ports::{port, port_range};
-pub(crate) use ports::{port_pairs, protocol};
 pub use splitting::{fields, split};

@@ -13,11 +13,17 @@ pub fn long_time(nanos: u64) -> String {
     stamp(nanos, b' ', " +0000 UTC")
 }
 
-/// Parses a time: `2026-11-20T23:07:07.5Z`, a number of seconds since the Unix epoch, or a duration before
-/// `now_ms`. The result is in milliseconds since the Unix epoch.
+/// Parses a time: `2026-11-20T23:07:07.5+01:00`, a number of seconds since the Unix epoch, or a duration before
+/// `now_ms`. The result is in milliseconds since the Unix epoch. A time without a zone is in UTC.
 pub fn parse_moment(text: &str, now_ms: u64) -> Result<u64, String> {
+    parse_moment_in(text, now_ms, |_| 0)
+}
+
+/// As [`parse_moment`]. For a time without a zone, `offset` gets it as if it were in UTC, and returns how many seconds
+/// the local zone is ahead of UTC at that time.
+pub fn parse_moment_in(text: &str, now_ms: u64, offset: impl Fn(u64) -> i32) -> Result<u64, String> {
     let error =
-        || format!("`{text}` is not a moment; write for example 10m, 2026-11-20T23:07:07Z or 1795215600");
+        || format!("`{text}` is not a time; write for example 10m, 2026-11-20T23:07:07+01:00 or 1795215600");
     if let Ok(duration) = parse_duration(text) {
         let back = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         return Ok(now_ms.saturating_sub(back));
@@ -25,15 +31,34 @@ pub fn parse_moment(text: &str, now_ms: u64) -> Result<u64, String> {
     if text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
         return fixed(text, 1000).and_then(|ms| u64::try_from(ms).ok()).ok_or_else(error);
     }
-    parse_rfc3339(text).ok_or_else(error)
+    let (wall, zone) = split_zone(text).ok_or_else(error)?;
+    let wall = parse_wall_time(wall).ok_or_else(error)?;
+    Ok(wall.saturating_add_signed(-1000 * i64::from(zone.unwrap_or_else(|| offset(wall)))))
 }
 
-fn parse_rfc3339(text: &str) -> Option<u64> {
-    let (date, time) = text.strip_suffix('Z').unwrap_or(text).split_once('T').unwrap_or((text, "0:0:0"));
+/// The text before the zone, and the zone's offset in seconds if there is one.
+fn split_zone(text: &str) -> Option<(&str, Option<i32>)> {
+    if let Some(wall) = text.strip_suffix(['Z', 'z']) {
+        return Some((wall, Some(0)));
+    }
+    let Some(at) = text.rfind(['+', '-']).filter(|at| *at >= "2026-11-20".len()) else {
+        return Some((text, None));
+    };
+    let digits = text[at + 1..].replacen(':', "", 1);
+    let (hours, minutes) = digits.split_at_checked(2)?;
+    let (hours, minutes) =
+        (hours.parse::<u8>().ok()?, if minutes.is_empty() { 0 } else { minutes.parse::<u8>().ok()? });
+    let seconds = (i32::from(hours) * 60 + i32::from(minutes)) * 60;
+    let signed = if text[at..].starts_with('-') { -seconds } else { seconds };
+    (hours < 24 && minutes < 60).then_some((text[..at].trim_end(), Some(signed)))
+}
+
+fn parse_wall_time(text: &str) -> Option<u64> {
+    let (date, time) = text.split_once(['T', 't', ' ']).unwrap_or((text, "0"));
     let mut date = date.split('-').map(|part| part.parse::<u64>().ok());
     let (year, month, day) = (date.next()??, date.next()??, date.next()??);
     let mut time = time.split(':');
-    let (hour, minute) = (time.next()?.parse::<u64>().ok()?, time.next()?.parse::<u64>().ok()?);
+    let (hour, minute) = (time.next()?.parse::<u64>().ok()?, time.next().unwrap_or("0").parse::<u64>().ok()?);
     let millis = u64::try_from(fixed(time.next().unwrap_or("0"), 1000)?).ok()?;
     let valid = (1970..10_000).contains(&year) && (1..=12).contains(&month) && (1..=31).contains(&day);
     (valid && hour < 24 && minute < 60 && millis < 61_000)
@@ -88,5 +113,25 @@ mod tests {
         assert_eq!(parse_moment("1795216027.5", 0), Ok(1_795_216_027_500));
         assert!(parse_moment("yesterday", 0).is_err());
         assert!(parse_moment("2026-13-01T00:00:00Z", 0).is_err());
+    }
+
+    #[test]
+    fn a_time_is_local_unless_it_has_a_zone() {
+        let noon = parse_moment("2026-12-26T12:00:00Z", 0);
+        for text in [
+            "2026-12-26T13:00:00",
+            "2026-12-26 13:00",
+            "2026-12-26T13",
+            "2026-12-26T12:00:00Z",
+            "2026-12-26T14:00:00+02:00",
+            "2026-12-26 17:30:00 +0530",
+            "2026-12-26T07:00:00.0-05",
+            "2026-12-26-12:00",
+        ] {
+            assert_eq!(parse_moment_in(text, 0, |_| 3600), noon, "{text}");
+        }
+        for text in ["2026-12-26T12:00+", "2026-12-26T12:00+25:00", "2026-12-26T12:00+é"] {
+            assert!(parse_moment(text, 0).is_err(), "{text}");
+        }
     }
 }

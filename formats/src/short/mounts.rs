@@ -84,7 +84,7 @@ pub fn mount(text: &str) -> Result<Mount, String> {
         Some("tmpfs") if source.is_some() || read_only || scope != VolumeScope::Auto => {
             return Err("a mount of type=tmpfs has no source and is writable".into());
         }
-        Some(_) => Mount::Tmpfs { target, size_bytes, mode, exec },
+        Some(_) => Mount::Tmpfs { target, size_bytes, mode, exec, gid: 0, uid: 0 },
     };
     Ok(mount)
 }
@@ -174,23 +174,28 @@ pub fn volume(text: &str) -> Result<Mount, String> {
 pub fn tmpfs(text: &str) -> Result<Mount, String> {
     let (target, options) = text.split_once(':').unwrap_or((text, ""));
     absolute(target)?;
-    let (mut size_bytes, mut mode, mut exec) = (None, None, false);
+    let (mut size_bytes, mut mode, mut exec, mut uid, mut gid) = (None, None, false, 0, 0);
+    let id = |text: &str| {
+        text.parse().map_err(|_| format!("`{}` is not the number of a user or group", shown(text)))
+    };
     for option in options.split(',') {
         match option.split_once('=').unwrap_or((option, "")) {
             ("size", size) => size_bytes = Some(parse_bytes(size)?),
             ("mode", bits) => mode = Some(permission_bits(bits)?),
+            ("uid", number) => uid = id(number)?,
+            ("gid", number) => gid = id(number)?,
             ("exec", "") => exec = true,
             ("noexec", "") => exec = false,
             ("" | "rw" | "suid" | "nosuid" | "dev" | "nodev" | "noatime", "") => {}
             _ => {
                 return Err(format!(
-                    "`{}` is not possible; possible are size=, mode= and exec",
+                    "`{}` is not possible; possible are size=, mode=, uid=, gid= and exec",
                     shown(option)
                 ));
             }
         }
     }
-    Ok(Mount::Tmpfs { target: target.to_owned(), size_bytes, mode, exec })
+    Ok(Mount::Tmpfs { target: target.to_owned(), size_bytes, mode, exec, uid, gid })
 }
 
 #[cfg(test)]
@@ -216,7 +221,14 @@ mod tests {
             scope: Default::default(),
             upload: None,
         };
-        let tmpfs = |size_bytes, mode, exec| Mount::Tmpfs { target: "/tmp".into(), size_bytes, mode, exec };
+        let tmpfs = |size_bytes, mode, exec| Mount::Tmpfs {
+            target: "/tmp".into(),
+            size_bytes,
+            mode,
+            exec,
+            gid: 0,
+            uid: 0,
+        };
         for (text, is) in [
             ("type=bind,source=/srv,target=/data", bind(false)),
             ("type=bind,src=/srv,dst=/data,readonly", bind(true)),
@@ -304,6 +316,6 @@ mod tests {
         let (short, long) = ("/run:rw,exec,size=65536k", "type=tmpfs,dst=/run,tmpfs-size=64m,tmpfs-exec");
         assert_eq!(tmpfs(short), mount(long));
         assert_eq!(tmpfs("/run:noexec,mode=1770"), mount("type=tmpfs,dst=/run,tmpfs-mode=1770"));
-        assert!(tmpfs("run").is_err() && tmpfs("/run:uid=5").is_err());
+        assert!(tmpfs("run").is_err() && tmpfs("/run:uid=me").is_err());
     }
 }

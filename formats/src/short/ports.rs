@@ -2,22 +2,32 @@
 
 use rswarm_control::model::{PortMode, PortSpec, Protocol};
 use rswarm_control::spelling::shown;
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-/// One published port as for [`port`], or a range of them: `8000-8009:80-89/udp`, `8000-8009:80`. The address
-/// `0.0.0.0:` may stand before it, because ports are published on all addresses.
+/// One published port as for [`port`], or a range of them: `8000-8009:80-89/udp`, `8000-8009:80`. An address may stand
+/// before it: `127.0.0.1:8080:80`, `[::1]::80`.
 pub fn port_range(text: &str) -> Result<Vec<PortSpec>, String> {
-    let text = text.strip_prefix("0.0.0.0:").unwrap_or(text);
-    let (ports, protocol) = text.split_at(text.find('/').unwrap_or(text.len()));
-    let is_range = ports.contains('-') && !text.contains('=') && ports.matches(':').count() <= 1;
-    if !is_range {
+    if text.contains('=') {
         return port(text).map(|port| vec![port]);
     }
-    let (published, targets) = ports.split_once(':').unwrap_or(("", ports));
+    let (ports, protocol) = text.split_at(text.find('/').unwrap_or(text.len()));
+    let (rest, targets) = ports.rsplit_once(':').unwrap_or(("", ports));
+    let (address, published) = rest.rsplit_once(':').unwrap_or(("", rest));
     // The ports of a range differ in nothing else.
-    let like = port(&format!("1{protocol}"))?;
+    let like = PortSpec { host_ip: host_ip(address)?, ..port(&format!("1{protocol}"))? };
     let pairs = port_pairs(published, targets)?.into_iter();
     Ok(pairs.map(|(published, target)| PortSpec { published, target, ..like.clone() }).collect())
+}
+
+/// The address to which a port is bound; `None` for all addresses.
+pub(crate) fn host_ip(text: &str) -> Result<Option<IpAddr>, String> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
+    let address: IpAddr = bare.parse().map_err(|_| format!("`{}` is not an IP address", shown(text)))?;
+    Ok(Some(address.to_canonical()).filter(|address| !address.is_unspecified()))
 }
 
 /// The published ports and the containers' ports of two ranges, of which the second may have one port for all. An
@@ -63,13 +73,14 @@ pub fn port(text: &str) -> Result<PortSpec, String> {
         protocol: Protocol::Tcp,
         mode: PortMode::Ingress,
         proxy_protocol: false,
+        host_ip: None,
     };
     if !text.contains('=') {
         let (ports, named) = text.split_once('/').unwrap_or((text, "tcp"));
         spec.protocol = protocol(named)?;
         let (published, target) = match ports.split_once(':') {
             Some((_, rest)) if rest.contains(':') => {
-                return Err("a port cannot be published on one address; write PUBLISHED:TARGET".into());
+                return Err("write PUBLISHED:TARGET, without an address".into());
             }
             Some((published, target)) => (Some(number(published)?), target),
             None => (None, ports),
@@ -131,13 +142,19 @@ mod tests {
         ] {
             assert_eq!(read(text), Ok(expected), "{text}");
         }
+        for (text, address) in
+            [("127.0.0.1:80:80", Some("127.0.0.1")), ("[::1]::80", Some("::1")), ("[::]:80:80", None)]
+        {
+            let bound = port_range(text).expect(text)[0].host_ip;
+            assert_eq!(bound.map(|it| it.to_string()).as_deref(), address);
+        }
         assert!(port_range("80-81/udp").is_ok_and(|ports| ports[1].protocol == Protocol::Udp));
         for (text, why) in [
             ("1-3:1-2", "3 ports cannot be published for 2"),
             ("3-1:80", "ends before it begins"),
             ("80-x", "is not a port"),
             ("80-81/sctp", "there are tcp and udp"),
-            ("127.0.0.1:80-81:80-81", "on one address"),
+            ("localhost:80:80", "`localhost` is not an IP address"),
         ] {
             let error = port_range(text).expect_err(text);
             assert!(error.contains(why), "{text}: {error}");
@@ -152,6 +169,7 @@ mod tests {
             protocol,
             mode,
             proxy_protocol: false,
+            host_ip: None,
         };
         use {PortMode::*, Protocol::*};
         for (text, is) in [
@@ -171,7 +189,7 @@ mod tests {
             ("", "is not a port"),
             ("0:80", "is not a port"),
             ("80/sctp", "there are tcp and udp"),
-            ("127.0.0.1:80:80", "on one address"),
+            ("127.0.0.1:80:80", "without an address"),
             ("published=80", "target= is missing"),
             ("target=80,mode=dns", "there are ingress and host"),
             ("target=80,x=1", "is none of"),

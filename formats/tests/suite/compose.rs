@@ -34,7 +34,7 @@ fn files(project: &str) -> Files {
 }
 
 fn options() -> Options {
-    Options { files: vec!["compose.yaml".into()], name: Some("shop".into()), profiles: BTreeSet::new() }
+    Options { files: vec!["compose.yaml".into()], name: Some("shop".into()), ..Default::default() }
 }
 
 /// Reads a project as the stack `shop`.
@@ -97,7 +97,14 @@ fn env(variables: &[(&str, &str)]) -> Vec<EnvVar> {
 }
 
 fn port(published: Option<u16>, target: u16) -> PortSpec {
-    PortSpec { published, target, protocol: Protocol::Tcp, mode: PortMode::Ingress, proxy_protocol: false }
+    PortSpec {
+        published,
+        target,
+        protocol: Protocol::Tcp,
+        mode: PortMode::Ingress,
+        proxy_protocol: false,
+        host_ip: None,
+    }
 }
 
 fn file(name: &str, target: &str) -> ContentFile {
@@ -133,6 +140,25 @@ fn check(cases: &[Case]) {
 
 const CONTAINER: &[Case] = &[
     ("cap_add: [net_admin, CAP_CHOWN]", |s| container(s).profile.cap_add = texts(&["NET_ADMIN", "CHOWN"])),
+    ("attach: false", |_| ()),
+    ("credential_spec: {file: spec.json}", |_| ()),
+    ("develop: {watch: []}", |_| ()),
+    ("expose: [80]", |_| ()),
+    ("ipc: host", |s| container(s).profile.host_ipc = true),
+    ("logging: {driver: syslog, options: {tag: web}}", |_| ()),
+    ("pid: host", |s| container(s).profile.host_pid = true),
+    ("platform: ''", |_| ()),
+    ("ports: ['0.0.0.0:80:80', '[::]:80:80', '127.0.0.1:81:80']", |s| {
+        let bound = PortSpec { host_ip: "127.0.0.1".parse().ok(), ..port(Some(81), 80) };
+        s.endpoint.ports = vec![port(Some(80), 80), bound];
+    }),
+    ("privileged: true", |s| container(s).profile.privileged = true),
+    ("pull_policy: always", |_| ()),
+    ("pull_refresh_after: 1h", |_| ()),
+    ("x-on-unhealthy: keep", |s| container(s).keeps_unhealthy = true),
+    ("env_file: more.env\n    environment: {A: own}", |s| {
+        container(s).env = env(&[("A", "own"), ("B", "own/abc"), ("PASSWORD", "pa")]);
+    }),
     ("cap_drop: [ALL]", |s| container(s).profile.cap_drop = texts(&["ALL"])),
     ("command: nginx -g 'daemon off;'", |s| container(s).args = texts(&["nginx", "-g", "daemon off;"])),
     ("command: [a, b c]", |s| container(s).args = texts(&["a", "b c"])),
@@ -206,8 +232,14 @@ const CONTAINER: &[Case] = &[
         container(s).profile.sysctls = [("net.core.somaxconn".to_owned(), "1024".to_owned())].into();
     }),
     ("tmpfs: '/run:size=64m,exec'", |s| {
-        container(s).mounts =
-            vec![Mount::Tmpfs { target: "/run".into(), size_bytes: Some(64 << 20), mode: None, exec: true }];
+        container(s).mounts = vec![Mount::Tmpfs {
+            target: "/run".into(),
+            size_bytes: Some(64 << 20),
+            mode: None,
+            exec: true,
+            uid: 0,
+            gid: 0,
+        }];
     }),
     ("tty: true", |s| container(s).tty = true),
     ("ulimits: {nofile: {soft: 10, hard: 20}}", |s| {
@@ -366,8 +398,6 @@ fn keys_without_effect_are_noted_and_impossible_ones_refused() {
 fn refusals_say_what_to_do() {
     for (line, words) in [
         ("imgae: x", "there is no such key; did you mean `image`?"),
-        ("ports: ['127.0.0.1:8080:80']", "never on `127.0.0.1` alone"),
-        ("ports: [{target: 80, host_ip: 192.0.2.1}]", "never on `192.0.2.1` alone"),
         ("ports: ['1-3:1-2']", "3 ports cannot be published for 2"),
         ("ports: [80/sctp]", "there are tcp and udp"),
         ("volumes: ['dta:/data']", "add it under `volumes:`; did you mean `data`?"),
@@ -375,7 +405,7 @@ fn refusals_say_what_to_do() {
         ("volumes: ['./src:/src']", "into the cluster: no such file"),
         ("volumes: [{type: cluster, source: data, target: /data}]", "there are volume, bind and tmpfs"),
         ("networks: [back]", "add it under `networks:`"),
-        ("networks: {front: {ipv4_address: 10.0.0.5}}", "others find the service by its name"),
+        ("networks: {front: {ipv4_address: 10.0.0.5}}", "`ipv4_address` needs a subnet"),
         ("network_mode: 'service:db'", "let both join one network"),
         ("secrets: [kee]", "did you mean `key`?"),
         ("secrets: [{source: key, mode: 0999}]", "write them in octal"),
@@ -388,8 +418,7 @@ fn refusals_say_what_to_do() {
         ("environment: x", "written KEY: VALUE"),
         ("command: \"a 'b\"", "a quote is not closed"),
         ("tty: maybe", "neither true nor false"),
-        ("logging: {driver: syslog}", "there are local"),
-        ("privileged: true", "`cap_add` and `devices`"),
+        ("pid: 'service:db'", "cannot join another one's processes"),
         ("x-api: root", "possible is viewer or admin or node"),
         ("x-http: ftp://a.test", "leave out the scheme"),
         ("x-api: admin\n    deploy: {labels: {rswarm.api: viewer}}", "gives another role"),
@@ -435,9 +464,7 @@ secrets:
 ",
     );
     assert_eq!(remarks(&declared, Outcome::Refused), [""; 0]);
-    let notes = remarks(&declared, Outcome::Noted).join("\n");
-    assert!(notes.contains("networks.unused: no service joins"), "{notes}");
-    assert!(notes.contains("volumes.spare: no service mounts"), "{notes}");
+    assert_eq!(remarks(&declared, Outcome::Noted), [""; 0], "nothing here needs attention");
     assert_eq!(declared.networks.keys().collect::<Vec<_>>(), ["edge", "shop_default"]);
     assert!(declared.networks.values().all(|network| network.prefix == Some(20)), "room for 4,000 addresses");
     let external =
@@ -463,10 +490,62 @@ secrets:
 #[test]
 fn names_that_the_cluster_cannot_have_are_refused() {
     let long = "x".repeat(60);
-    for service in ["web.api", long.as_str()] {
+    for service in ["web-", long.as_str()] {
         let declared = declared(&format!("services:\n  {service}:\n    image: nginx\n"));
         let refused = remarks(&declared, Outcome::Refused).concat();
         assert!(refused.contains(&format!("the service would be called `shop_{service}`")), "{refused}");
+    }
+}
+
+#[test]
+fn a_dot_in_a_key_becomes_a_dash_and_the_key_an_alias() {
+    let dotted = declared("services:\n  a.b: {image: x}\n  c: {image: x, depends_on: [a.b]}\n");
+    assert_eq!(dotted.services["shop_a-b"].networks[0].aliases, BTreeSet::from(["a.b".to_owned()]));
+    assert!(dotted.services["shop_c"].spec.depends_on.contains_key("shop_a-b"));
+    let twice = declared("services:\n  a.b: {image: x}\n  a-b: {image: x}\n");
+    assert!(remarks(&twice, Outcome::Refused).concat().contains("the name of the service `a.b`"));
+}
+
+#[test]
+fn a_selection_has_the_named_services_with_what_they_need() {
+    let whole = with("depends_on: [db]\n    networks: [front]\n    secrets: [key]");
+    let selected = |name: &str, has_dependencies| {
+        let mut part = whole.clone();
+        part.select(&[name.to_owned()].into(), has_dependencies);
+        let contents = part.contents.into_iter().map(|content| content.name);
+        part.services
+            .into_keys()
+            .chain(part.networks.into_keys())
+            .chain(contents)
+            .collect::<Vec<_>>()
+            .join(" ")
+    };
+    assert_eq!(selected("shop_web", true), "shop_db shop_web shop_default shop_front shop_key");
+    assert_eq!(selected("shop_web", false), "shop_web shop_front shop_key");
+    assert_eq!(selected("shop_db", true), "shop_db shop_default");
+}
+
+#[test]
+fn reading_takes_linear_time() {
+    let time = |lines: usize, services: usize| {
+        let chain = (1..services).map(|at| format!("  s{at}: {{image: x, depends_on: [s{}]}}\n", at - 1));
+        let mut files = files(&format!(
+            "services:\n  s0: {{image: x, env_file: big.env}}\n{}",
+            chain.collect::<String>()
+        ));
+        let variables: String = (0..lines).map(|at| format!("V{at}=some value ${{V0:-}}\n")).collect();
+        files.contents.insert("big.env".into(), variables.into());
+        let once = |_| {
+            let started = std::time::Instant::now();
+            assert!(matches!(read(&files, &options()), Reading::Done(it) if it.services.len() == services));
+            started.elapsed()
+        };
+        (0..5).map(once).min().unwrap_or_default()
+    };
+    // Ten times the input would take a hundred times as long if the time were quadratic.
+    for (small, large) in [((1_000, 1), (10_000, 1)), ((1, 100), (1, 990))] {
+        let is_linear = |_| time(large.0, large.1) < 30 * time(small.0, small.1);
+        assert!((0..10).any(is_linear), "{large:?}");
     }
 }
 
@@ -596,8 +675,13 @@ fn the_manual_lists_all_keys() {
             format!("| `{}` | {outcome} | {} |", key.path, key.remark).replace("|  |", "| |")
         })
         .collect();
-    let listed: Vec<&str> = page.lines().filter(|line| line.starts_with("| `")).collect();
-    assert_eq!(listed, rows);
+    let is_row = |line: &&str| line.starts_with("| `");
+    assert_eq!(page.lines().filter(is_row).count(), rows.len(), "each key has a row");
+    let mut rows = rows.iter();
+    let lines =
+        page.lines().map(|line| if is_row(&line) { rows.next().map_or(line, String::as_str) } else { line });
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/compose.md");
+    expect_test::expect_file![path].assert_eq(&(lines.collect::<Vec<_>>().join("\n") + "\n"));
 }
 
 /// Values of every shape.

@@ -20,7 +20,12 @@ fn files(contents: &[(&str, &str)]) -> Files {
 
 fn options(files: &[&str], profiles: &[&str]) -> Options {
     let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
-    Options { files: owned(files), name: None, profiles: owned(profiles).into_iter().collect() }
+    Options {
+        files: owned(files),
+        name: None,
+        profiles: owned(profiles).into_iter().collect(),
+        ..Default::default()
+    }
 }
 
 fn project(files: &Files, options: &Options) -> Project {
@@ -109,8 +114,8 @@ fn mistakes_are_refused_with_line_and_cure() {
             "compose.yaml:3: services.a.image: the variable `IMAGE` is required and not set, or empty: which one",
         ),
         (
-            "services:\n  a:\n    command: echo 5$\n",
-            "compose.yaml:3: services.a.command: a `$` begins no variable here",
+            "services:\n  a:\n    command: echo ${5\n",
+            "compose.yaml:3: services.a.command: `${` begins a variable that no `}` ends",
         ),
         ("services:\n  a: {extends: b}\n", "compose.yaml:2: `compose.yaml` has no service `b`"),
         ("services:\n  a: {extends: b}\n  b: {extends: a}\n", "services extend each other without end"),

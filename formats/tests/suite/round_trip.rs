@@ -15,7 +15,13 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 /// The keys that Docker's clients do not know, and therefore drop when they change a service.
-const OURS: [&str; 25] = [
+const OURS: [&str; 31] = [
+    "KeepUnhealthy",
+    "Privileged",
+    "HostPID",
+    "HostIPC",
+    "HostIP",
+    "IPv4Address",
     "Affinities",
     "AntiAffinities",
     "Tolerations",
@@ -91,9 +97,9 @@ proptest! {
     fn a_network_that_was_written_is_read_as_it_was(network in Network::sample()) {
         let json = serde_json::from_str(&network::network(&network).to_json()).expect("it is JSON");
         let (read, notes) = read::network(&json).expect("it is a network");
-        let Network { name, subnet, gateway, mtu, labels, attachable, internal, isolated, .. } = network;
+        let Network { name, subnet, gateway, mtu, labels, attachable, internal, isolated, ip_range, .. } = network;
         let (subnet, gateway, mtu) = (Some(subnet), Some(gateway), Some(mtu));
-        let spec = NetworkSpec { name, labels, subnet, prefix: None, gateway, mtu, attachable, internal, isolated };
+        let spec = NetworkSpec { name, labels, subnet, prefix: None, gateway, mtu, attachable, internal, isolated, ip_range };
         prop_assert_eq!((read, notes), (spec, Vec::new()));
     }
 
@@ -174,6 +180,8 @@ fn possible(mut spec: ServiceSpec) -> ServiceSpec {
     task.containers.iter_mut().for_each(container);
     resources(&mut task.resources);
     signed(&mut task.force);
+    let address = task.addresses.values().next().copied();
+    task.addresses = task.networks.first().copied().zip(address).into_iter().collect();
     some(&mut task.restart.max_attempts);
     let endpoint = &mut spec.endpoint;
     endpoint.aliases.retain(|network, aliases| task.networks.contains(network) && !aliases.is_empty());

@@ -161,6 +161,7 @@ mod tests {
             proxy_protocol: false,
             client_affinity: true,
             backends: tasks.iter().copied().map(backend).collect(),
+            host_ip: None,
         };
         let (five, four) = (port(&[2, 3, 4, 5, 6]), port(&[6, 5, 3, 2]));
         let clients: Vec<IpAddr> = (0..=255u8)

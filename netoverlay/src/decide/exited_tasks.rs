@@ -111,6 +111,7 @@ mod tests {
                     .iter()
                     .map(|address| Backend { node: NodeId::new("a"), address: *address })
                     .collect(),
+                host_ip: None,
             }],
             ..Table::default()
         }

@@ -1,9 +1,11 @@
-//! The answers to containers' DNS questions: question and table in, answer out. Names are looked up in the
-//! container's networks in order; a name that none of them has is left to the host's name servers.
+//! The answers to containers' DNS questions: question and table in, answer out. Names of the container's own
+//! stack come first, then those of services before those of tasks, then its networks in order. A name that none of them
+//! has is left to the host's name servers.
 
 use std::{
     collections::HashMap,
     net::{IpAddr, Ipv4Addr},
+    sync::Arc,
 };
 
 use hickory_proto::{
@@ -49,8 +51,18 @@ pub enum Answer {
 #[derive(Debug, Clone)]
 struct Net {
     network: Network,
-    addresses: HashMap<String, Vec<Ipv4Addr>>,
+    addresses: HashMap<String, Vec<Meaning>>,
     names: HashMap<Ipv4Addr, String>,
+    /// The stacks of tasks that belong to one.
+    stacks: HashMap<Ipv4Addr, Arc<str>>,
+}
+
+/// The addresses that one stack has for a name.
+#[derive(Debug, Clone)]
+struct Meaning {
+    stack: Option<Arc<str>>,
+    is_of_task: bool,
+    addresses: Vec<Ipv4Addr>,
 }
 
 /// A table, compiled for looking up names.
@@ -68,16 +80,24 @@ impl Names {
             .map(|network| {
                 (
                     network.id,
-                    Net { network: network.clone(), addresses: HashMap::new(), names: HashMap::new() },
+                    Net {
+                        network: network.clone(),
+                        addresses: HashMap::new(),
+                        names: HashMap::new(),
+                        stacks: HashMap::new(),
+                    },
                 )
             })
             .collect();
+        let mut stacks: HashMap<&str, Arc<str>> = HashMap::new();
         for service in &table.services {
             let Some(net) = nets.get_mut(&service.network) else { continue };
+            let stack = Some(&*service.stack).filter(|stack| !stack.is_empty()).map(Arc::from);
+            stacks.extend(stack.clone().map(|stack| (service.name.as_str(), stack)));
             let meaning = service.vip.map_or_else(|| service.backends.clone(), |vip| vec![vip]);
             for name in std::iter::once(&service.name).chain(&service.aliases) {
-                net.add(name, &meaning);
-                net.add(&format!("tasks.{name}"), &service.backends);
+                net.add(name, stack.as_ref(), false, &meaning);
+                net.add(&format!("tasks.{name}"), stack.as_ref(), false, &service.backends);
             }
             if let Some(vip) = service.vip {
                 net.names.insert(vip, service.name.clone());
@@ -85,8 +105,10 @@ impl Names {
         }
         for endpoint in &table.endpoints {
             let Some(net) = nets.get_mut(&endpoint.network) else { continue };
+            let stack = endpoint.service.as_deref().and_then(|service| stacks.get(service));
+            net.stacks.extend(stack.map(|stack| (endpoint.address, stack.clone())));
             for name in &endpoint.names {
-                net.add(name, &[endpoint.address]);
+                net.add(name, stack, true, &[endpoint.address]);
             }
             if let Some(name) = endpoint.names.first() {
                 net.names.insert(endpoint.address, name.clone());
@@ -95,10 +117,10 @@ impl Names {
         Self { nets }
     }
 
-    /// Answers `question` for a container in `networks`. Several addresses are rotated by `turn`.
+    /// Answers `question` for a container with these addresses in `networks`. Several addresses are rotated by `turn`.
     pub fn answer(
         &self,
-        networks: &[NetworkId],
+        networks: &[(NetworkId, Ipv4Addr)],
         question: &[u8],
         transport: Transport,
         turn: usize,
@@ -118,7 +140,7 @@ impl Names {
         if query.query_class() != DNSClass::IN {
             return Answer::Forward;
         }
-        let nets = || networks.iter().filter_map(|id| self.nets.get(id));
+        let nets = || networks.iter().filter_map(|(id, _)| self.nets.get(id));
         if query.query_type() == RecordType::PTR {
             let Some(address) = reverse(query.name()) else { return Answer::Forward };
             let name = nets().find_map(|net| net.names.get(&address));
@@ -135,11 +157,11 @@ impl Names {
             };
         }
         let name = key(&query.name().to_utf8());
-        let Some(addresses) = nets().find_map(|net| net.addresses.get(&name)) else {
+        let Some(addresses) = self.find(networks, &name) else {
             return Answer::Forward;
         };
         let mut addresses = match query.query_type() {
-            RecordType::A | RecordType::ANY => addresses.clone(),
+            RecordType::A | RecordType::ANY => addresses,
             // A known name without such a record: an empty answer, for NXDOMAIN would deny the name itself.
             _ => vec![],
         };
@@ -153,16 +175,48 @@ impl Names {
             .collect();
         finish(&request, ResponseCode::NoError, records, transport)
     }
+
+    /// The addresses of a name, for a container with these addresses.
+    fn find(&self, networks: &[(NetworkId, Ipv4Addr)], name: &str) -> Option<Vec<Ipv4Addr>> {
+        let nets = || networks.iter().filter_map(|(id, address)| Some((self.nets.get(id)?, address)));
+        let own = nets().find_map(|(net, address)| net.stacks.get(address));
+        let ranked = nets().enumerate().flat_map(|(place, (net, _))| {
+            let rank = move |it: &Meaning| (own.is_none() || it.stack.as_ref() != own, it.is_of_task, place);
+            net.meanings(name).iter().map(move |meaning| (rank(meaning), &meaning.addresses))
+        });
+        let ranked: Vec<_> = ranked.collect();
+        let best = ranked.iter().map(|(rank, _)| rank).min()?;
+        Some(
+            ranked
+                .iter()
+                .filter(|(rank, _)| rank == best)
+                .flat_map(|(_, addresses)| *addresses)
+                .copied()
+                .collect(),
+        )
+    }
 }
 
 impl Net {
-    fn add(&mut self, name: &str, addresses: &[Ipv4Addr]) {
-        let known = self.addresses.entry(key(name)).or_default();
-        for address in addresses {
-            if !known.contains(address) {
-                known.push(*address);
+    fn add(&mut self, name: &str, stack: Option<&Arc<str>>, is_of_task: bool, addresses: &[Ipv4Addr]) {
+        let meanings = self.addresses.entry(key(name)).or_default();
+        match meanings.iter_mut().find(|it| it.stack.as_ref() == stack && it.is_of_task == is_of_task) {
+            Some(known) => {
+                let new: Vec<_> =
+                    addresses.iter().filter(|it| !known.addresses.contains(it)).copied().collect();
+                known.addresses.extend(new);
+            }
+            None => {
+                meanings.push(Meaning { stack: stack.cloned(), is_of_task, addresses: addresses.to_vec() })
             }
         }
+    }
+
+    /// The meanings of a name, which may end with that of the network.
+    fn meanings(&self, name: &str) -> &[Meaning] {
+        let short =
+            || name.rsplit_once('.').filter(|(_, last)| last.eq_ignore_ascii_case(&self.network.name));
+        self.addresses.get(name).or_else(|| self.addresses.get(short()?.0)).map_or(&[], Vec::as_slice)
     }
 }
 
@@ -266,6 +320,7 @@ mod tests {
             network: net(number),
             name: name.into(),
             aliases: vec![format!("{name}-alias")],
+            stack: String::new(),
             vip: vip.map(|last| [10, 50, number as u8, last].into()),
             client_affinity: false,
             backends: backends.iter().map(|last| [10, 50, number as u8, *last].into()).collect(),
@@ -294,7 +349,7 @@ mod tests {
         let mut request = Message::query();
         request.metadata.recursion_desired = true;
         request.add_query(Query::query(Name::from_utf8(name).unwrap(), kind));
-        let networks: Vec<_> = networks.iter().map(|number| net(*number)).collect();
+        let networks: Vec<_> = networks.iter().map(|number| (net(*number), Ipv4Addr::UNSPECIFIED)).collect();
         match names().answer(&networks, &request.to_vec().unwrap(), Transport::Udp, 0) {
             Answer::Reply(bytes) => {
                 let reply = Message::from_vec(&bytes).unwrap();
@@ -342,12 +397,48 @@ mod tests {
     }
 
     #[test]
+    fn a_container_finds_its_own_stack_first_on_a_shared_network() {
+        let at = |last: u8| Ipv4Addr::new(10, 50, 1, last);
+        let service = |stack: &str, last| Service {
+            aliases: vec!["api".into()],
+            stack: stack.into(),
+            ..Service::new(net(BLUE), &format!("{stack}_api"), at(last))
+        };
+        let endpoint = |stack: &str, last| Endpoint {
+            names: vec!["api.1".into(), "api".into()],
+            service: Some(format!("{stack}_api").into()),
+            ..Endpoint::new(net(BLUE), at(last), NodeId::new("a"))
+        };
+        let names = Names::new(&Table {
+            networks: vec![Network { name: "Proxy".into(), ..Network::new(net(BLUE), at(0), 24) }],
+            services: vec![service("foo", 100), service("bar", 101)],
+            endpoints: vec![endpoint("foo", 3), endpoint("bar", 4)],
+            ..Table::default()
+        });
+        for (from, name, found) in [
+            (3, "api", &[100][..]),
+            (4, "api", &[101]),
+            (9, "api", &[100, 101]),
+            (4, "api.1", &[4]),
+            (3, "bar_api", &[101]),
+            (3, "api.proxy", &[100]),
+        ] {
+            let found = found.iter().copied().map(at).collect();
+            assert_eq!(names.find(&[(net(BLUE), at(from))], name), Some(found), "{name} from {from}");
+        }
+    }
+
+    #[test]
     fn an_answer_too_long_for_udp_is_shortened_and_marked() {
         let mut request = Message::query();
         request.add_query(Query::query(Name::from_utf8("many.").unwrap(), RecordType::A));
         let answered = |request: &Message, transport| {
             let bytes = request.to_vec().unwrap();
-            let Answer::Reply(reply) = names().answer(&[net(BLUE)], &bytes, transport, 0) else { panic!() };
+            let Answer::Reply(reply) =
+                names().answer(&[(net(BLUE), Ipv4Addr::UNSPECIFIED)], &bytes, transport, 0)
+            else {
+                panic!()
+            };
             let message = Message::from_vec(&reply).unwrap();
             (reply.len(), message.answers.len(), message.metadata.truncation, message.edns.is_some())
         };
@@ -365,7 +456,7 @@ mod tests {
     proptest! {
         #[test]
         fn no_bytes_make_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..600)) {
-            let _ = names().answer(&[net(BLUE)], &bytes, Transport::Udp, 1);
+            let _ = names().answer(&[(net(BLUE), Ipv4Addr::UNSPECIFIED)], &bytes, Transport::Udp, 1);
             let _ = failure(&bytes);
         }
     }

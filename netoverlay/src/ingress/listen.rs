@@ -10,7 +10,7 @@ use std::{
 
 use socket2::{Domain, Socket, Type};
 
-use crate::table::Protocol;
+use crate::table::{Protocol, PublishedPort};
 
 /// The kernel's default for `net.core.somaxconn`, to which it limits the backlog.
 const BACKLOG: i32 = 4096;
@@ -24,27 +24,34 @@ pub(super) fn addresses(listen: IpAddr) -> impl Iterator<Item = IpAddr> {
 /// A nonblocking socket for `address`: `inherited`, or a new one. `None` if the kernel has no IPv6.
 pub(super) fn open(
     address: SocketAddr,
-    protocol: Protocol,
+    port: &PublishedPort,
     inherited: Option<Socket>,
 ) -> io::Result<Option<Socket>> {
-    let socket = match inherited.map_or_else(|| bind(address, protocol), Ok) {
+    let socket = match inherited.map_or_else(|| bind(address, port), Ok) {
         Err(error) if address.is_ipv6() && error.raw_os_error() == Some(libc::EAFNOSUPPORT) => {
             return Ok(None);
         }
         socket => socket?,
     };
-    if protocol == Protocol::Tcp {
+    if port.protocol == Protocol::Tcp {
         // Also raises the backlog of an inherited socket.
         socket.listen(BACKLOG)?;
     }
     Ok(Some(socket))
 }
 
-fn bind(address: SocketAddr, protocol: Protocol) -> io::Result<Socket> {
+fn bind(address: SocketAddr, port: &PublishedPort) -> io::Result<Socket> {
+    let protocol = port.protocol;
     let kind = if protocol == Protocol::Tcp { Type::STREAM } else { Type::DGRAM };
     let socket = Socket::new(Domain::for_address(address), kind.nonblocking(), None)?;
     if address.is_ipv6() {
         socket.set_only_v6(true)?;
+    }
+    // Only some nodes have the address, and perhaps only later, when a VPN is up.
+    match port.host_ip {
+        Some(IpAddr::V4(_)) => socket.set_freebind_v4(true)?,
+        Some(IpAddr::V6(_)) => socket.set_freebind_v6(true)?,
+        None => {}
     }
     socket.set_reuse_address(protocol == Protocol::Tcp)?;
     socket.bind(&address.into())?;

@@ -31,7 +31,7 @@ use crate::{
         proxy,
     },
     peer::{OpenError, Receiver, Reset, Sender, Stream},
-    table::{Backend, NodeId, Protocol, PublishedPort},
+    table::{Backend, Binding, NodeId, Protocol, PublishedPort},
     view::View,
 };
 
@@ -107,7 +107,7 @@ impl Ingress {
     pub(super) async fn accept_clients(
         self: &Arc<Self>,
         listener: &TcpListener,
-        port: u16,
+        port: Binding,
         stop: CancellationToken,
     ) {
         loop {
@@ -118,7 +118,10 @@ impl Ingress {
             match accepted {
                 Ok((client, from)) => {
                     let Ok(permit) = self.limit.connections.clone().try_acquire_owned() else {
-                        tracing::warn!(port, "connection refused: this node carries {CONNECTIONS} already");
+                        tracing::warn!(
+                            port = port.port,
+                            "connection refused: this node carries {CONNECTIONS} already"
+                        );
                         reset(&client);
                         continue;
                     };
@@ -133,14 +136,14 @@ impl Ingress {
                 }
                 Err(error) => {
                     // Most likely the daemon is out of descriptors: other connections have to end first.
-                    tracing::warn!(port, %error, "cannot accept a connection");
+                    tracing::warn!(port = port.port, %error, "cannot accept a connection");
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
             }
         }
     }
 
-    async fn serve_client(&self, client: TcpStream, from: SocketAddr, port: u16) {
+    async fn serve_client(&self, client: TcpStream, from: SocketAddr, port: Binding) {
         let _ = client.set_nodelay(true);
         let _ = socket2::SockRef::from(&client).set_tcp_keepalive(&KEEPALIVE);
         let Ok(to) = client.local_addr() else { return reset(&client) };
@@ -154,7 +157,7 @@ impl Ingress {
                 Err(why) => match last.take() {
                     Some(upstream) => break upstream,
                     None => {
-                        tracing::debug!(port, %from, why, "client turned away");
+                        tracing::debug!(port = port.port, %from, why, "client turned away");
                         return reset(&client);
                     }
                 },
@@ -165,12 +168,12 @@ impl Ingress {
             match self.begins(&client, &backend.node, &mut upstream).await {
                 First::Word => break upstream,
                 First::Silence => {
-                    tracing::debug!(port, %from, peer = %backend.node, "node went silent before the first byte; trying another task");
+                    tracing::debug!(port = port.port, %from, peer = %backend.node, "node went silent before the first byte; trying another task");
                     passed.nodes.insert(backend.node);
                     last = Some(upstream);
                 }
                 First::Reset => {
-                    tracing::debug!(port, %from, task = %backend.address, "reset before the first byte; trying another task");
+                    tracing::debug!(port = port.port, %from, task = %backend.address, "reset before the first byte; trying another task");
                     passed.tasks.insert(backend.address);
                 }
             }
@@ -181,7 +184,7 @@ impl Ingress {
 
     /// Whether there is another task than `backend` and those passed over. Without one the client does best to
     /// stay with its task.
-    fn has_other(&self, port: u16, backend: &Backend, passed: &Passed) -> bool {
+    fn has_other(&self, port: Binding, backend: &Backend, passed: &Passed) -> bool {
         let view = self.view.borrow();
         let mut others = view.port(Protocol::Tcp, port).into_iter().flat_map(|port| &port.backends);
         passed.nodes.len() + passed.tasks.len() < EXCHANGES
@@ -250,7 +253,7 @@ impl Ingress {
 
     /// Finds a task that accepts the connection. The tasks are tried in order; after [`NEXT_AFTER`] without an
     /// answer, the next one is tried beside the last.
-    async fn find(&self, call: Call, port: u16, passed: &Passed) -> Result<(Backend, Upstream), String> {
+    async fn find(&self, call: Call, port: Binding, passed: &Passed) -> Result<(Backend, Upstream), String> {
         let mut news = self.view.clone();
         let view = news.borrow_and_update().clone();
         let Some(published) = view.port(Protocol::Tcp, port) else {

@@ -36,7 +36,7 @@ use crate::{
         flows::{Flows, Limits},
     },
     peer::{Receiver, Reset, Stream},
-    table::{Backend, NetworkId, Protocol},
+    table::{Backend, Binding, NetworkId, Protocol},
     view::View,
 };
 
@@ -117,7 +117,7 @@ impl Ingress {
     pub(super) async fn accept_datagrams(
         self: &Arc<Self>,
         door: &Arc<PortSocket>,
-        port: u16,
+        port: Binding,
         stop: CancellationToken,
     ) {
         let mut flows: Flows<Flow, Room> = Flows::new(FLOWS);
@@ -152,7 +152,7 @@ impl Ingress {
                     Flow { waiting, talk: talk.clone(), room: room.clone() }
                 });
                 let Some(number) = begun.filter(|_| fits) else {
-                    tracing::debug!(port, %from, "datagram dropped: enough clients are served already");
+                    tracing::debug!(port = port.port, %from, "datagram dropped: enough clients are served already");
                     continue;
                 };
                 let (ingress, door, stop) = (self.clone(), door.clone(), stop.clone());
@@ -181,12 +181,12 @@ impl Ingress {
     async fn serve_flow(
         &self,
         client: Client<'_>,
-        port: u16,
+        port: Binding,
         waiting: mpsc::Receiver<Bytes>,
         mut tasks: watch::Receiver<Tasks>,
     ) {
         let Some((task, way)) = self.way(client.address, port).await else {
-            tracing::debug!(port, client = %client.address, "no task takes datagrams");
+            tracing::debug!(port = port.port, client = %client.address, "no task takes datagrams");
             return;
         };
         // If the task's node was suspect from the beginning, it has answered nevertheless.
@@ -205,7 +205,7 @@ impl Ingress {
     }
 
     /// The path to a task whose node answers.
-    async fn way(&self, client: SocketAddr, port: u16) -> Option<(Backend, Way)> {
+    async fn way(&self, client: SocketAddr, port: Binding) -> Option<(Backend, Way)> {
         let view = self.view.borrow().clone();
         let published = view.port(Protocol::Udp, port)?;
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
@@ -277,7 +277,7 @@ struct Tasks {
 }
 
 impl Tasks {
-    fn of(view: &View, port: u16) -> Self {
+    fn of(view: &View, port: Binding) -> Self {
         let Some(published) = view.port(Protocol::Udp, port) else { return Self::default() };
         let node_of = |backend: &Backend| Some(backend.node.clone());
         let usable = balance::usable(&published.backends, &view.suspects, node_of);

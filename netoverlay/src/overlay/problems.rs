@@ -200,6 +200,8 @@ fn port_problems(seen: &Observation, verdicts: &mut PortVerdicts) -> impl Iterat
                 ),
                 kind: ProblemKind::PortUnavailable { protocol, port, service },
             },
+            // Such a port is often meant for one interface, for which the firewall has other rules.
+            PortState::Open if published.host_ip.is_some() => return None,
             PortState::Open => {
                 let evaluate = || seen.host.firewall.blocks_port(protocol, port, None, None);
  let blocked = verdicts.entry((protocol, port)).or_insert_with(evaluate).clone()?;

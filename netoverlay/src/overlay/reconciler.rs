@@ -593,7 +593,7 @@ impl Reconciler {
         }
         // Done before the container can send, so that no packet meets a network without its services.
         self.render().await;
-        let ids = networks.iter().map(|(id, _)| *id).collect();
+        let ids = networks.to_vec();
         let (dns, resolver) = (self.stop.child_token(), self.resolver.clone());
         let (told, served) = oneshot::channel();
         let before = self.sandboxes.remove(&name);

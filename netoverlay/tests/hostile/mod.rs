@@ -49,6 +49,7 @@ fn table() -> Table {
             backends: vec![[10, 50, 0, 10].into(), [10, 50, 0, 11].into()],
             draining: vec![],
             access: Access::Open,
+            stack: String::new(),
         }],
         ports: vec![],
         routed: vec![],
@@ -196,7 +197,11 @@ pub fn packet(bytes: &[u8]) {
 pub fn question(bytes: &[u8]) {
     let names = Names::new(&table());
     for transport in [Transport::Udp, Transport::Tcp] {
-        let Answer::Reply(reply) = names.answer(&[net()], bytes, transport, 1) else { continue };
+        let Answer::Reply(reply) =
+            names.answer(&[(net(), std::net::Ipv4Addr::UNSPECIFIED)], bytes, transport, 1)
+        else {
+            continue;
+        };
         let read = Message::from_vec(&reply).expect("a reply is a message");
         assert_eq!(read.metadata.message_type, MessageType::Response);
         assert_eq!(reply[..2], bytes[..2], "it answers the question");

@@ -142,7 +142,14 @@ macro_rules! unknown {
 }
 
 fn service() -> pb::Service {
-    let port = pb::PublishedPort { published: 8080, target: 80, protocol: 1, mode: 1, proxy_protocol: false };
+    let port = pb::PublishedPort {
+        published: 8080,
+        target: 80,
+        protocol: 1,
+        mode: 1,
+        proxy_protocol: false,
+        host_ip: String::new(),
+    };
     let container =
         pb::ContainerSpec { name: "main".into(), image: "rswarm/demo".into(), ..Default::default() };
     let task =
@@ -176,6 +183,7 @@ fn progress(name: &str) -> Vec<pb::ServiceProgress> {
         node_name: node.into(),
         observed: observed.into(),
         words: words.into(),
+        serves: false,
     };
     let one = |state: State, running, desired, tasks| pb::ServiceProgress {
         state: state.into(),

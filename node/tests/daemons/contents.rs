@@ -162,7 +162,7 @@ fn nodes_that_never_logged_in_pull_with_the_clusters_credentials() {
     let name = format!("{address}/x:1");
     let words = ["service", "create", "-d", "--restart-condition", "none", "--mode", "global", "--name", "x"];
     let created = nodes[0].rswarm(&[&words[..], &[&*name]].concat());
-    assert!(created.err.contains(&format!("is {image}, as {address} says")), "{created}");
+    assert!(created.err.contains(&format!("is {}, from {address}", &image.as_str()[..19])), "{created}");
     created.done();
     for node in &nodes {
         node.until("it has the image", |node| node.rswarm(&["image", "inspect", image.as_str()]).code == 0);
@@ -180,7 +180,7 @@ fn a_planned_update_names_bytes_without_containing_them() {
     let text = room.path("text");
     fs::write(&text, CANARY).expect("it is written");
     let told = node.rswarm(&["secret", "update", "--dry-run", "key", text.to_str().expect("text")]).done();
-    assert!(told.contains("~ secret key: version 1 → 2") && told.contains("web.1"), "{told}");
+    assert!(told.contains("~ secret key\n    ~ version: 1 → 2") && told.contains("web.1"), "{told}");
 
     let (kind, payload) = (pb::ContentKind::Secret.into(), payload(node, CANARY));
     let request = pb::UpdateContentRequest { kind, content: "key".into(), payload, ..Default::default() };

@@ -292,7 +292,7 @@ fn an_invalid_service_is_refused() {
         (&["--mount", "type=bind,src=/x"], &["target= is missing"]),
         (&["--mount", "type=bind,src=rel,dst=/x"], &["`rel`", "absolute"]),
         (&["--mount", "bogus"], &["`bogus`", "mount"]),
-        (&["--publish", "1.2.3.4:80:80"], &["PUBLISHED:TARGET"]),
+        (&["--publish", "1.2.3:80:80"], &["not an IP address"]),
         (&["--publish", "99999:80"], &["99999", "65535"]),
         (&["--publish", "80/icmp"], &["icmp", "tcp and udp"]),
         (&["--env", "=x"], &["NAME=VALUE"]),

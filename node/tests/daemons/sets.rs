@@ -10,7 +10,11 @@ use rswarm_proto::v1::planned_request::What;
 
 fn service(name: &str, image: &str, fields: &[&str]) -> DeclaredService {
     let spec = ServiceSpec::new(name, 1, ContainerSpec::new(image));
-    let networks = vec![Joined { network: "shop_back".into(), aliases: [format!("{name}-alias")].into() }];
+    let networks = vec![Joined {
+        network: "shop_back".into(),
+        aliases: [format!("{name}-alias")].into(),
+        address: None,
+    }];
     let fields = fields.iter().chain(&["networks"]).map(|field| (*field).to_owned()).collect();
     DeclaredService { spec, fields, networks }
 }
@@ -19,7 +23,7 @@ fn shop(services: Vec<DeclaredService>) -> pb::DeclaredSet {
     let networks = if services.is_empty() { Vec::new() } else { vec![NetworkSpec::new("shop_back")] };
     let (owner, origin) = ("shop".into(), "compose.yaml".into());
     let contents = Vec::new();
-    (&DeclaredSet { owner, origin, networks, contents, services, prune: true, compose: None }).into()
+    (&DeclaredSet { owner, origin, networks, contents, services, prune: true, ..Default::default() }).into()
 }
 
 fn apply(node: &Node<'_>, set: pb::DeclaredSet) -> Result<Vec<String>, String> {

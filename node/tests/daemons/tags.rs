@@ -51,7 +51,7 @@ fn without_a_registry_a_tag_means_the_image_of_the_contacted_manager() {
     // The first node is the leader.
     let old = load(&nodes[0], &name, "old");
     let created = create(&nodes[0], "shop", &name, &[]);
-    assert!(created.err.contains(&format!("{name} is {old}, as manager")), "{created}");
+    assert!(created.err.contains(&format!("{name} is {}, from node", &old[..19])), "{created}");
     created.done();
     let new = load(&nodes[1], &name, "new");
     let updated = nodes[1].rswarm(&["service", "update", "-d", "--image", &name, "shop"]);
@@ -77,7 +77,10 @@ fn the_registry_takes_precedence_over_images_on_managers() {
     assert_eq!(runs(&nodes[0], "app"), old.to_string());
     let (new, _) = registry.offer("app", "latest", &layers("new"));
     let updated = nodes[1].rswarm(&["service", "update", "-d", "--image", &name, "app"]);
-    assert!(updated.err.contains(&format!("is {new}, as {} says", registry.address)), "{updated}");
+    assert!(
+        updated.err.contains(&format!("is {}, from {}", &new.as_str()[..19], registry.address)),
+        "{updated}"
+    );
     assert!(!updated.err.contains("Warning"), "{updated}");
     assert_eq!(runs(&nodes[0], "app"), new.to_string());
 

@@ -6,7 +6,7 @@ use super::{Invalid, OnWire, field, required};
 use crate::v1 as pb;
 use prost::Message;
 use rswarm_control::ServiceId;
-use rswarm_control::model::{Service, ServiceSpec, Task, TaskSpec};
+use rswarm_control::model::{PendingSpec, Service, ServiceSpec, Task, TaskSpec};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -30,6 +30,8 @@ pub fn brief_service(service: &Service, previous_max: usize, without_tasks: bool
         declaration,
         held,
         pins_host_paths,
+        rollout,
+        pending,
     } = service;
     let (spec, previous_max): (pb::ServiceSpec, usize) = match without_tasks {
         true => ((&ServiceSpec { task: Arc::default(), ..spec.clone() }).into(), 0),
@@ -53,6 +55,15 @@ pub fn brief_service(service: &Service, previous_max: usize, without_tasks: bool
         declaration: declaration.to_wire(),
         held: *held,
         pins_host_paths: *pins_host_paths,
+        rollout: Some(rollout).filter(|it| **it != Default::default()).map(Into::into),
+        pending: pending.as_deref().map(|pending| match without_tasks {
+            true => (&PendingSpec {
+                spec: ServiceSpec { task: Arc::default(), ..pending.spec.clone() },
+                ..pending.clone()
+            })
+                .into(),
+            false => pending.into(),
+        }),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::{Invalid, OnWire, Problem, choices, field, messages, nested, pair};
 use crate::v1 as pb;
+use rswarm_control::dry_run::changes::{Action as ChangeAction, ObjectChange, ValueChange};
 use rswarm_control::dry_run::difference::Difference;
 use rswarm_control::dry_run::{Outcome, PeakReservation, SlotChange, SlotPlacement};
 use rswarm_control::events::{Action, Event, Subject};
@@ -11,9 +12,12 @@ use rswarm_control::model::ContentKind;
 use std::time::Duration;
 
 choices! { SlotChange = pb::rehearsal::Fate { Stays, Starts, Replaced, Stops } }
+choices! { ChangeAction = pb::rehearsal::Action { Add, Change, Remove } }
 
 messages! {
     Difference = pb::rehearsal::Difference { of, path, before, after }
+    ObjectChange = pb::rehearsal::ObjectChange { object, action, values }
+    ValueChange = pb::rehearsal::ValueChange { key, action, before, after }
     SlotPlacement = pb::rehearsal::Place { name, before, after, fate, note }
     PeakReservation = pb::rehearsal::Peak { node, before, most, after, capacity }
 }
@@ -148,9 +152,10 @@ impl From<&Headroom> for pb::Spare {
 
 impl From<&Outcome> for pb::Rehearsal {
     fn from(outcome: &Outcome) -> Self {
-        let Outcome { differences, places, peaks, took, settled } = outcome;
+        let Outcome { differences, changes, places, peaks, took, settled } = outcome;
         Self {
             differences: differences.to_wire(),
+            changes: changes.to_wire(),
             places: places.to_wire(),
             peaks: peaks.to_wire(),
             took_ms: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
@@ -168,6 +173,7 @@ impl TryFrom<pb::Rehearsal> for Outcome {
     fn try_from(wire: pb::Rehearsal) -> Result<Self, Invalid> {
         Ok(Self {
             differences: field("differences", wire.differences)?,
+            changes: field("changes", wire.changes)?,
             places: field("places", wire.places)?,
             peaks: field("peaks", wire.peaks)?,
             took: Duration::from_millis(wire.took_ms),

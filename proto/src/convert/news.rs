@@ -6,10 +6,11 @@ use crate::v1 as pb;
 use bytes::Bytes;
 use prost::Message;
 use rswarm_control::endpoints::{
-    NetworkAddress, NodeEntry, NodesNews, Part, Piece, SectionNews, ServiceAccess, TaskEntry, TrafficState,
+    Discovery, NetworkAddress, NodeEntry, NodesNews, Part, Piece, SectionNews, ServiceAccess, TaskEntry,
+    TrafficState,
 };
 use rswarm_control::model::Slot;
-use rswarm_control::{NetworkId, NodeId, ServiceId};
+use rswarm_control::{NetworkId, NodeId, ServiceId, TaskId};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
@@ -17,13 +18,14 @@ choices! { TrafficState = pb::TableStanding { Routed, Serving, Draining } }
 
 messages! {
     NodesNews = pb::NodesNews { whole, places [nodes], gone }
-    NodeEntry = pb::TableNode { id, addr, status, without_http }
+    NodeEntry = pb::TableNode { id, addr, status, without_http, hostname }
     SectionNews = pb::SectionNews {
         whole, network, services, services_gone, rows, turned, rows_gone [gone], answers, answers_gone
     }
     ServiceAccess = pb::TableService {
-        name, aliases, vip, client_affinity, ports, allow, http, http_labels
+        name, aliases, vip, client_affinity, ports, bound_ports, fails_open, discovery, allow, http, http_labels
     }
+    Discovery = pb::table_service::Discovery [unless default] { stack, hostname, domainname }
 }
 
 pair!((u64, NodeEntry) = pb::TableNode { number, .. });
@@ -77,25 +79,29 @@ impl OnWire<Vec<pb::TableRows>> for Vec<(NetworkAddress, TaskEntry)> {
         // Each group with the last address and the last slot.
         let mut groups: BTreeMap<_, (pb::TableRows, u32, u64)> = BTreeMap::new();
         for ((vni, address), row) in self {
-            let TaskEntry { service, slot, node, standing, spec_version } = *row;
+            let TaskEntry { service, slot, node, standing, spec_version, is_ailing, task } = *row;
+            let has_id = task != TaskId(0);
             let (slot, is_global) = match slot {
                 Slot::Replica(number) => (u64::from(number), false),
                 Slot::Node(node) => (node.0, true),
             };
-            let (group, last_address, last_slot) =
-                groups.entry((service, *vni, standing, is_global, spec_version)).or_insert_with(|| {
+            let (group, last_address, last_slot) = groups
+                .entry((service, *vni, standing, is_global, spec_version, is_ailing, has_id))
+                .or_insert_with(|| {
                     let group = pb::TableRows {
                         service: service.0,
                         vni: *vni,
                         standing: standing.to_wire(),
                         is_global,
                         spec_version,
+                        is_ailing,
                         ..pb::TableRows::default()
                     };
                     (group, 0, 0)
                 });
             group.address_steps.push(address_step(last_address, *address));
             group.nodes.push(node);
+            group.tasks.extend(has_id.then_some(task.0));
             group.slot_steps.push(slot.wrapping_sub(std::mem::replace(last_slot, slot)).cast_signed());
         }
         groups.into_values().map(|(group, ..)| group).collect()
@@ -115,7 +121,7 @@ fn rows(group: &pb::TableRows, rows: &mut Vec<(NetworkAddress, TaskEntry)>) -> R
     let count = group.nodes.len();
     let (addresses, slots) =
         (group.addresses.len() + group.address_steps.len(), group.slots.len() + group.slot_steps.len());
-    if addresses != count || slots != count {
+    if addresses != count || slots != count || ![0, count].contains(&group.tasks.len()) {
         let problem = "the lists are not of one length".to_owned();
         return Err(Invalid::new("nodes", Problem::Malformed(problem)));
     }
@@ -125,6 +131,7 @@ fn rows(group: &pb::TableRows, rows: &mut Vec<(NetworkAddress, TaskEntry)>) -> R
         Some(*slot)
     });
     let slots = group.slots.iter().copied().chain(steps);
+    let mut tasks = group.tasks.iter().copied();
     for (spot, (node, slot)) in spots(group).zip(group.nodes.iter().zip(slots)) {
         let slot = match group.is_global {
             true => Slot::Node(NodeId(slot)),
@@ -133,7 +140,8 @@ fn rows(group: &pb::TableRows, rows: &mut Vec<(NetworkAddress, TaskEntry)>) -> R
             })?),
         };
         let (service, spec_version) = (ServiceId(group.service), group.spec_version);
-        rows.push((spot, TaskEntry { service, slot, node: *node, standing, spec_version }));
+        let (is_ailing, task) = (group.is_ailing, TaskId(tasks.next().unwrap_or_default()));
+        rows.push((spot, TaskEntry { service, slot, node: *node, standing, spec_version, is_ailing, task }));
     }
     Ok(())
 }

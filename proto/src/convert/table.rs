@@ -10,14 +10,14 @@ use rswarm_control::{NetworkId, TaskId};
 use std::net::Ipv4Addr;
 
 messages! {
-    Route = pb::Route { node, service }
+    Route = pb::Route { node, service, names }
     // Services without a virtual IP are listed separately, and their zero is ignored.
     ServiceEntry = pb::ServiceEntry {
-        service, name, aliases, vip, client_affinity, backends, draining, allow
+        service, name, aliases, vip, client_affinity, backends, draining, allow, stack
     }
     PublishedPort = pb::TablePort {
         published, protocol, target, mode, service, service_name, proxy_protocol, client_affinity, vni,
-        backends
+        backends, host_ip
     }
     RoutedService = pb::RoutedService { service, name, http, labels, vni, backends }
 }
@@ -32,7 +32,8 @@ impl From<&Table> for pb::Table {
             without_http: *without_http,
             peers: peers.to_wire(),
             networks: networks.values().map(Into::into).collect(),
-            ports: ports.to_wire(),
+            ports: ports.iter().filter(|port| port.host_ip.is_none()).map(Into::into).collect(),
+            bound_ports: ports.iter().filter(|port| port.host_ip.is_some()).map(Into::into).collect(),
             routed: routed.to_wire(),
             answers: answers.to_wire(),
         }
@@ -47,7 +48,7 @@ impl TryFrom<pb::Table> for Table {
             without_http: wire.without_http,
             peers: field("peers", wire.peers)?,
             networks: by_key("networks", wire.networks, |table: &NetworkTable| table.network.id)?,
-            ports: field("ports", wire.ports)?,
+            ports: field("ports", [wire.ports, wire.bound_ports].concat())?,
             routed: field("routed", wire.routed)?,
             answers: field("answers", wire.answers)?,
         })

@@ -4,7 +4,7 @@ use super::sample::{Sample, keyed, wrapped};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use rswarm_control::endpoints::{
-    Backend, NetworkTable, NodeEntry, NodesNews, Part, Piece, PublishedPort, Route, RoutedService,
+    Backend, Discovery, NetworkTable, NodeEntry, NodesNews, Part, Piece, PublishedPort, Route, RoutedService,
     SectionNews, ServiceAccess, ServiceEntry, Table, TaskEntry, TrafficState,
 };
 use rswarm_control::model::Slot;
@@ -13,7 +13,11 @@ choices! { TrafficState { Routed, Serving, Draining } }
 
 structs! {
     Table {
-        peers, networks: keyed(|table: &NetworkTable| table.network.id), ports, routed, answers, without_http
+        peers, networks: keyed(|table: &NetworkTable| table.network.id), routed, answers, without_http,
+        ports: <Vec<PublishedPort>>::sample().prop_map(|mut ports| {
+            ports.sort_by_key(|port| port.host_ip.is_some());
+            ports
+        })
     }
     NetworkTable {
         network, routes,
@@ -22,18 +26,19 @@ structs! {
             services
         })
     }
-    Route { node, service }
-    ServiceEntry { service, name, aliases, vip, client_affinity, backends, draining, allow }
+    Route { node, service, names }
+    ServiceEntry { service, name, aliases, vip, client_affinity, backends, draining, allow, stack }
     Backend { slot, node, address, spec_version }
     PublishedPort {
         published, protocol, target, mode, service, service_name, proxy_protocol, client_affinity, vni,
-        backends
+        backends, host_ip
     }
     RoutedService { service, name, http, labels, vni, backends }
     NodesNews { whole, places: pairs(4), gone }
-    NodeEntry { id, addr, status, without_http }
-    ServiceAccess { name, aliases, vip, client_affinity, ports, allow, http, http_labels }
-    TaskEntry { service, slot, node, standing, spec_version }
+    NodeEntry { id, addr, status, without_http, hostname }
+    ServiceAccess { name, aliases, vip, client_affinity, ports, bound_ports, fails_open, discovery, allow, http, http_labels }
+    Discovery { stack, hostname, domainname }
+    TaskEntry { service, slot, node, standing, spec_version, is_ailing, task }
 }
 
 samples! {
@@ -51,7 +56,8 @@ samples! {
     })
     .prop_map(|mut news| {
         news.rows.sort_by_key(|((vni, _), row)| {
-            (row.service, *vni, row.standing, matches!(row.slot, Slot::Node(_)), row.spec_version)
+            let is_global = matches!(row.slot, Slot::Node(_));
+            (row.service, *vni, row.standing, is_global, row.spec_version, row.is_ailing, row.task.0 != 0)
         });
         news.turned.sort_by_key(|((vni, _), standing)| (*vni, *standing));
         news.rows_gone.sort_by_key(|(vni, _)| *vni);

@@ -1,7 +1,7 @@
 //! The tips below an error about an unknown command or option.
 //!
-//! They come from tables, because the parser's own tips are the words that look most alike: `restore` for
-//! `restart`. A word for a command that stands elsewhere leads there. A word with a single slip is corrected, unless
+//! They come from tables, because the parser's own tips are the words that look most alike: `status` for
+//! `start`. A word for a command that stands elsewhere leads there. A word with a single slip is corrected, unless
 //! the command behind it would change the membership of this machine.
 
 mod elsewhere;
@@ -187,10 +187,9 @@ mod tests {
     #[test]
     fn no_tip_names_a_command_that_merely_looks_alike() {
         let lines = [
-            "rswarm restart web.1",
             "rswarm service stop web",
             "rswarm secret create --driver vault key",
-            "rswarm compose ps",
+            "rswarm compose pull",
             "rswarm service restart web",
             "rswarm network prune",
             "rswarm servise ls",
@@ -206,16 +205,14 @@ mod tests {
         ];
         let told: String = lines.iter().map(|line| format!("{line}\n    {}\n", tip(line))).collect();
         expect![[r"
-            rswarm restart web.1
-                `rswarm service update --force SERVICE` replaces the tasks of a service, one by one
             rswarm service stop web
                 `rswarm service scale SERVICE=0` stops the tasks of a service, and `rswarm service rm SERVICE` removes it too
             rswarm secret create --driver vault key
                 there are no plugins; `rswarm secret create NAME FILE` stores a file
-            rswarm compose ps
-                `rswarm up` deploys the Compose file of this directory, and `rswarm down` removes what it declares; `rswarm stack ps NAME` and `rswarm stack logs NAME` show its tasks
+            rswarm compose pull
+                `rswarm up` looks for newer images, and nodes pull them
             rswarm service restart web
-                `rswarm service update --force SERVICE` replaces the tasks of a service, one by one
+                `rswarm restart SERVICE` replaces the tasks of a service, one by one
             rswarm network prune
                 `rswarm network rm NETWORK` removes a network, unless a service has joined it
             rswarm servise ls
@@ -237,7 +234,7 @@ mod tests {
             rswarm run -d --rm nginx
                 a detached container stays until `rswarm service rm ID`, so that its output and its exit code can be read
             rswarm run --privileged nginx
-                name what the container needs: `--cap-add NET_ADMIN`, `--device /dev/fuse`
+                name what the container needs: `--cap-add NET_ADMIN`, `--device /dev/fuse`; a Compose file can say `privileged: true`
         "]]
         .assert_eq(&told);
     }

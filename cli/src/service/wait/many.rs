@@ -1,13 +1,14 @@
 //! Waits until all of several services run as specified, and shows the progress of those that do not yet.
 
+use super::stream::messages;
 use super::{Options, TASKS_SHOWN_MAX, follow, last_words, lines, tell_end, timed_out, verdict};
-use crate::{Client, Context, Exit, Failure, pb, refused};
+use crate::failure::report;
+use crate::{Client, Context, Exit, Failure, pb};
 use anyhow::Result;
-use futures_util::stream::{self, LocalBoxStream, StreamExt};
+use futures_util::stream::{self, StreamExt};
 use pb::service_progress::State;
 use std::collections::BTreeMap;
 use std::time::Instant;
-use tonic::Status;
 
 /// The number of services that are watched at the same time: a connection carries at most 200 calls.
 const AT_ONCE: usize = 64;
@@ -34,8 +35,21 @@ pub struct Awaited {
 impl Awaited {
     /// A service that is to run its spec of this version and revision. Revision 0 accepts any.
     pub fn changed(name: &str, version: u64, revision: u64) -> Self {
-        let request = pb::WatchServiceRequest { service: name.into(), version, removal: false, revision };
+        let request = pb::WatchServiceRequest {
+            service: name.into(),
+            version,
+            revision,
+            ignores_pending: true,
+            removal: false,
+        };
         Self { name: name.into(), request }
+    }
+
+    /// A service of a deployment, whose new spec may wait for other services.
+    pub fn deployed(name: &str, version: u64, revision: u64) -> Self {
+        let mut awaited = Self::changed(name, version, revision);
+        awaited.request.ignores_pending = false;
+        awaited
     }
 
     /// A service that was removed, and whose tasks are to stop.
@@ -48,8 +62,8 @@ impl Awaited {
 /// Waits for all services. If one fails, the others are still waited for.
 ///
 /// # Errors
-/// If a service will not run as specified without another request, or not in time, or if the user interrupts. The
-/// last of several errors is returned, and the others are printed.
+/// If a service will not run as specified without another request, or not in time, or if the user interrupts. Of
+/// several errors, the one whose exit code says most is returned, and the others are printed.
 pub async fn all(
     cx: &mut Context,
     client: &mut Client,
@@ -63,14 +77,16 @@ pub async fn all(
     let streams: Vec<_> = services
         .iter()
         .enumerate()
-        .map(|(at, service)| messages(client.clone(), at, service.request.clone()))
+        .map(|(at, service)| {
+            messages(client.clone(), service.request.clone()).map(move |message| (at, message))
+        })
         .collect();
     let mut messages = std::pin::pin!(stream::iter(streams).flatten_unordered(AT_ONCE));
     let mut waiting: Waiting =
         services.into_iter().map(|service| (service, pb::ServiceProgress::default())).enumerate().collect();
-    let (mut progress, mut wrong) = (cx.progress(), None::<anyhow::Error>);
+    let (mut progress, mut wrong) = (cx.progress(), None);
     // A terminal has room for some lines; elsewhere each line is printed once.
-    let room = if cx.live { TASKS_SHOWN_MAX } else { usize::MAX };
+    let room = if cx.live { TASKS_SHOWN_MAX + 2 } else { usize::MAX };
     let deadline = tokio::time::sleep(options.timeout);
     tokio::pin!(deadline);
     while !waiting.is_empty() {
@@ -82,13 +98,15 @@ pub async fn all(
             () = &mut deadline => {
                 for (service, last) in waiting.values() {
                     let late = timed_out(&service.name, last, options.timeout, service.request.removal);
-                    cx.keep(&mut wrong, late)?;
+                    keep(cx, &mut wrong, late)?;
                 }
                 break;
             }
             _ = tokio::signal::ctrl_c() => {
                 let failure = Failure::new(Exit::Interrupted, "interrupted; the operation goes on in the background");
-                cx.keep(&mut wrong, failure)?;
+                let first = waiting.values().next().map(|(it, _)| follow(&it.name, it.request.removal));
+                let failure = first.into_iter().fold(failure, Failure::help);
+                keep(cx, &mut wrong, failure)?;
                 break;
             }
         };
@@ -110,7 +128,7 @@ pub async fn all(
                 Ok(_) => {}
                 Err(failure) => {
                     last_words(cx, client, &last).await?;
-                    cx.keep(&mut wrong, failure)?;
+                    keep(cx, &mut wrong, failure)?;
                 }
             }
         }
@@ -118,48 +136,44 @@ pub async fn all(
             progress.show(&mut cx.err, frame(&waiting, room))?;
         }
     }
-    wrong.map_or(Ok(()), Err)
+    wrong.map_or(Ok(()), |failure| Err(failure.into()))
+}
+
+/// Keeps the failure whose exit code says most, so that the code does not depend on the order of events. Prints the other.
+fn keep(cx: &mut Context, kept: &mut Option<Failure>, mut failure: Failure) -> Result<()> {
+    const ORDER: [Exit; 6] = [
+        Exit::TimedOut,
+        Exit::Superseded,
+        Exit::NotConverged,
+        Exit::Paused,
+        Exit::RolledBack,
+        Exit::Interrupted,
+    ];
+    let rank = |failure: &Failure| ORDER.iter().position(|exit| *exit == failure.exit);
+    let Some(kept) = kept else {
+        *kept = Some(failure);
+        return Ok(());
+    };
+    if rank(&failure) >= rank(kept) {
+        std::mem::swap(kept, &mut failure);
+    }
+    Ok(cx.err.write_all(report(&failure.into()).as_bytes())?)
 }
 
 /// The end of the wait for a service, if a message is the last that matters.
 fn heard(
     (service, last): &mut (Awaited, pb::ServiceProgress),
-    message: Message,
+    message: Result<pb::ServiceProgress, Failure>,
 ) -> Option<Result<String, Failure>> {
-    let removal = service.request.removal;
     match message {
-        Some(Ok(message)) => {
-            *last = message;
-            verdict(&service.name, last, removal)
-        }
-        Some(Err(status)) => Some(Err(refused(&status))),
-        None => {
-            let what = format!("the manager stopped telling before `{}` had settled", service.name);
-            Some(Err(Failure::failed(what).help(follow(&service.name, removal))))
-        }
+        Ok(message) => *last = message,
+        Err(failure) => return Some(Err(failure)),
     }
+    verdict(&service.name, last, service.request.removal)
 }
 
 /// The services that have not settled, each with its last message.
 type Waiting = BTreeMap<usize, (Awaited, pb::ServiceProgress)>;
-
-/// A message about a service, or `None` at the end of its stream.
-type Message = Option<Result<pb::ServiceProgress, Status>>;
-
-/// The messages about a service, each with the service's number.
-fn messages(
-    client: Client,
-    at: usize,
-    request: pb::WatchServiceRequest,
-) -> LocalBoxStream<'static, (usize, Message)> {
-    let mut control = client.control;
-    let opened = stream::once(async move { control.watch_service(request).await });
-    let messages = opened.flat_map(|opened| match opened {
-        Ok(answer) => answer.into_inner().boxed_local(),
-        Err(status) => stream::iter([Err(status)]).boxed_local(),
-    });
-    messages.map(Some).chain(stream::iter([None])).map(move |message| (at, message)).boxed_local()
-}
 
 /// The lines about a service and its tasks.
 fn about((service, last): &(Awaited, pb::ServiceProgress)) -> Vec<String> {

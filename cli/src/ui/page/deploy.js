@@ -31,12 +31,12 @@ function show(line) {
 const remark = ({ line, text, is_refused: isRefused }) => h('li', {},
   h('button', { type: 'button', onclick: () => show(line) }, `Line ${line}`), ` ${isRefused ? 'refused: ' : ''}${text}`);
 
-function plan({ plan: one, warnings, is_settled: isSettled }, later) {
+function plan({ plan: one, diff, warnings, is_settled: isSettled }, later) {
   const { items: moves, more } = part('tasks', one.tasks.filter(({ what }) => what !== 'stays'), later);
   return [
     h('h2', {}, 'Plan'),
     warnings.map((warning) => h('p', { class: 'note' }, warning)),
-    one.changes.length ? h('ul', {}, one.changes.map((change) => h('li', {}, change))) : h('p', {}, 'Nothing changes in what is asked for.'),
+    diff.length ? h('pre', {}, diff.join('\n')) : h('p', {}, 'Nothing changes in what is asked for.'),
     moves.length > 0 && table(['Task', 'Now', 'Then', 'Effect'], moves.map((task) => h('tr', {},
       h('td', {}, task.name), h('td', {}, task.now || '–'), h('td', {}, task.then || '–'), h('td', {}, task.what)))),
     more,

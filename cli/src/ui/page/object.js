@@ -9,6 +9,8 @@ import { ago, byName, bytes, count, cpus, exact, link, mood, send, table } from 
 let reason = { id: null, told: null };
 // The time after which the explanation is asked for again.
 const REASON_MS = 3000;
+// The facts of an explanation that the page does not show elsewhere.
+const ADVICE = ['Trouble', 'Problem', 'What to do', 'Replaced'];
 // The most slots that an update shows one by one.
 const SLOTS_MAX = 1000;
 
@@ -32,10 +34,12 @@ function why({ id, told }, wanted) {
   if (told.failed) return h('p', { class: 'soft' }, `There is no explanation: ${told.failed}`);
   const waits = told.Waits.map(({ Who, What, Since }) => h('li', {}, `${Who} waits for ${What}`, Since && [' (for ', ago(Date.parse(Since)), ')']));
   const refusals = told.Refusals.map(({ Reason }) => h('li', {}, Reason));
+  const facts = Object.entries(told.Facts).filter(([name]) => ADVICE.includes(name));
   return [
     h('p', {}, `${told.Name} ${told.Summary}.`),
+    facts.map(([name, text]) => h('p', {}, h('strong', {}, `${name}: `), text)),
     waits.length > 0 && h('ul', {}, waits),
-    refusals.length > 0 && [h('p', {}, 'No node can take it:'), h('ul', {}, refusals)],
+    refusals.length > 0 && [h('p', {}, told.Type === 'node' ? 'It takes no new tasks:' : 'No node can take it:'), h('ul', {}, refusals)],
     told.Nearest && h('p', {}, `Nearest: ${told.Nearest}.`),
     told.History.length > 0 && h('details', {}, h('summary', {}, 'History'), table(['Time', 'Object', 'Event', 'By', 'Why'],
       told.History.toReversed().map((past) => h('tr', {},

@@ -43,6 +43,7 @@ const FIELDS: &[(&str, Take)] = &[
     ("networks", |from, into| {
         let task = Arc::make_mut(&mut into.task);
         task.networks.clone_from(&from.task.networks);
+        task.addresses.clone_from(&from.task.addresses);
         task.set_on_host(from.task.is_on_host());
         into.endpoint.aliases.clone_from(&from.endpoint.aliases);
     }),
@@ -72,6 +73,7 @@ const FIELDS: &[(&str, Take)] = &[
     ("init", take!(container init)),
     ("tty", take!(container tty)),
     ("health", take!(container health)),
+    ("on-unhealthy", take!(container keeps_unhealthy)),
     ("readiness", take!(container readiness)),
     ("secrets", take!(container profile.secrets)),
     ("configs", take!(container profile.configs)),
@@ -104,7 +106,7 @@ pub(super) fn merged(
     let mut spec = spec.clone();
     for (name, take) in FIELDS {
         if !declared.contains(*name) && !last.is_some_and(|last| last.contains(*name)) {
-            take(&service.spec, &mut spec);
+            take(service.desired(), &mut spec);
         }
     }
     // The counter of forced updates is no wish: another value would replace all tasks.

@@ -4,26 +4,31 @@
 //!
 //! The objects of a set refer to each other by name, also to those that the set itself creates.
 
+mod compose;
 mod fields;
+mod gate;
 mod owned;
 mod release;
 mod result;
 mod step;
 #[cfg(test)]
 mod tests;
+mod warnings;
 
 pub use fields::names as field_names;
 pub use owned::{Owned, owners};
 pub use release::find_release;
 pub use result::{Done, Outcome, outcomes};
+pub use warnings::set_warnings;
 
-use super::{Admitted, Answer, Refused, validate};
+use super::{Admitted, Answer, DataPolicy, Refused, validate};
 use crate::ids::ServiceId;
 use crate::model::{DeclaredService, DeclaredSet};
 use crate::spelling::shown;
-use crate::state::{Change, Object, State, Turn};
-use crate::support;
+use crate::state::{Change, State, Turn};
 use crate::time::Timestamp;
+use crate::{level, support};
+use gate::Gating;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of objects in a set.
@@ -31,22 +36,33 @@ pub const OBJECTS_MAX: usize = 1_000;
 /// Maximum length of an origin, in bytes.
 const ORIGIN_BYTES_MAX: usize = 512;
 
-pub(super) fn apply(state: &State, set: &DeclaredSet, now: Timestamp) -> Admitted {
+pub(super) fn apply(state: &State, set: &DeclaredSet, policy: DataPolicy, now: Timestamp) -> Admitted {
     check(state, set)?;
-    match &set.compose {
-        // Until all managers are upgraded, a project is deployed as they would deploy it.
-        Some(_) if state.level() < crate::level::VOLUME_OBJECTS => {
-            recorded(state, &DeclaredSet { compose: None, ..set.clone() }, None, now)
-        }
-        _ => recorded(state, set, None, now),
+    let (mut set, has_rollouts) = (set.clone(), state.level() >= level::ROLLOUTS);
+    if !set.recreates.is_empty() || set.ignores_dependencies || set.prune && !set.keep.is_empty() {
+        support::has_level(state, level::ROLLOUTS)?;
     }
+    // Until all managers are upgraded, a project is deployed as they would deploy it.
+    set.compose.take_if(|_| state.level() < level::VOLUME_OBJECTS);
+    let gating = match set.ignores_dependencies {
+        true => Gating::None,
+        false if has_rollouts => Gating::All(policy),
+        false => Gating::NewServices,
+    };
+    recorded(state, &set, None, gating, now)
 }
 
-/// Applies the set of an earlier release again. Fields that it does not declare stay as they are.
+/// Applies the set of an earlier release again. Fields that it does not declare stay as they are. Updates do not wait
+/// for dependencies: an older migration often fails on a newer database.
 pub(super) fn rollback(state: &State, owner: &str, to: Option<u64>, now: Timestamp) -> Admitted {
     let former = find_release(state, owner, to)?;
-    let set = super::uploads::undoing_set(state, DeclaredSet { prune: true, ..former.set.clone() });
-    recorded(state, &set, Some(former.number), now)
+    let mut set = super::uploads::undoing_set(state, DeclaredSet { prune: true, ..former.set.clone() });
+    if former.index == 0 && set.compose.is_none() {
+        // Earlier versions did not record whether `up` has made a release.
+        set.compose = Owned::of(state, owner).services.iter().find_map(|it| it.declaration.clone()?.compose);
+        set.compose.iter_mut().for_each(|project| project.anonymous_generation = 0);
+    }
+    recorded(state, &set, Some(former.number), Gating::NewServices, now)
 }
 
 /// Removes all objects of an owner, also those that the docker command has made.
@@ -65,10 +81,18 @@ pub(super) fn remove(state: &State, owner: &str, now: Timestamp) -> Admitted {
 }
 
 /// The changes that a set needs, with a record of them. A set that changes nothing leaves no record.
-fn recorded(state: &State, set: &DeclaredSet, rollback_to: Option<u64>, now: Timestamp) -> Admitted {
-    let owned = if set.prune { Owned::of(state, &set.owner).declared() } else { Owned::default() };
-    let (mut changes, after) = decide(state, set, &owned, now)?;
-    if !changes.is_empty() {
+fn recorded(
+    state: &State,
+    set: &DeclaredSet,
+    rollback_to: Option<u64>,
+    gating: Gating,
+    now: Timestamp,
+) -> Admitted {
+    let owned =
+        if set.prune { Owned::of(state, &set.owner).declared().without(&set.keep) } else { Owned::default() };
+    let (changes, ungated) = decide(state, set, &owned, now)?;
+    let (mut changes, after) = gate::apply(state, ungated, set, changes, gating, now)?;
+    if changes.iter().any(|change| !compose::is_takeover(state, change)) {
         let record = release::record(state, &after, set, rollback_to, now);
         changes.push(Change::AddRelease(Box::new(record)));
     }
@@ -86,12 +110,13 @@ fn decide(
     let mut turn = Turn::new(state.clone(), state.index() + 1, now);
     let mut changes = Vec::new();
     let mut steps = step::all(set, owned);
+    let context = step::Context::new(state, set);
     // An object may need what another one gives up, such as a port. So a step that is not possible yet is tried
     // again after the others.
     while !steps.is_empty() {
         let (tried, mut waiting, mut refusal) = (steps.len(), Vec::new(), None);
         for step in steps {
-            match step.decide(&turn.state, set, now) {
+            match step.decide(&turn.state, &context, now) {
                 Ok(decided) => {
                     for change in &decided {
                         turn.apply(change).map_err(|stale| Refused::Conflict(stale.to_string()))?;
@@ -110,34 +135,30 @@ fn decide(
         }
         steps = waiting;
     }
-    Ok((update_once(changes), turn.state))
+    Ok((update_once(state, changes), turn.state))
 }
 
 /// Leaves only the last update of each service. New bytes of a config update its services, and then the set does so,
 /// too; a spec between these two would be a revision that never ran.
-fn update_once(changes: Vec<Change>) -> Vec<Change> {
+fn update_once(before: &State, changes: Vec<Change>) -> Vec<Change> {
     let mut last = BTreeMap::<ServiceId, usize>::new();
     for (at, change) in changes.iter().enumerate() {
         if let Change::UpdateService { service, .. } = change {
             last.insert(*service, at);
         }
     }
-    let mut versions = BTreeMap::<ServiceId, u64>::new();
-    let mut kept = Vec::with_capacity(changes.len());
-    for (at, mut change) in changes.into_iter().enumerate() {
-        if let Change::UpdateService { service, version, .. } = &mut change {
-            let service = *service;
+    let kept = changes.into_iter().enumerate().filter_map(|(at, mut change)| {
+        match &mut change {
+            Change::UpdateService { service, .. } if last[service] != at => return None,
             // The version before all updates that are left out.
-            *version = *versions.entry(service).or_insert(*version);
-            if last[&service] != at {
-                continue;
+            Change::UpdateService { service, version, .. } => {
+                *version = before.service(*service)?.meta.version
             }
-        } else if let Change::Declare { object: Object::Service(service), .. } = &change {
-            versions.remove(service);
+            _ => {}
         }
-        kept.push(change);
-    }
-    kept
+        Some(change)
+    });
+    kept.collect()
 }
 
 fn check(state: &State, set: &DeclaredSet) -> Result<(), Refused> {

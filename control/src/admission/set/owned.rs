@@ -2,7 +2,7 @@
 
 use crate::model::{Content, Declaration, Labels, Network, STACK_LABEL, Service};
 use crate::state::State;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The objects of one owner.
@@ -48,6 +48,16 @@ impl Owned {
         self.services.retain(|service| service.declaration.is_some());
         self.networks.retain(|network| network.declaration.is_some());
         self.contents.retain(|content| content.declaration.is_some());
+        self
+    }
+
+    /// Without these services, and the objects that they use.
+    pub(super) fn without(mut self, names: &BTreeSet<String>) -> Self {
+        let kept: Vec<_> =
+            self.services.extract_if(.., |service| names.contains(&service.spec.name)).collect();
+        let specs = || kept.iter().flat_map(|service| [&service.spec, service.desired()]);
+        self.networks.retain(|network| !specs().any(|spec| spec.task.networks.contains(&network.id)));
+        self.contents.retain(|content| !specs().any(|spec| spec.uses(content.id)));
         self
     }
 

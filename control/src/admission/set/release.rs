@@ -1,24 +1,37 @@
 //! Releases: each set that changes something is recorded, so that the cluster can return to it.
 
 use super::super::Refused;
-use super::{DeclaredSet, Owned};
-use crate::hidden;
+use super::{DeclaredSet, Done, Owned, outcomes};
 use crate::ids::{ContentId, PayloadId};
-use crate::model::{ContentKind, Release, ServiceSpec};
+use crate::model::{ContentKind, Release, ReleaseOutcome, ServiceSpec};
 use crate::state::State;
 use crate::time::Timestamp;
+use crate::{hidden, level};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The release of an owner with this number, or the one before the current.
+/// The release of an owner with this number, or the last one before the current that has not failed. A superseded
+/// one is chosen only if none has succeeded.
 pub fn find_release<'a>(state: &'a State, owner: &str, to: Option<u64>) -> Result<&'a Arc<Release>, Refused> {
     let releases = state.releases_of(owner);
     let Some(current) = releases.last() else {
         return Err(Refused::NotFound(format!("{owner} has no releases to return to")));
     };
     let Some(to) = to else {
-        return releases.iter().copied().nth_back(1).ok_or_else(|| {
-            Refused::FailedPrecondition(format!("{owner} has no release before {}", current.number))
+        let earlier = || releases.iter().copied().rev().skip(1);
+        let last = |outcomes: [Option<ReleaseOutcome>; 2]| {
+            earlier().find(|release| outcomes.contains(&release.outcome))
+        };
+        let good = last([Some(ReleaseOutcome::Succeeded), None]);
+        return good.or_else(|| last([Some(ReleaseOutcome::Superseded), Some(ReleaseOutcome::InProgress)])).ok_or_else(|| {
+            Refused::FailedPrecondition(match earlier().next() {
+                None => format!("{owner} has no release before {}", current.number),
+                Some(_) => format!(
+                    "all releases of {owner} before {} have failed\nhelp: choose one of `rswarm stack history {owner}` \
+                     with --to",
+                    current.number
+                ),
+            })
         });
     };
     releases.iter().copied().find(|release| release.number == to).ok_or_else(|| {
@@ -35,31 +48,46 @@ pub(super) fn record(
     rollback_to: Option<u64>,
     now: Timestamp,
 ) -> Release {
-    let mut set = set.clone();
-    // A return to this release keeps the anonymous volumes.
+    let changed = outcomes(before, after, set).into_iter().filter(|it| it.done != Done::Unchanged);
+    let changes = changed.map(|it| (format!("{} {}", it.kind, it.name), it.done.word().to_owned())).collect();
+    let named = set.services.len();
+    // A return to this release keeps the anonymous volumes, and restarts only what differs.
+    let mut set = DeclaredSet {
+        keep: BTreeSet::new(),
+        ignores_dependencies: false,
+        recreates: BTreeSet::new(),
+        ..set.clone()
+    };
     set.compose.iter_mut().for_each(|compose| compose.anonymous_generation = 0);
     let last = before.releases_of(&set.owner).pop();
-    if let Some(last) = last.filter(|_| !set.prune) {
+    if let Some(last) = last {
         add_unnamed(&mut set, &last.set, after);
     }
+    let unnamed = set.services[named..].iter().map(|service| service.spec.name.clone()).collect();
     let contents: BTreeSet<(ContentKind, String)> =
         set.contents.iter().map(|content| (content.kind, content.name.clone())).collect();
     for service in &mut set.services {
         name_versions(after, &contents, &mut service.spec);
         if let Some(applied) = after.service_named(&service.spec.name) {
             // A return to this release needs the values that count now. All are there, as the set was admitted.
-            let _ = hidden::reveal(&mut service.spec, Some(&applied.spec));
+            let _ = hidden::reveal(&mut service.spec, Some(applied.desired()));
         }
     }
     let number = last.map_or(0, |last| last.number) + 1;
-    Release { number, at: now, author: String::new(), rollback_to, set }
+    let (outcome, changes, unnamed) = match before.level() >= level::ROLLOUTS {
+        true => (Some(ReleaseOutcome::InProgress), changes, unnamed),
+        false => Default::default(),
+    };
+    let (author, reason) = (String::new(), String::new());
+    Release { number, at: now, author, rollback_to, set, index: 0, outcome, reason, changes, unnamed }
 }
 
 /// Adds the objects of the last release that this one does not name and that exist nevertheless, since nothing was
 /// pruned. A return to this release would remove them otherwise.
 fn add_unnamed(set: &mut DeclaredSet, last: &DeclaredSet, after: &State) {
     let mut owned = Owned::of(after, &set.owner);
-    owned.services.retain(|there| !set.services.iter().any(|named| named.spec.name == there.spec.name));
+    let named: BTreeSet<&String> = set.services.iter().map(|service| &service.spec.name).collect();
+    owned.services.retain(|there| !named.contains(&there.spec.name));
     owned.networks.retain(|there| !set.networks.iter().any(|named| named.name == there.name));
     owned.contents.retain(|there| {
         !set.contents.iter().any(|named| (named.kind, &named.name) == (there.kind, &there.name))

@@ -1,8 +1,9 @@
 //! The changes that a set has made, object by object.
 
 use super::Owned;
-use crate::model::{DeclaredSet, Meta};
+use crate::model::{DeclaredSet, Meta, Service};
 use crate::state::State;
+use std::collections::BTreeSet;
 
 words! {
     /// The change of an object.
@@ -61,7 +62,11 @@ pub fn outcomes(before: &State, after: &State, set: &DeclaredSet) -> Vec<Outcome
     let services = set.services.iter().filter_map(|service| {
         let name = &service.spec.name;
         let (now, then) = (after.service_named(name)?, before.service_named(name));
-        let done = done(then.map(|then| then.meta), now.meta);
+        let done = match then {
+            None => Done::Created,
+            Some(then) if then.desired() == now.desired() && fields(then) == fields(now) => Done::Unchanged,
+            Some(_) => Done::Updated,
+        };
         Some(Outcome::new("service", name, now.id, done))
     });
     let owned = Owned::of(before, &set.owner);
@@ -86,4 +91,8 @@ pub fn outcomes(before: &State, after: &State, set: &DeclaredSet) -> Vec<Outcome
         .chain(gone_contents)
         .chain(gone_networks)
         .collect()
+}
+
+fn fields(service: &Service) -> Option<&BTreeSet<String>> {
+    service.declaration.as_ref().map(|declaration| &declaration.fields)
 }

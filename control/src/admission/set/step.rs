@@ -1,17 +1,41 @@
 //! The decision about one object of a set.
 
 use super::super::{Answer, Refused, content, find_network, network, service, uploads, validate};
-use super::Owned;
 use super::fields::merged;
 use super::owned::owner;
-use crate::host_network;
+use super::{Owned, compose};
 use crate::ids::{ContentId, NetworkId, ServiceId};
-use crate::model::{ComposeProject, Mount, Service, ServiceSpec};
+use crate::model::{
+    ComposeProject, Condition, Endpoint, Mount, Release, Service, ServiceSpec, dependency_order,
+};
 use crate::model::{ContentSpec, Declaration, DeclaredService, DeclaredSet, Joined, Network, NetworkSpec};
 use crate::state::{Change, Object, State};
 use crate::time::Timestamp;
-use std::collections::BTreeSet;
+use crate::{allocator, host_network};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+/// A set, with what all of its steps need to know about it.
+pub(super) struct Context<'a> {
+    set: &'a DeclaredSet,
+    /// The owner's latest release.
+    last: Option<&'a Arc<Release>>,
+    /// The services for whose completion others wait.
+    awaited: BTreeSet<&'a str>,
+    /// The static addresses of its services, which no virtual IP may take.
+    static_addresses: BTreeSet<std::net::Ipv4Addr>,
+}
+
+impl<'a> Context<'a> {
+    pub(super) fn new(state: &'a State, set: &'a DeclaredSet) -> Self {
+        let dependencies = set.services.iter().flat_map(|service| &service.spec.depends_on);
+        let awaited =
+            dependencies.filter(|(_, it)| **it == Condition::Completed).map(|(name, _)| name.as_str());
+        let joined = set.services.iter().flat_map(|service| &service.networks);
+        let static_addresses = joined.filter_map(|joined| joined.address).collect();
+        Self { set, last: state.releases_of(&set.owner).pop(), awaited: awaited.collect(), static_addresses }
+    }
+}
 
 /// A step that one object needs.
 #[derive(Clone, Copy)]
@@ -37,9 +61,11 @@ pub(super) fn all<'a>(set: &'a DeclaredSet, owned: &Owned) -> Vec<Step<'a>> {
     let named: BTreeSet<&str> = set.services.iter().map(|service| service.spec.name.as_str()).collect();
     let gone = owned.services.iter().filter(|service| !named.contains(service.spec.name.as_str()));
     steps.extend(gone.map(|service| Step::RemoveService(service.id)));
-    steps.extend(set.networks.iter().map(Step::Network));
+    // Subnets from the pools must not take the place of those that the set names.
+    let (fixed, pooled): (Vec<_>, Vec<_>) = set.networks.iter().partition(|network| network.subnet.is_some());
+    steps.extend(fixed.into_iter().chain(pooled).map(Step::Network));
     steps.extend(set.contents.iter().map(Step::Content));
-    steps.extend(set.services.iter().map(Step::Service));
+    steps.extend(in_dependency_order(set).into_iter().map(Step::Service));
     let named: BTreeSet<_> =
         set.contents.iter().map(|content| (content.kind, content.name.as_str())).collect();
     let gone =
@@ -51,13 +77,24 @@ pub(super) fn all<'a>(set: &'a DeclaredSet, owned: &Owned) -> Vec<Step<'a>> {
     steps
 }
 
+/// The services of a set, each after those on which it depends.
+fn in_dependency_order(set: &DeclaredSet) -> Vec<&DeclaredService> {
+    let by_name: BTreeMap<&str, _> = set.services.iter().map(|it| (it.spec.name.as_str(), it)).collect();
+    let (order, cyclic) =
+        dependency_order(&by_name.iter().map(|(name, it)| (*name, &it.spec.depends_on)).collect());
+    let dependents = order.into_iter().chain(cyclic).map(|name| by_name[name]);
+    let is_free = |service: &&DeclaredService| service.spec.depends_on.is_empty();
+    set.services.iter().filter(is_free).chain(dependents.filter(|service| !is_free(service))).collect()
+}
+
 impl Step<'_> {
     pub(super) fn decide(
         &self,
         state: &State,
-        set: &DeclaredSet,
+        context: &Context<'_>,
         now: Timestamp,
     ) -> Result<Vec<Change>, Refused> {
+        let set = context.set;
         match *self {
             Self::RemoveService(id) => {
                 let service = service::remove(state, &id.to_string());
@@ -69,11 +106,11 @@ impl Step<'_> {
             }
             Self::Content(spec) => {
                 let object = format!("{} {}", spec.kind, spec.name);
-                declare_content(state, set, spec, now).map_err(|refused| refused.about(&object))
+                declare_content(state, context, spec, now).map_err(|refused| refused.about(&object))
             }
             Self::Service(declared) => {
                 let object = format!("service {}", declared.spec.name);
-                declare_service(state, set, declared, now).map_err(|refused| refused.about(&object))
+                declare_service(state, context, declared, now).map_err(|refused| refused.about(&object))
             }
             Self::RemoveContent(id) => {
                 let Some(content) = state.content(id) else { return Ok(Vec::new()) };
@@ -136,6 +173,10 @@ fn fixed(network: &Network, spec: &NetworkSpec) -> Option<(&'static str, String,
     }
     other("subnet", network.subnet, spec.subnet)
         .or_else(|| other("gateway", network.gateway, spec.gateway))
+        .or_else(|| {
+            let range = |range: Option<_>| range.unwrap_or(network.subnet);
+            other("range", range(network.ip_range), Some(range(spec.ip_range)))
+        })
         .or_else(|| other("MTU", network.mtu, spec.mtu))
         .or_else(|| other("setting `attachable`", network.attachable, Some(spec.attachable)))
         .or_else(|| other("setting `internal`", network.internal, Some(spec.internal)))
@@ -143,7 +184,7 @@ fn fixed(network: &Network, spec: &NetworkSpec) -> Option<(&'static str, String,
 
 fn declare_content(
     state: &State,
-    set: &DeclaredSet,
+    Context { set, last, .. }: &Context<'_>,
     spec: &ContentSpec,
     now: Timestamp,
 ) -> Result<Vec<Change>, Refused> {
@@ -161,7 +202,12 @@ fn declare_content(
             "it cannot become a template, or stop being one; give the new one another name".into(),
         ));
     }
-    let (id, payload) = (content.id.to_string(), Some(spec.payload));
+    // A value that is the same as in the last release does not undo a later update by hand.
+    let bytes = |payload| state.payload(payload).map(|payload| &payload.bytes);
+    let is_repeated = last.iter().flat_map(|last| &last.set.contents).any(|former| {
+        (former.kind, &former.name) == (spec.kind, &spec.name) && bytes(former.payload) == bytes(spec.payload)
+    });
+    let (id, payload) = (content.id.to_string(), Some(spec.payload).filter(|_| !is_repeated));
     let (mut changes, _) = content::update(state, spec.kind, &id, None, Some(&spec.labels), payload)?;
     note(&mut changes, Object::Content(content.id), content.declaration.as_ref(), declaration);
     Ok(changes)
@@ -169,20 +215,22 @@ fn declare_content(
 
 fn declare_service(
     state: &State,
-    set: &DeclaredSet,
+    context: &Context<'_>,
     declared: &DeclaredService,
     now: Timestamp,
 ) -> Result<Vec<Change>, Refused> {
-    let DeclaredService { spec, fields, networks } = declared;
+    let (set, DeclaredService { spec, fields, networks }) = (context.set, declared);
     let former = state.service_named(&spec.name);
     let declaration =
-        Declaration { compose: compose(set, spec, former.map(AsRef::as_ref)), ..of(set, fields) };
+        Declaration { compose: project(set, spec, former.map(AsRef::as_ref)), ..of(set, fields) };
     let (mut spec, mut joined) = (spec.clone(), Vec::new());
     uploads::order(state, set, &mut spec);
-    let Some(service) = state.service_named(&spec.name) else {
+    compose::apply_defaults(state, set, fields, &mut spec);
+    let Some(service) = former else {
         join(state, networks, &mut spec, &mut joined)?;
         let (mut changes, answer) = service::create(state, &spec, &joined, now)?;
-        if let Answer::Service(id) = answer {
+        if let (Answer::Service(id), Some(Change::CreateService(new))) = (answer, changes.first_mut()) {
+            avoid_static_addresses(state, context, new.meta.number, &mut new.endpoint)?;
             changes.push(Change::Declare { object: Object::Service(id), declaration });
         }
         return Ok(changes);
@@ -190,20 +238,59 @@ fn declare_service(
     free(owner(service.declaration.as_ref(), &service.spec.labels), set)?;
     join(state, networks, &mut spec, &mut joined)?;
     let mut spec = merged(&spec, fields, service, &set.owner);
-    if renews_anonymous_volumes(set) {
-        Arc::make_mut(&mut spec.task).force += 1;
-    }
     if !spec.task.networks.is_empty() {
         // The networks are not declared, so the service keeps its own.
         joined.clear();
     }
-    let (mut changes, _) = service::update(state, &service.id.to_string(), None, &spec, &joined)?;
+    let update = |spec: &ServiceSpec| service::update(state, &service.id.to_string(), None, spec, &joined);
+    let (mut changes, _) = update(&spec)?;
+    let is_replaced =
+        matches!(changes.first(), Some(Change::UpdateService { spec, .. }) if spec.task != service.spec.task);
+    let is_retried = !is_replaced
+        && compose::is_retried(state, set, service, context.awaited.contains(spec.name.as_str()));
+    if set.recreates.contains(&spec.name) || renews_anonymous_volumes(set) || is_retried {
+        Arc::make_mut(&mut spec.task).force += 1;
+        (changes, _) = update(&spec)?;
+    }
+    if changes.is_empty() && service.endpoint.vips.values().any(|vip| context.static_addresses.contains(vip))
+    {
+        let (spec, endpoint) = (Box::new(service.spec.clone()), service.endpoint.clone());
+        let (version, author) = (service.meta.version, String::new());
+        changes.push(Change::UpdateService {
+            service: service.id,
+            version,
+            spec,
+            endpoint,
+            author,
+            rollback: None,
+        });
+    }
+    if let Some(Change::UpdateService { endpoint, .. }) = changes.first_mut() {
+        avoid_static_addresses(state, context, service.meta.number, endpoint)?;
+    }
     note(&mut changes, Object::Service(service.id), service.declaration.as_ref(), declaration);
     Ok(changes)
 }
 
+/// Replaces the virtual IPs that a service of the set, which may not exist yet, wants for its task.
+fn avoid_static_addresses(
+    state: &State,
+    context: &Context<'_>,
+    number: u64,
+    endpoint: &mut Endpoint,
+) -> Result<(), Refused> {
+    for (id, vip) in endpoint.vips.iter_mut().filter(|(_, vip)| context.static_addresses.contains(vip)) {
+        let Some(network) = state.network(*id) else { continue };
+        let mut reserved = allocator::static_addresses(state);
+        reserved.extend(&context.static_addresses);
+        let free = allocator::free_address(state, network, number, &reserved);
+        *vip = free.ok_or_else(|| Refused::FailedPrecondition(allocator::full(network)))?;
+    }
+    Ok(())
+}
+
 /// A service's part of the settings of a Compose project.
-fn compose(set: &DeclaredSet, spec: &ServiceSpec, former: Option<&Service>) -> Option<ComposeProject> {
+fn project(set: &DeclaredSet, spec: &ServiceSpec, former: Option<&Service>) -> Option<ComposeProject> {
     let project = set.compose.as_ref()?;
     let former = former.and_then(|service| service.declaration.as_ref()?.compose.as_ref());
     let paths =
@@ -227,7 +314,7 @@ fn join(
     spec: &mut ServiceSpec,
     joined: &mut Vec<String>,
 ) -> Result<(), Refused> {
-    for Joined { network, aliases } in networks {
+    for Joined { network, aliases, address } in networks {
         if host_network::is_meant(state, network) {
             if !aliases.is_empty() {
                 return Err(Refused::Invalid(host_network::NO_ALIASES.into()));
@@ -237,6 +324,9 @@ fn join(
         }
         let id = find_network(state, network)?.id;
         joined.push(id.to_string());
+        if let Some(address) = address {
+            Arc::make_mut(&mut spec.task).addresses.insert(id, *address);
+        }
         if !aliases.is_empty() {
             spec.endpoint.aliases.insert(id, aliases.clone());
         }

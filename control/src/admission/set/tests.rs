@@ -12,7 +12,7 @@ fn service(spec: ServiceSpec, fields: &[&str]) -> DeclaredService {
 
 fn on(network: &str, service: DeclaredService) -> DeclaredService {
     let fields = service.fields.into_iter().chain(["networks".to_owned()]).collect();
-    let joined = Joined { network: network.into(), aliases: ["db".to_owned()].into() };
+    let joined = Joined { network: network.into(), aliases: ["db".to_owned()].into(), address: None };
     DeclaredService { networks: vec![joined], fields, ..service }
 }
 
@@ -24,7 +24,7 @@ fn shop(networks: &[&str], services: Vec<DeclaredService>) -> DeclaredSet {
         services,
         contents: Vec::new(),
         prune: true,
-        compose: None,
+        ..Default::default()
     }
 }
 

@@ -1,8 +1,8 @@
 use crate::admission::Request;
-use crate::convergence::{self, Verdict};
 use crate::explain::{About, explain};
 use crate::ids::ServiceId;
 use crate::model::{Condition, Health, Mode, Observed, RestartCondition, ServiceSpec};
+use crate::rollout::{self, Awaited, Stage};
 use crate::state::{Change, State};
 use crate::testing::{Testbed, spec, with_task};
 use crate::{dry_run, problems};
@@ -38,6 +38,12 @@ fn pass(testbed: &mut Testbed, seconds: u64) {
     for node in testbed.state.nodes() {
         testbed.heartbeats.beat(node.id, testbed.now);
     }
+}
+
+fn status(testbed: &Testbed, service: ServiceId) -> (Stage, String) {
+    let status =
+        rollout::status(&testbed.state, service, Awaited::default(), testbed.now).expect("it is there");
+    (status.stage, status.reason)
 }
 
 /// Runs turns until nothing is left to do, and returns the number of a service's tasks.
@@ -128,7 +134,8 @@ fn a_service_that_waits_in_vain_counts_as_failed_and_starts_as_soon_as_it_can() 
         let found = problems::problems(&testbed.state, testbed.now);
         let of_web = found.into_iter().filter(|problem| problem.subject.name() == "web");
         let of_web = of_web.map(|problem| problem.words).collect::<Vec<_>>().join("; ");
-        (convergence::overdue(&testbed.state, web, testbed.now), of_web)
+        let (stage, reason) = status(testbed, web);
+        ((stage == Stage::TimedOut).then_some(reason), of_web)
     };
     let why = explain(&testbed.state, &testbed.heartbeats, testbed.now, About::Service(web));
     let why = why.expect("it is there");
@@ -155,22 +162,18 @@ fn a_failure_for_good_is_reported_at_once() {
     let web = testbed.service(after("migrate", Condition::Completed, spec("web", 1)));
     let proxy = testbed.service(after("web", Condition::Started, spec("proxy", 1)));
     count(&mut testbed, web);
-    let told = |testbed: &Testbed| {
-        let progress = convergence::progress(&testbed.state, web).expect("it is there");
-        (progress.verdict, progress.held.unwrap_or_default())
-    };
-    assert_eq!(told(&testbed), (Verdict::Converging, "waits for migrate to complete".into()));
+    let told = |testbed: &Testbed| status(testbed, web);
+    assert_eq!(told(&testbed), (Stage::Converging, "waits for migrate to complete".into()));
     let mut report = testbed.report_of(testbed.tasks(migration)[0].id, Observed::Failed);
     report.exit_code = Some(3);
     testbed.commit(vec![Change::Report(report)]).expect("reports are never stale");
     assert_eq!(count(&mut testbed, web), 0);
     let failed = "dependency failed to start: migrate.1 has failed: exited with code 3";
-    assert_eq!(told(&testbed), (Verdict::GivenUp, failed.into()));
-    let progress = convergence::progress(&testbed.state, proxy).expect("it is there");
-    assert_eq!(progress.held.as_deref(), Some(failed), "it waits for the same");
+    assert_eq!(told(&testbed), (Stage::Failed, failed.into()));
+    assert_eq!(status(&testbed, proxy).1, failed, "it waits for the same");
     testbed.ask(&Request::RemoveService { service: "migrate".into() }).expect("others may name it");
     let removed = "waits for migrate, which was removed";
-    assert_eq!(told(&testbed), (Verdict::Converging, removed.into()));
+    assert_eq!(told(&testbed), (Stage::Converging, removed.into()));
 }
 
 #[test]

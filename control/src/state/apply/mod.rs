@@ -130,6 +130,13 @@ impl Turn {
                 self.set_rebalance(*service, *since, rebalance.as_ref())
             }
             Change::StartService { service } => self.start_service(*service),
+            Change::SetPending { service, version, pending } => {
+                self.set_pending(*service, *version, pending.as_deref())
+            }
+            Change::SetOutcome { owner, index, outcome, reason } => {
+                self.set_outcome(owner, *index, *outcome, reason);
+                Ok(())
+            }
             Change::ExpireJob { service, spec_version } => self.expire_job(*service, *spec_version),
             Change::RemoveService { service, version } => self.remove_service(*service, *version),
             Change::ShortenStop { service, stop_grace } => self.shorten_stop(*service, *stop_grace),

@@ -1,7 +1,7 @@
 //! Changes to the releases of sets.
 
 use super::Turn;
-use crate::model::Release;
+use crate::model::{Release, ReleaseOutcome};
 use crate::state::{Stale, stale};
 use std::sync::Arc;
 
@@ -12,8 +12,18 @@ impl Turn {
         if release.number.checked_sub(1) != Some(last) {
             return stale(format!("another release of {owner} came first"));
         }
-        self.state.put_release(Arc::new(Release { at: self.at, ..release.clone() }));
+        let index = if release.outcome.is_none() { 0 } else { self.index };
+        self.state.put_release(Arc::new(Release { at: self.at, index, ..release.clone() }));
         Ok(())
+    }
+
+    pub(super) fn set_outcome(&mut self, owner: &str, index: u64, outcome: ReleaseOutcome, reason: &str) {
+        let found = self.state.releases_of(owner).into_iter().find(|release| release.index == index);
+        if let Some(release) = found {
+            let release =
+                Release { outcome: Some(outcome), reason: reason.to_owned(), ..Release::clone(release) };
+            self.state.releases.insert((owner.to_owned(), release.number), Arc::new(release));
+        }
     }
 
     pub(super) fn drop_releases(&mut self, owner: &str) {

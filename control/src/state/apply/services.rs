@@ -3,8 +3,8 @@
 use super::Turn;
 use crate::ids::{NetworkId, ServiceId};
 use crate::model::{
-    Content, Declaration, Desired, Endpoint, Labels, Network, PortMode, Rebalance, Revision, Service,
-    ServiceSpec, UpdateState, UpdateStatus,
+    Content, Declaration, Desired, Endpoint, Labels, Network, PendingSpec, PortMode, Rebalance, Revision,
+    Rollout, Service, ServiceSpec, UpdateState, UpdateStatus,
 };
 use crate::state::{EventKind, Object, Owner, Rollback, Stale, stale};
 use crate::time::Timestamp;
@@ -32,6 +32,8 @@ impl Turn {
             rebalance: None,
             declaration: None,
             held: !service.spec.depends_on.is_empty(),
+            rollout: self.rollout(),
+            pending: None,
             ..service.clone()
         };
         self.event(Object::Service(service.id), EventKind::Created);
@@ -69,6 +71,9 @@ impl Turn {
             service.expired_at = None;
             // All of the service's tasks are placed again anyway.
             service.rebalance = None;
+            if service.pending.is_none() {
+                service.rollout = self.rollout();
+            }
         }
         // Jobs are not updated, but run again. A service without tasks has nothing to update.
         if spec.task != old.spec.task && !spec.mode.is_job() && !old.held {
@@ -91,6 +96,30 @@ impl Turn {
         self.state.index_service(&service);
         self.put_service(service);
         Ok(())
+    }
+
+    pub(super) fn set_pending(
+        &mut self,
+        id: ServiceId,
+        version: Option<u64>,
+        pending: Option<&PendingSpec>,
+    ) -> Result<(), Stale> {
+        let old = version.map_or_else(|| self.known_service(id), |it| self.versioned_service(id, it))?;
+        let mut service = Service { pending: pending.cloned().map(Box::new), ..Service::clone(&old) };
+        self.check_references(service.desired())?;
+        if service.desired().task != old.desired().task {
+            service.rollout = self.rollout();
+        }
+        self.put_service(service);
+        Ok(())
+    }
+
+    /// The rollout that this entry begins.
+    fn rollout(&self) -> Rollout {
+        match self.state.level() >= crate::level::ROLLOUTS {
+            true => Rollout { index: self.index, at: self.at },
+            false => Rollout::default(),
+        }
     }
 
     pub(super) fn set_update_status(
@@ -249,14 +278,7 @@ impl Turn {
         if self.state.service_named(&spec.name).is_some_and(|other| other.id != id) {
             return stale(format!("the name {} was taken", spec.name));
         }
-        for network in &spec.task.networks {
-            if self.state.network(*network).is_none() {
-                return stale(format!("network {network} is gone"));
-            }
-        }
-        if let Some(payload) = spec.task.payloads().find(|payload| self.state.payload(*payload).is_none()) {
-            return stale(format!("payload {payload} is gone"));
-        }
+        self.check_references(spec)?;
         for (network, vip) in &endpoint.vips {
             match self.state.owner_of(*network, *vip) {
                 None | Some(Owner::Gateway(_)) => {}
@@ -271,13 +293,20 @@ impl Turn {
                 return stale(format!("port {} was taken by {}", port.published, other.spec.name));
             }
         }
-        let twice = endpoint.ports.iter().enumerate().any(|(i, port)| {
-            let same = |p: &crate::model::PublishedPort| {
-                p.published == port.published && p.protocol == port.protocol
-            };
-            endpoint.ports[..i].iter().any(same)
-        });
+        let ports = &endpoint.ports;
+        let twice = ports.iter().enumerate().any(|(i, port)| ports[..i].iter().any(|it| it.overlaps(port)));
         if twice { stale("a port is published twice") } else { Ok(()) }
+    }
+
+    /// Checks that the networks and the files of a spec still exist.
+    fn check_references(&self, spec: &ServiceSpec) -> Result<(), Stale> {
+        if let Some(network) = spec.task.networks.iter().find(|id| self.state.network(**id).is_none()) {
+            return stale(format!("network {network} is gone"));
+        }
+        match spec.task.payloads().find(|payload| self.state.payload(*payload).is_none()) {
+            Some(payload) => stale(format!("payload {payload} is gone")),
+            None => Ok(()),
+        }
     }
 
     fn known_service(&self, id: ServiceId) -> Result<Arc<Service>, Stale> {
@@ -318,16 +347,15 @@ impl crate::state::State {
     pub fn port_holder(&self, id: ServiceId, port: &crate::model::PublishedPort) -> Option<&Arc<Service>> {
         self.services().filter(|service| service.id != id).find(|service| {
             service.endpoint.ports.iter().any(|held| {
-                held.published == port.published
-                    && held.protocol == port.protocol
-                    && (held.mode == PortMode::Ingress || port.mode == PortMode::Ingress)
+                held.overlaps(port) && (held.mode == PortMode::Ingress || port.mode == PortMode::Ingress)
             })
         })
     }
 
     /// An object that uses a network, for people.
     pub fn network_user(&self, network: NetworkId) -> Option<String> {
-        let service = self.services().find(|service| service.spec.task.networks.contains(&network));
+        let joins = |spec: &ServiceSpec| spec.task.networks.contains(&network);
+        let service = self.services().find(|service| joins(&service.spec) || joins(service.desired()));
         if let Some(service) = service {
             return Some(format!("service {}", service.spec.name));
         }

@@ -55,6 +55,7 @@ fn network() -> Network {
         internal: false,
         isolated: false,
         declaration: None,
+        ip_range: None,
     }
 }
 
@@ -67,6 +68,7 @@ fn service() -> Service {
         protocol: Protocol::Tcp,
         mode: PortMode::Ingress,
         proxy_protocol: false,
+        host_ip: None,
     };
     Service {
         id: ServiceId(2),
@@ -85,6 +87,8 @@ fn service() -> Service {
         declaration: None,
         held: false,
         pins_host_paths: false,
+        pending: None,
+        rollout: Default::default(),
     }
 }
 

@@ -3,6 +3,7 @@
 use super::{Applied, Cursor, Draft, Key, object, shown};
 use crate::docker::health::parse_test;
 use crate::short;
+use rswarm_control::admission::log_options;
 use rswarm_control::model::{ContainerSpec, HealthSpec, HealthTest, LOG_DRIVERS, LogDriver, Probe};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -26,7 +27,7 @@ pub(super) const KEYS: &[Key<Draft>] = &[
     ("image", Applied(|from, into| into.container.image = text(from)), ""),
     ("init", Applied(|from, into| into.container.init = from.flag()), ""),
     ("labels", Applied(|from, into| into.container.labels.extend(from.labels())), "of the containers"),
-    ("logging", Applied(logging), "`local`, `json-file`, `journald` or `none`"),
+    ("logging", Applied(logging), "`local`, `json-file`, `journald` or `none`; others are noted"),
     ("read_only", Applied(|from, into| into.container.read_only = from.flag()), ""),
     ("stdin_open", Applied(|from, into| into.container.profile.stdin = from.flag()), ""),
     ("stop_grace_period", Applied(stop_grace), ""),
@@ -99,19 +100,27 @@ fn stop_grace(from: &Cursor<'_>, into: &mut Draft) {
 }
 
 pub(super) const LOGGING: &[Key<LogDriver>] = &[
-    ("driver", Applied(|from, into| into.name = from.parsed(log_driver)), ""),
+    ("driver", Applied(|from, into| into.name = given(from)), ""),
     ("options", Applied(|from, into| into.options = from.labels()), ""),
 ];
 
+/// A driver or an option that nodes lack is left out with a warning: the service runs as well without it.
 fn logging(from: &Cursor<'_>, into: &mut Draft) {
-    object(from, &[LOGGING], &mut into.container.profile.log);
-}
-
-fn log_driver(text: &str) -> Result<String, String> {
-    if LOG_DRIVERS.contains(&text) {
-        return Ok(text.to_owned());
+    let log = &mut into.container.profile.log;
+    object(from, &[LOGGING], log);
+    if let Some(driver) = log.name.take_if(|name| !LOG_DRIVERS.contains(&name.as_str())) {
+        log.options.clear();
+        return from.note(format!(
+            "there is no log driver `{}`, so nothing is sent there; the output stays on the nodes, for `rswarm logs`",
+            shown(&driver)
+        ));
     }
-    Err(format!("there is no log driver `{}`; there are {}", shown(text), LOG_DRIVERS.join(", ")))
+    let known = log_options(log.name.as_deref().unwrap_or("local"));
+    let unknown: Vec<String> =
+        log.options.extract_if(.., |name, _| !known.contains(&name.as_str())).map(|it| it.0).collect();
+    if !unknown.is_empty() {
+        from.note(format!("these options of the log driver have no effect: {}", shown(&unknown.join(", "))));
+    }
 }
 
 pub(super) const HEALTH: &[Key<HealthSpec>] = &[

@@ -1,5 +1,6 @@
 //! A walk through the tree of a project: values that know their places, and the remarks about them.
 
+use super::names::without_dots;
 use super::numbers::as_docker_reads;
 use super::path_layout::{Layout, Uses};
 use super::shown;
@@ -9,7 +10,7 @@ use crate::files::{Files, Outcome, Remark};
 use crate::named::Named;
 use crate::note::Place;
 use crate::short;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 use std::time::Duration;
@@ -27,6 +28,7 @@ pub(super) struct Scope<'a> {
     /// The storage for these paths. It depends on all services, so it is known only in a second reading.
     pub(super) layout: Layout,
     remarks: RefCell<Vec<Remark>>,
+    refusals: Cell<usize>,
     needs: RefCell<BTreeSet<String>>,
 }
 
@@ -45,7 +47,17 @@ impl<'a> Scope<'a> {
         let defaults =
             files.contents.get(".env").and_then(|text| load::variables(text).ok()).unwrap_or_default();
         let (remarks, needs) = (RefCell::default(), RefCell::default());
-        Self { files, project, stack, defaults, uses: RefCell::default(), layout, remarks, needs }
+        Self {
+            files,
+            project,
+            stack,
+            defaults,
+            uses: RefCell::default(),
+            layout,
+            remarks,
+            refusals: Cell::new(0),
+            needs,
+        }
     }
 
     pub(super) fn root(&'a self) -> Cursor<'a> {
@@ -69,11 +81,14 @@ impl<'a> Scope<'a> {
         value.map(String::as_str)
     }
 
-    /// The variables of the machine that deploys the project, with those in `.env`.
-    pub(super) fn variables(&self) -> BTreeMap<String, String> {
-        let mut all = self.defaults.clone();
-        all.extend(self.files.variables.clone());
-        all
+    /// The name of a service in the cluster.
+    pub(super) fn service_name(&self, key: &str) -> String {
+        without_dots(&self.scoped(key))
+    }
+
+    /// The names of the services that their profiles leave out.
+    pub(super) fn disabled(&self) -> BTreeSet<String> {
+        self.project.disabled.iter().map(|key| self.service_name(key)).collect()
     }
 
     pub(super) fn find(&self, path: &str) -> Found<'a> {
@@ -89,8 +104,7 @@ impl<'a> Scope<'a> {
 
     /// Number of refusals until now.
     pub(super) fn refusals(&self) -> usize {
-        let remarks = self.remarks.borrow();
-        remarks.iter().filter(|remark| remark.outcome == Outcome::Refused).count()
+        self.refusals.get()
     }
 
     /// The remarks, and the files that are also needed.
@@ -127,6 +141,7 @@ impl<'a> Cursor<'a> {
 
     /// Refuses the value.
     pub(super) fn refuse(&self, text: impl Into<String>) {
+        self.scope.refusals.update(|count| count + 1);
         self.remark(Outcome::Refused, text.into());
     }
 

@@ -2,31 +2,43 @@
 
 use super::container::text;
 use super::cursor::{Cursor, Found};
-use super::{Applied, Draft, Key, object, shown};
-use crate::compose::load::variables_noting;
+use super::{Applied, Draft, Key, object, read_before, shown};
+use crate::compose::load::add_variables;
 use std::collections::BTreeMap;
 
 pub(super) const KEYS: &[Key<Draft>] = &[
-    ("env_file", Applied(env_file), "with `required` and `format: raw`"),
-    ("environment", Applied(environment), "values are the texts that stand there"),
+    ("env_file", Applied(read_before), "with `required` and `format: raw`"),
+    ("environment", Applied(read_before), "values are the texts that stand there"),
     ("label_file", Applied(label_file), ""),
 ];
 
-/// A variable without a value gets that of the machine that deploys.
-fn environment(from: &Cursor<'_>, into: &mut Draft) {
-    for (name, value) in from.pairs() {
-        if name.is_empty() {
-            from.refuse("a variable is written NAME=VALUE");
-            continue;
+/// Reads `environment` and `env_file`. The first wins, and values in the files may refer to it.
+pub(super) fn complete(from: &Cursor<'_>, into: &mut Draft) {
+    let own = from.get("environment").map(|from| environment(&from)).unwrap_or_default();
+    let known = |name: &str| from.scope.variable(name).map(str::to_owned).or_else(|| own.get(name)?.clone());
+    for item in from.get("env_file").iter().flat_map(Cursor::one_or_many) {
+        let mut file = EnvFile { path: String::new(), is_required: true, is_raw: false };
+        if item.is_map() {
+            object(&item, &[ENV_FILE], &mut file);
+        } else {
+            file.path = text(&item);
         }
-        match value.or_else(|| from.scope.variable(&name).map(str::to_owned)) {
-            Some(value) => {
-                into.env.insert(name, value);
-            }
-            None => from
-                .note(format!("`{}` is not set where you deploy; a value of the image stays", shown(&name))),
-        }
+        read(&item, &file, &known, &mut into.env);
     }
+    into.env.extend(own.into_iter().filter_map(|(name, value)| Some((name, value?))));
+}
+
+/// A variable without a value gets that of the machine that deploys, if it is set there.
+fn environment(from: &Cursor<'_>) -> BTreeMap<String, Option<String>> {
+    let pairs = from.pairs();
+    if pairs.iter().any(|(name, _)| name.is_empty()) {
+        from.refuse("a variable is written NAME=VALUE");
+    }
+    let resolve = |(name, value): (String, Option<String>)| {
+        let value = value.or_else(|| from.scope.variable(&name).map(str::to_owned));
+        (name, value)
+    };
+    pairs.into_iter().map(resolve).collect()
 }
 
 /// A file of variables.
@@ -42,40 +54,35 @@ pub(super) const ENV_FILE: &[Key<EnvFile>] = &[
     ("required", Applied(|from, into| into.is_required = from.flag()), ""),
 ];
 
-fn env_file(from: &Cursor<'_>, into: &mut Draft) {
-    for item in from.one_or_many() {
-        let mut file = EnvFile { path: String::new(), is_required: true, is_raw: false };
-        if item.is_map() {
-            object(&item, &[ENV_FILE], &mut file);
-        } else {
-            file.path = text(&item);
-        }
-        // Values may refer to variables of earlier files.
-        let mut known = from.scope.variables();
-        known.extend(into.env_of_files.clone());
-        into.env_of_files.extend(read(&item, &file, &known));
-    }
-}
-
 fn label_file(from: &Cursor<'_>, into: &mut Draft) {
     for item in from.one_or_many() {
         let file = EnvFile { path: text(&item), is_required: true, is_raw: false };
-        for (name, value) in read(&item, &file, &BTreeMap::new()) {
+        let mut labels = BTreeMap::new();
+        read(&item, &file, &|_| None, &mut labels);
+        for (name, value) in labels {
             // Labels in the project itself win.
             into.container.labels.entry(name).or_insert(value);
         }
     }
 }
 
-/// The variables in a file. Their values may use those that are `known`.
-fn read(from: &Cursor<'_>, file: &EnvFile, known: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+/// Adds the variables in a file. Their values may use those that are `known`, and those of earlier files.
+fn read(
+    from: &Cursor<'_>,
+    file: &EnvFile,
+    known: &dyn Fn(&str) -> Option<String>,
+    into: &mut BTreeMap<String, String>,
+) {
     let path = from.path(&file.path);
     if !file.is_required && matches!(from.scope.find(&path), Found::Missing(_)) {
-        return BTreeMap::new();
+        return;
     }
-    let Some(bytes) = from.file(&path) else { return BTreeMap::new() };
+    let Some(bytes) = from.file(&path) else { return };
     let mut unset = Vec::new();
-    let variables = if file.is_raw { raw(bytes) } else { variables_noting(bytes, known, &mut unset) };
+    let added = match file.is_raw {
+        true => raw(bytes).map(|variables| into.extend(variables)),
+        false => add_variables(bytes, known, into, &mut unset),
+    };
     for line in unset {
         from.note(format!(
             "{}: line {line}: a `$` begins a variable that is not set, and so becomes nothing; a value with a dollar sign \
@@ -83,10 +90,9 @@ fn read(from: &Cursor<'_>, file: &EnvFile, known: &BTreeMap<String, String>) -> 
             shown(&file.path)
         ));
     }
-    variables.unwrap_or_else(|why| {
+    if let Err(why) = added {
         from.refuse(format!("{}: {why}", shown(&file.path)));
-        BTreeMap::new()
-    })
+    }
 }
 
 /// Lines of `NAME=VALUE` whose values are taken as they are, quotes included.

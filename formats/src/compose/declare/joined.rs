@@ -2,42 +2,53 @@
 
 use super::names::{check_label, shown};
 use super::objects::{DEFAULT_NETWORK, find};
-use super::{Applied, Cursor, Draft, Key, Noted, Refused, object};
+use super::{Applied, Cursor, Draft, Key, Noted, Refused, needs_nothing, object};
 use rswarm_control::admission::Joined;
 use rswarm_control::model::{HOST_NETWORK, PortMode};
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 use std::rc::Rc;
 
 pub(super) const KEYS: &[Key<Draft>] = &[
     ("container_name", Applied(container_name), "a further name of the service on its networks"),
     ("mac_address", Refused, "the cluster gives the addresses; leave it out"),
     ("network_mode", Applied(network_mode), "`host` or `bridge`"),
-    ("networks", Applied(networks), "with `aliases`"),
+    ("networks", Applied(networks), "with `aliases` and `ipv4_address`"),
 ];
 
 /// The longest list of further names on a network.
 const ALIASES_MAX: usize = 32;
 
-pub(super) const NETWORK: &[Key<BTreeSet<String>>] = &[
-    ("aliases", Applied(|from, into| into.extend(from.texts())), ""),
+/// The settings of a service on one network.
+#[derive(Default)]
+pub(super) struct Attachment {
+    aliases: BTreeSet<String>,
+    address: Option<Ipv4Addr>,
+}
+
+pub(super) const NETWORK: &[Key<Attachment>] = &[
+    ("aliases", Applied(|from, into| into.aliases.extend(from.texts())), ""),
     ("driver_opts", Refused, "a connection to a network has no options; leave it out"),
     ("gw_priority", Noted, "the way out of the cluster does not depend on it"),
     ("interface_name", Refused, "the cluster names the interfaces; leave it out"),
-    ("ipv4_address", Refused, "the cluster gives the addresses; others find the service by its name"),
-    ("ipv6_address", Refused, "the cluster gives the addresses; others find the service by its name"),
+    ("ipv4_address", Applied(ipv4_address), "for a service with one task, on a network with a `subnet`"),
+    ("ipv6_address", Refused, "networks have IPv4 addresses only; leave it out"),
     ("link_local_ips", Refused, "the cluster gives the addresses; leave it out"),
     ("mac_address", Refused, "the cluster gives the addresses; leave it out"),
-    ("priority", Noted, "a service joins all its networks at once"),
+    ("priority", Applied(needs_nothing), "a service joins all its networks at once"),
 ];
+
+fn ipv4_address(from: &Cursor<'_>, into: &mut Attachment) {
+    let parse = |text: &str| text.parse().map_err(|_| format!("`{}` is not an IPv4 address", shown(text)));
+    into.address = Some(from).filter(|from| !from.is_off()).and_then(|from| from.parsed(parse));
+}
 
 fn container_name(from: &Cursor<'_>, into: &mut Draft) {
     let Some(name) = from.text() else { return };
     match name.split('.').try_for_each(|label| check_label("container", label)) {
-        Ok(()) => {
-            into.aliases.insert(name.to_owned());
-            from.note("containers are called as their tasks; this is a further name of the service");
-        }
-        Err(_) => from.note("containers are called as their tasks"),
+        Ok(()) => drop(into.aliases.insert(name.to_owned())),
+        Err(_) if name.is_empty() => {}
+        Err(_) => from.note("it is not a DNS name, so other containers cannot reach the service by it"),
     }
 }
 
@@ -60,15 +71,15 @@ fn networks(from: &Cursor<'_>, into: &mut Draft) {
         from.items().into_iter().filter_map(|item| Some((item.text()?, item))).collect()
     };
     for (key, value) in all {
-        let mut aliases = BTreeSet::new();
+        let mut attachment = Attachment::default();
         if value.is_map() {
-            object(&value, &[NETWORK], &mut aliases);
+            object(&value, &[NETWORK], &mut attachment);
         }
-        join(&value, key, aliases, into);
+        join(&value, key, attachment, into);
     }
 }
 
-fn join(from: &Cursor<'_>, key: &str, aliases: BTreeSet<String>, into: &mut Draft) {
+fn join(from: &Cursor<'_>, key: &str, attachment: Attachment, into: &mut Draft) {
     let objects = Rc::clone(&into.objects);
     let Some(network) = find(&objects.networks, "networks", from, key) else { return };
     if network.is_external && network.name == HOST_NETWORK {
@@ -78,13 +89,19 @@ fn join(from: &Cursor<'_>, key: &str, aliases: BTreeSet<String>, into: &mut Draf
     if network.is_external {
         into.external.insert(("network", network.name.clone()));
     }
-    into.networks.insert(key.to_owned(), aliases);
+    if attachment.address.is_some() && !network.is_external && network.value.subnet.is_none() {
+        from.refuse(format!(
+            "`ipv4_address` needs a subnet; add `ipam.config` to the network `{}`",
+            shown(key)
+        ));
+    }
+    into.networks.insert(key.to_owned(), attachment);
 }
 
 /// Adds the usual network, and settles what the node's own network excludes.
 pub(super) fn complete(from: &Cursor<'_>, into: &mut Draft) {
     if !into.is_on_host && into.networks.is_empty() {
-        join(from, DEFAULT_NETWORK, BTreeSet::new(), into);
+        join(from, DEFAULT_NETWORK, Attachment::default(), into);
     }
     if !into.is_on_host {
         return;
@@ -101,17 +118,17 @@ pub(super) fn complete(from: &Cursor<'_>, into: &mut Draft) {
 /// The networks with the service's names: the one in the file is the same on all of them.
 pub(super) fn joined(from: &Cursor<'_>, draft: &Draft, key: &str) -> Vec<Joined> {
     if draft.is_on_host {
-        return vec![Joined { network: HOST_NETWORK.to_owned(), aliases: BTreeSet::new() }];
+        return vec![Joined { network: HOST_NETWORK.to_owned(), aliases: BTreeSet::new(), address: None }];
     }
-    let join = |(network, own): (&String, &BTreeSet<String>)| {
+    let join = |(network, own): (&String, &Attachment)| {
         let network = draft.objects.networks.get(network)?.name.clone();
-        let mut aliases: BTreeSet<String> = own.union(&draft.aliases).cloned().collect();
+        let mut aliases: BTreeSet<String> = own.aliases.union(&draft.aliases).cloned().collect();
         aliases.insert(key.to_owned());
-        aliases.remove(&from.scope.scoped(key));
+        aliases.remove(&from.scope.service_name(key));
         if aliases.len() > ALIASES_MAX {
             from.refuse(format!("a service has at most {ALIASES_MAX} further names on a network"));
         }
-        Some(Joined { network, aliases })
+        Some(Joined { network, aliases, address: own.address })
     };
     draft.networks.iter().filter_map(join).collect()
 }

@@ -113,7 +113,7 @@ fn storage_opt(from: &Cursor<'_>, into: &mut Draft) {
 
 /// `OS/ARCHITECTURE[/VARIANT]`
 fn platform(from: &Cursor<'_>, into: &mut Draft) {
-    let Some(platform) = from.text() else { return };
+    let Some(platform) = from.text().filter(|text| !text.is_empty()) else { return };
     let mut parts = platform.split('/');
     let (os, arch, variant) = (parts.next().unwrap_or_default(), parts.next(), parts.next());
     if !os.eq_ignore_ascii_case("linux") {

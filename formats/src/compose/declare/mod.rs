@@ -30,14 +30,15 @@ use super::{Loading, Options, Project, load};
 use crate::draft::ContentDraft;
 use crate::files::{Declared, Files, Outcome, Reading};
 use cursor::{Cursor, Scope};
+pub use names::service_name;
 use names::shown;
 use objects::Objects;
 use path_layout::Layout;
-use rswarm_control::model::{Condition, ContentKind, Mount, circle_through};
+use rswarm_control::model::{Condition, ContentKind, circle_through, dependency_order};
 use service::Draft;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use table::{Key, Meaning, object, read_before};
+use table::{Key, Meaning, needs_nothing, object, read_before};
 
 use Meaning::{Applied, Noted, Only, Refused};
 
@@ -96,45 +97,56 @@ fn declare(scope: &Scope<'_>) -> Declared {
     }
     relate(&mut drafts);
     let waits = |key: &str| drafts.get(key).map(|draft| &draft.waits);
-    let waiting = services.iter().find_map(|(key, from)| Some((from, circle_through(key, waits)?)));
+    let (_, stuck) = dependency_order(&drafts.iter().map(|(key, draft)| (*key, &draft.waits)).collect());
+    let mut stuck = services.iter().filter(|(key, _)| stuck.binary_search(key).is_ok());
+    let waiting = stuck.find_map(|(key, from)| Some((from, circle_through(key, waits)?)));
     if let Some((from, circle)) = waiting {
         from.refuse(format!("the service waits for itself: {circle}"));
     }
-    let mut declared = Declared { name: scope.stack().map(str::to_owned), ..Declared::default() };
+    let mut declared = Declared {
+        name: scope.stack().map(str::to_owned),
+        disabled: scope.disabled(),
+        ..Declared::default()
+    };
     let mut contents = BTreeMap::new();
     let own = objects.secrets.values().chain(objects.configs.values());
     add(&top, own.filter_map(|object| object.value.clone()), &mut contents);
-    let (mut joined, mut mounted) = (BTreeSet::new(), BTreeSet::new());
+    let (mut joined, mut names) = (BTreeSet::new(), BTreeMap::new());
     for (key, from) in &services {
         let Some(mut draft) = drafts.remove(key) else { continue };
         joined.extend(draft.networks.keys().cloned());
-        mounted.extend(draft.container.mounts.iter().filter_map(volume).map(str::to_owned));
         declared.external.append(&mut draft.external);
         declared.create_paths.append(&mut draft.create_paths);
         add(from, draft.contents.drain(..), &mut contents);
         let before = scope.refusals();
         let service = draft.finish(from, key);
+        if let Some(other) = names.insert(service.spec.name.clone(), key) {
+            from.refuse(format!(
+                "in the cluster, it would have the name of the service `{}`; rename one",
+                shown(other)
+            ));
+        }
         if scope.refusals() == before && !refused.contains(key) {
             from.applied(format!("service {}", service.spec.name));
             declared.services.insert(service.spec.name.clone(), service);
         }
     }
     declared.contents = contents.into_values().collect();
-    for (key, network) in objects.networks.iter().filter(|(_, network)| !network.is_external) {
-        let from = place(&top, "networks", key);
-        if joined.contains(key) {
-            from.unwrap_or_else(|| top.clone()).applied(format!("network {}", network.name));
-            declared.networks.insert(network.name.clone(), network.value.clone());
-        } else if let Some(from) = from {
-            from.note("no service joins the network, so it is not created");
-        }
-    }
-    for (key, volume) in objects.volumes.iter().filter(|(_, volume)| !volume.is_external) {
-        if !mounted.contains(&volume.name)
-            && let Some(from) = place(&top, "volumes", key)
+    let mut keys = BTreeMap::new();
+    for (key, network) in objects.networks.iter().filter(|(key, it)| !it.is_external && joined.contains(*key))
+    {
+        let from = place(&top, "networks", key).unwrap_or_else(|| top.clone());
+        let is_renamed = |key: &str| key.contains('.');
+        if let Some(other) =
+            keys.insert(&network.name, key).filter(|other| is_renamed(other) || is_renamed(key))
         {
-            from.note("no service mounts the volume, so it is not created");
+            from.refuse(format!(
+                "in the cluster, it would have the name of the network `{}`; rename one",
+                shown(other)
+            ));
         }
+        from.applied(format!("network {}", network.name));
+        declared.networks.insert(network.name.clone(), network.value.clone());
     }
     declared
 }
@@ -143,14 +155,6 @@ fn declare(scope: &Scope<'_>) -> Declared {
 fn place<'a>(top: &Cursor<'a>, section: &str, key: &str) -> Option<Cursor<'a>> {
     let objects = top.get(section)?.entries();
     objects.into_iter().find(|(name, _)| *name == key).map(|(_, from)| from)
-}
-
-/// The name of the volume that is mounted.
-fn volume(mount: &Mount) -> Option<&str> {
-    match mount {
-        Mount::Volume { source, .. } => Some(source),
-        Mount::Bind { .. } | Mount::Tmpfs { .. } => None,
-    }
 }
 
 /// Adds to each service what others say about it.

@@ -5,13 +5,13 @@ use super::cursor::Cursor;
 use super::names::shown;
 use super::objects::find;
 use super::path_mounts::Relative;
-use super::{Applied, Draft, Key, Noted, Only, Refused, object};
+use super::{Applied, Draft, Key, Noted, Only, Refused, needs_nothing, object};
 use crate::short::{self, ShortMount};
 use rswarm_control::model::{Labels, Mount, Propagation, VolumeScope, VolumeSpec};
 use std::rc::Rc;
 
 pub(super) const KEYS: &[Key<Draft>] = &[
-    ("tmpfs", Applied(tmpfs), "with `size`, `mode` and `exec`"),
+    ("tmpfs", Applied(tmpfs), "with `size`, `mode`, `uid`, `gid` and `exec`"),
     (
         "volumes",
         Applied(volumes),
@@ -38,7 +38,7 @@ pub(super) struct Entry {
 
 pub(super) const ENTRY: &[Key<Entry>] = &[
     ("bind", Applied(|from, into| object(from, &[BIND], into)), ""),
-    ("consistency", Noted, "it is for machines that are not Linux"),
+    ("consistency", Applied(needs_nothing), "it is for machines that are not Linux"),
     ("image", Noted, "it belongs to `type: image`"),
     ("read_only", Applied(|from, into| into.read_only = from.flag()), ""),
     ("source", Applied(|from, into| into.source = text(from)), ""),
@@ -60,7 +60,7 @@ pub(super) const BIND: &[Key<Entry>] = &[
         "",
     ),
     ("recursive", Only(&["enabled"]), "mounts below the path are always included; leave it out"),
-    ("selinux", Noted, "there are no SELinux labels here"),
+    ("selinux", Applied(needs_nothing), "containers are not confined by SELinux labels"),
 ];
 
 pub(super) const TMPFS: &[Key<Entry>] = &[
@@ -111,7 +111,14 @@ fn volumes(from: &Cursor<'_>, into: &mut Draft) {
             "volume" | "" => volume(&item, entry, into),
             "tmpfs" => {
                 let Entry { target, size_bytes, mode, .. } = entry;
-                into.container.mounts.push(Mount::Tmpfs { target, size_bytes, mode, exec: false });
+                into.container.mounts.push(Mount::Tmpfs {
+                    target,
+                    size_bytes,
+                    mode,
+                    exec: false,
+                    uid: 0,
+                    gid: 0,
+                });
             }
             other => item.refuse(format!(
                 "there are no mounts of type `{}`; there are volume, bind and tmpfs",

@@ -7,6 +7,16 @@ const LABEL_MAX: usize = 63;
 /// The longest name of a secret or a config, in characters.
 pub(super) const CONTENT_MAX: usize = 64;
 
+/// The name in the cluster of the service with this key in the files of a stack.
+pub fn service_name(stack: &str, key: &str) -> String {
+    without_dots(&format!("{stack}_{key}"))
+}
+
+/// The name of a service or a network as a DNS label, which has no dots.
+pub(super) fn without_dots(name: &str) -> String {
+    name.replace('.', "-")
+}
+
 /// Checks the name of a service or a network, which is a DNS label.
 pub(super) fn check_label(kind: &str, name: &str) -> Result<(), String> {
     if name.len() <= LABEL_MAX && is_plain(name, "-_") {

@@ -1,7 +1,7 @@
 //! The objects to which services refer: networks, volumes, secrets and configs.
 
 use super::contents;
-use super::names::{check_label, shown};
+use super::names::{check_label, shown, without_dots};
 use super::{Applied, Cursor, Key, Only, Refused, object, read_before};
 use crate::draft::ContentDraft;
 use rswarm_control::admission::NetworkSpec;
@@ -36,7 +36,7 @@ impl Objects {
     pub(super) fn read(top: &Cursor<'_>) -> Self {
         let mut networks = section(top, "networks", network);
         networks.entry(DEFAULT_NETWORK.to_owned()).or_insert_with(|| {
-            let name = top.scope.scoped(DEFAULT_NETWORK);
+            let name = without_dots(&top.scope.scoped(DEFAULT_NETWORK));
             let value = NetworkSpec { labels: labels(top), prefix: Some(PREFIX), ..NetworkSpec::new(&name) };
             Object { name, is_external: false, value }
         });
@@ -100,13 +100,17 @@ fn identity(from: &Cursor<'_>, key: &str) -> (String, bool) {
 
 pub(super) const NETWORK: &[Key<NetworkSpec>] = &[
     ("attachable", Applied(|from, into| into.attachable = from.flag()), ""),
-    ("driver", Applied(driver), "`overlay`; others are noted or refused"),
+    ("driver", Applied(driver), "`overlay` or `bridge`; every network spans all nodes"),
     ("driver_opts", Applied(driver_opts), "the MTU; all networks are encrypted"),
     ("enable_ipv4", Applied(enable_ipv4), "`true`"),
     ("enable_ipv6", Refused, "networks have IPv4 addresses only; leave it out"),
     ("external", Applied(read_before), "the network exists already"),
     ("internal", Applied(|from, into| into.internal = from.flag()), ""),
-    ("ipam", Applied(|from, into| object(from, &[IPAM], into)), "one `subnet`, with its `gateway`"),
+    (
+        "ipam",
+        Applied(|from, into| object(from, &[IPAM], into)),
+        "one `subnet`, with its `gateway` and `ip_range`",
+    ),
     ("labels", Applied(|from, into| into.labels.extend(from.labels())), ""),
     ("name", Applied(read_before), "instead of `STACK_KEY`"),
 ];
@@ -120,12 +124,13 @@ pub(super) const IPAM: &[Key<NetworkSpec>] = &[
 pub(super) const BLOCK: &[Key<NetworkSpec>] = &[
     ("aux_addresses", Refused, "addresses cannot be kept free; leave it out"),
     ("gateway", Applied(|from, into| into.gateway = from.parsed(str::parse)), ""),
-    ("ip_range", Refused, "tasks get addresses of the whole subnet; choose a smaller `subnet`"),
+    ("ip_range", Applied(|from, into| into.ip_range = from.parsed(str::parse)), ""),
     ("subnet", Applied(|from, into| into.subnet = from.parsed(str::parse)), ""),
 ];
 
 fn network(from: &Cursor<'_>, key: &str) -> Object<NetworkSpec> {
     let (name, is_external) = identity(from, key);
+    let name = without_dots(&name);
     let mut value = NetworkSpec { labels: labels(from), ..NetworkSpec::new(&name) };
     if !is_external {
         object(from, &[NETWORK], &mut value);
@@ -143,8 +148,7 @@ fn network(from: &Cursor<'_>, key: &str) -> Object<NetworkSpec> {
 
 fn driver(from: &Cursor<'_>, _: &mut NetworkSpec) {
     match from.text() {
-        None | Some("overlay" | "default" | "") => {}
-        Some("bridge") => from.note("the network spans all nodes, as every network of the cluster"),
+        None | Some("overlay" | "bridge" | "default" | "") => {}
         Some(HOST_NETWORK) => from.refuse("write `network_mode: host` for the service instead"),
         Some(other) => from.refuse(format!("there is no driver `{}`; there is overlay", shown(other))),
     }
@@ -160,7 +164,12 @@ fn driver_opts(from: &Cursor<'_>, into: &mut NetworkSpec) {
     for (name, value) in from.entries() {
         match name {
             "com.docker.network.driver.mtu" => into.mtu = value.number(),
-            "encrypted" => {}
+            "encrypted" | "com.docker.network.bridge.name" => {}
+            "com.docker.network.enable_ipv6" if value.is_off() => {}
+            "com.docker.network.enable_ipv6" => value.refuse("networks have IPv4 addresses only; leave it out"),
+            "com.docker.network.bridge.host_binding_ipv4" => {
+                value.note("ports listen on all addresses nevertheless; write the address before each: `127.0.0.1:80:80`")
+            }
             "com.docker.network.driver.overlay.vxlanid_list" => value.note("the cluster chooses the id"),
             _ if name.starts_with("com.docker.network.bridge.") => {
                 value.note("it is for networks of a single machine")

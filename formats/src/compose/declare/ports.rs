@@ -1,13 +1,14 @@
 //! Published ports.
 
 use super::container::text;
-use super::{Applied, Cursor, Draft, Key, Noted, object, shown};
-use crate::short::{port_pairs, protocol};
+use super::{Applied, Cursor, Draft, Key, needs_nothing, object};
+use crate::short::{host_ip, port_pairs, protocol};
 use rswarm_control::model::{PortMode, PortSpec, Protocol};
+use std::collections::BTreeSet;
 
 pub(super) const KEYS: &[Key<Draft>] = &[
-    ("expose", Noted, "services on one network reach all ports of each other"),
-    ("ports", Applied(ports), "with ranges; not on single addresses of a node"),
+    ("expose", Applied(needs_nothing), "services on one network reach all ports of each other"),
+    ("ports", Applied(ports), "with ranges and addresses"),
 ];
 
 pub(super) struct Port {
@@ -19,10 +20,10 @@ pub(super) struct Port {
 }
 
 pub(super) const PORT: &[Key<Port>] = &[
-    ("app_protocol", Noted, "the cluster forwards connections whatever their protocol"),
-    ("host_ip", Applied(|from, into| into.address = text(from)), "all addresses only, such as `0.0.0.0`"),
+    ("app_protocol", Applied(needs_nothing), "the cluster forwards connections whatever their protocol"),
+    ("host_ip", Applied(|from, into| into.address = text(from)), "nodes listen on this address only"),
     ("mode", Applied(|from, into| into.mode = from.choice().unwrap_or(PortMode::Ingress)), ""),
-    ("name", Noted, "ports have no names here"),
+    ("name", Applied(needs_nothing), "ports have no names here"),
     ("protocol", Applied(|from, into| into.protocol = from.parsed(protocol).unwrap_or(Protocol::Tcp)), ""),
     ("published", Applied(|from, into| into.published = text(from)), ""),
     ("target", Applied(|from, into| into.target = text(from)), ""),
@@ -45,6 +46,11 @@ fn ports(from: &Cursor<'_>, into: &mut Draft) {
             None => {}
         }
     }
+    // `0.0.0.0` and `::` both stand for all addresses, of either family.
+    let mut seen = BTreeSet::new();
+    into.endpoint.ports.retain(|port| {
+        port.published.is_none() || seen.insert((port.published, port.target, port.protocol, port.host_ip))
+    });
 }
 
 /// `[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]`
@@ -63,19 +69,14 @@ fn short(text: &str) -> Result<Port, String> {
 
 /// The single ports of two ranges, of which the second may have one port for all.
 fn expanded(port: &Port) -> Result<Vec<PortSpec>, String> {
-    if !["", "0.0.0.0", "::", "[::]"].contains(&port.address.as_str()) {
-        return Err(format!(
-            "a port is opened on all addresses of the nodes, and never on `{}` alone; leave the port out if only other \
-             services need it, or publish it without the address",
-            shown(&port.address)
-        ));
-    }
+    let host_ip = host_ip(&port.address)?;
     let spec = |published, target| PortSpec {
         published,
         target,
         protocol: port.protocol,
         mode: port.mode,
         proxy_protocol: false,
+        host_ip,
     };
     let published = if port.published == "0" { "" } else { port.published.as_str() };
     let pairs = port_pairs(published, &port.target)?.into_iter();

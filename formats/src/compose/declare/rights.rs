@@ -10,7 +10,13 @@ pub(super) const KEYS: &[Key<Draft>] = &[
     ("cap_drop", Applied(|from, into| into.container.profile.cap_drop = capabilities(from)), ""),
     ("device_cgroup_rules", Refused, "name the devices themselves under `devices`"),
     ("devices", Applied(devices), "paths, and names in the nodes' CDI files"),
-    ("privileged", Refused, "name the rights that the container needs under `cap_add` and `devices`"),
+    ("ipc", Applied(ipc), "`host` or `private`"),
+    ("pid", Applied(pid), "`host`"),
+    (
+        "privileged",
+        Applied(|from, into| into.container.profile.privileged = from.flag()),
+        "the container has root's rights on its node",
+    ),
     ("security_opt", Applied(security_opt), "`seccomp`, `apparmor` and `no-new-privileges`"),
     ("sysctls", Applied(|from, into| into.container.profile.sysctls = from.labels()), ""),
     ("userns_mode", Applied(userns), "`host` or `auto`"),
@@ -18,6 +24,25 @@ pub(super) const KEYS: &[Key<Draft>] = &[
 
 fn capabilities(from: &Cursor<'_>) -> Vec<String> {
     from.texts().iter().map(|name| short::capability(name)).collect()
+}
+
+fn ipc(from: &Cursor<'_>, into: &mut Draft) {
+    match from.text() {
+        None | Some("" | "private" | "shareable" | "none") => {}
+        Some("host") => into.container.profile.host_ipc = true,
+        Some(_) => from
+            .refuse("containers share no memory with each other; write `host` for both, or share a volume"),
+    }
+}
+
+fn pid(from: &Cursor<'_>, into: &mut Draft) {
+    match from.text() {
+        None | Some("") => {}
+        Some("host") => into.container.profile.host_pid = true,
+        Some(_) => {
+            from.refuse("a container cannot join another one's processes; `host` shows all of its node")
+        }
+    }
 }
 
 fn userns(from: &Cursor<'_>, into: &mut Draft) {

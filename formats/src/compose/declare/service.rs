@@ -44,8 +44,6 @@ pub(super) struct Draft {
     /// Whether the image's entrypoint is dropped, so that the command is the whole program.
     pub(super) drops_entrypoint: bool,
     pub(super) env: BTreeMap<String, String>,
-    /// The variables in files, which the others override.
-    pub(super) env_of_files: BTreeMap<String, String>,
     pub(super) resources: TaskResources,
     pub(super) older: Older,
     pub(super) restart: Option<RestartPolicy>,
@@ -63,8 +61,8 @@ pub(super) struct Draft {
     /// Other services by their keys in the file, with the names that this one has for them.
     pub(super) links: Vec<(String, String)>,
     pub(super) is_on_host: bool,
-    /// The networks by their keys in the file, with further names of the service there.
-    pub(super) networks: BTreeMap<String, BTreeSet<String>>,
+    /// The networks by their keys in the file.
+    pub(super) networks: BTreeMap<String, joined::Attachment>,
     /// Further names on all networks.
     pub(super) aliases: BTreeSet<String>,
     /// Whether others wait for the end of this service.
@@ -105,12 +103,13 @@ const FIELDS: &[(&str, &str)] = &[
     ("max-per-node", "deploy.placement.max_replicas_per_node"),
     ("mounts", "volumes tmpfs use_api_socket"),
     ("on-node-loss", "x-on-node-loss"),
+    ("on-unhealthy", "x-on-unhealthy"),
     ("ports", "ports"),
     ("preferences", "deploy.placement.preferences"),
     (
         "profile",
-        "cap_add cap_drop devices dns dns_opt dns_search domainname extra_hosts gpus group_add logging \
-         oom_score_adj security_opt shm_size stdin_open sysctls ulimits userns_mode \
+        "cap_add cap_drop devices dns dns_opt dns_search domainname extra_hosts gpus group_add ipc logging \
+         oom_score_adj pid privileged security_opt shm_size stdin_open sysctls ulimits userns_mode \
          deploy.resources.reservations.devices",
     ),
     ("read-only", "read_only"),
@@ -153,7 +152,6 @@ pub(super) fn read(from: &Cursor<'_>, objects: &Rc<Objects>) -> Draft {
         has_image: has(from, "image"),
         drops_entrypoint: false,
         env: BTreeMap::new(),
-        env_of_files: BTreeMap::new(),
         resources: TaskResources::default(),
         older: Older::default(),
         restart: None,
@@ -180,9 +178,13 @@ pub(super) fn read(from: &Cursor<'_>, objects: &Rc<Objects>) -> Draft {
         fields: given.map(|(field, _)| *field).chain(ALWAYS).collect(),
     };
     object(from, SERVICE, &mut draft);
+    let on_unhealthy =
+        from.get("x-on-unhealthy").and_then(|it| it.named(&[("keep", true), ("replace", false)]));
+    draft.container.keeps_unhealthy = on_unhealthy.unwrap_or_default();
     if !["image", "build", "provider"].iter().any(|key| has(from, key)) {
         from.refuse("`image` is missing: the image to run");
     }
+    env::complete(from, &mut draft);
     joined::complete(from, &mut draft);
     path_mounts::complete(from, &mut draft);
     http::routes(from, &mut draft);
@@ -193,7 +195,7 @@ pub(super) fn read(from: &Cursor<'_>, objects: &Rc<Objects>) -> Draft {
 impl Draft {
     /// The service, once all services of the file are read.
     pub(super) fn finish(mut self, from: &Cursor<'_>, key: &str) -> ServiceDraft {
-        let name = from.scope.scoped(key);
+        let name = from.scope.service_name(key);
         if let Err(why) = check_label("service", &name) {
             from.refuse(why);
         }
@@ -207,8 +209,7 @@ impl Draft {
         if from.scope.stack().is_some() {
             self.labels.insert(IMAGE.to_owned(), self.container.image.clone());
         }
-        self.env_of_files.append(&mut self.env);
-        let env = self.env_of_files.into_iter().map(|(name, value)| EnvVar { name, value });
+        let env = self.env.into_iter().map(|(name, value)| EnvVar { name, value });
         self.container.env = env.collect();
         container::complete(&mut self.container, self.drops_entrypoint);
         let task = TaskSpec {
@@ -228,7 +229,7 @@ impl Draft {
             update: self.update,
             rollback: self.rollback,
             endpoint: self.endpoint,
-            depends_on: waits.map(|(key, condition)| (from.scope.scoped(&key), condition)).collect(),
+            depends_on: waits.map(|(key, condition)| (from.scope.service_name(&key), condition)).collect(),
         };
         ServiceDraft { spec, networks, fields: self.fields.into_iter().map(str::to_owned).collect() }
     }

@@ -34,6 +34,9 @@ impl<T> Meaning<T> {
 /// For keys that are read before the others of their object.
 pub(super) fn read_before<T>(_: &Cursor<'_>, _: &mut T) {}
 
+/// For keys whose purpose the cluster serves without them.
+pub(super) fn needs_nothing<T>(_: &Cursor<'_>, _: &mut T) {}
+
 /// Reads a mapping by the tables of its keys. Keys that begin with `x-` belong to other programs.
 pub(super) fn object<T>(from: &Cursor<'_>, tables: &[&[Key<T>]], into: &mut T) {
     for (name, value) in from.entries() {

@@ -5,7 +5,7 @@ use rswarm_control::model::Condition;
 use rswarm_control::spelling::hint;
 
 pub(super) const KEYS: &[Key<Draft>] = &[
-    ("depends_on", Applied(depends_on), "holds back the first tasks of a new service"),
+    ("depends_on", Applied(depends_on), "holds back a new service, and the updates that a deployment makes"),
     (
         "external_links",
         Refused,

@@ -3,7 +3,7 @@
 //!
 //! Errors show no text of the file, since it may be a part of a password or a key.
 
-use super::interpolate::{Used, expand};
+use super::interpolate::{Used, Value, expand};
 use super::text;
 use std::collections::BTreeMap;
 
@@ -28,21 +28,33 @@ pub fn variables_noting(
     known: &BTreeMap<String, String>,
     unset: &mut Vec<usize>,
 ) -> Result<BTreeMap<String, String>, String> {
+    let mut read = BTreeMap::new();
+    add_variables(text, &|name| known.get(name).cloned(), &mut read, unset).map(|()| read)
+}
+
+/// As [`variables_noting`], but adds the variables to those that were `read` from earlier files, which values may use
+/// too.
+pub(crate) fn add_variables(
+    text: &[u8],
+    known: Value<'_>,
+    read: &mut BTreeMap<String, String>,
+    unset: &mut Vec<usize>,
+) -> Result<(), String> {
     let text = text::decoded(text).map_err(|fault| format!("line {}: {}", fault.line, fault.text))?;
-    let (mut read, mut rest) = (BTreeMap::new(), text.as_str());
+    let (mut rest, mut counted, mut line) = (text.as_str(), 0, 1);
     loop {
         rest = rest.trim_start();
         if rest.is_empty() {
-            return Ok(read);
+            return Ok(());
         }
         if rest.starts_with('#') {
             rest = rest.split_once('\n').map_or("", |(_, rest)| rest);
             continue;
         }
-        let line = 1 + text[..text.len() - rest.len()].matches('\n').count();
+        let start = text.len() - rest.len();
+        line += text[std::mem::replace(&mut counted, start)..start].matches('\n').count();
         let mut used = Used::default();
-        rest =
-            variable(rest, known, &mut read, &mut used).map_err(|error| format!("line {line}: {error}"))?;
+        rest = variable(rest, known, read, &mut used).map_err(|error| format!("line {line}: {error}"))?;
         if !used.unset.is_empty() {
             unset.push(line);
         }
@@ -52,7 +64,7 @@ pub fn variables_noting(
 /// Reads the variable at the beginning of a text, and returns the text after it.
 fn variable<'t>(
     text: &'t str,
-    known: &BTreeMap<String, String>,
+    known: Value<'_>,
     read: &mut BTreeMap<String, String>,
     used: &mut Used,
 ) -> Result<&'t str, String> {
@@ -69,13 +81,12 @@ fn variable<'t>(
         return Err(text.to_owned());
     }
     if text[end..].is_empty() || text[end..].starts_with('\n') {
-        if let Some(value) = known.get(name) {
-            read.insert(name.to_owned(), value.clone());
+        if let Some(value) = known(name) {
+            read.insert(name.to_owned(), value);
         }
         return Ok(&text[end..]);
     }
-    let given = &text[end + 1..];
-    let value = given.trim_start_matches([' ', '\t']);
+    let value = text[end + 1..].trim_start_matches([' ', '\t']);
     let (value, rest) = match value.chars().next() {
         Some('\'') => quoted(&value[1..], '\'')?,
         Some('"') => {
@@ -83,7 +94,7 @@ fn variable<'t>(
             (expanded(&unescaped(&value), known, read, used)?, rest)
         }
         _ => {
-            let (line, rest) = given.split_once('\n').unwrap_or((given, ""));
+            let (line, rest) = value.split_once('\n').unwrap_or((value, ""));
             let line = line.split_once(" #").map_or(line, |(value, _)| value);
             (expanded(line.trim(), known, read, used)?, rest)
         }
@@ -153,11 +164,11 @@ fn unescaped(text: &str) -> String {
 
 fn expanded(
     text: &str,
-    known: &BTreeMap<String, String>,
+    known: Value<'_>,
     read: &BTreeMap<String, String>,
     used: &mut Used,
 ) -> Result<String, String> {
-    let value = |name: &str| known.get(name).or_else(|| read.get(name)).cloned();
+    let value = |name: &str| known(name).or_else(|| read.get(name).cloned());
     expand(text, &value, used)
 }
 
@@ -176,7 +187,8 @@ mod tests {
             ("# first\n\n  A=b # last", "b"),
             ("A=b#c", "b#c"),
             ("A=#b", "#b"),
-            ("A= # nothing", ""),
+            ("A= #b # c", "#b"),
+            ("A=ab$9x!$#$", "ab$9x!$#$"),
             ("A=", ""),
             ("A='b # $C \\n' # last", "b # $C \\n"),
             ("A='it\\'s'", "it's"),
@@ -209,7 +221,7 @@ mod tests {
             ("KEY=MIIE\nhunter2/x+y==", "line 2: the name of a variable is missing"),
             ("A=\"b\nc", "line 1: the quote \" that opens the value is not closed"),
             ("A=1\nB='c'hunter2", "line 2: text follows after the closing quote"),
-            ("A=1$", "line 1: a `$` begins no variable"),
+            ("A=1\n\n# c\nB='\n'\nC=${", "line 6: `${` begins a variable"),
         ] {
             let error = variables(text.as_bytes()).expect_err(text);
             assert!(error.starts_with(words) && !error.contains("hunter2"), "{text}: {error}");

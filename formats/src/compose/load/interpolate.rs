@@ -1,6 +1,6 @@
 //! Variables in texts, in the forms that Compose knows: `$V`, `${V}`, `${V:-default}`, `${V-default}`,
 //! `${V:?reason}`, `${V?reason}`, `${V:+other}`, `${V+other}`, with variables in the words again, and `$$`
-//! for a dollar sign. With a colon, an empty variable counts as unset.
+//! for a dollar sign. With a colon, an empty variable counts as unset. A `$` that begins none of these is kept.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,10 +48,7 @@ impl Expansion<'_> {
                 rest = &inside[end + 1..];
             } else {
                 let (name, after) = after.split_at(name_length(after));
-                if name.is_empty() {
-                    return Err("a `$` begins no variable here; a dollar sign is written `$$`".into());
-                }
-                out.push_str(&self.plain(name));
+                out.push_str(&if name.is_empty() { "$".to_owned() } else { self.plain(name) });
                 rest = after;
             }
             if out.len() > BYTES_MAX {
@@ -117,18 +114,23 @@ fn name_length(text: &str) -> usize {
     }
 }
 
-/// The place of the brace that ends a variable whose opening brace stands before the text.
+/// The place of the brace that ends a variable whose opening brace stands before the text. As in compose-go
+/// (`template/template.go`), every brace counts except one right after an opening brace, and the last one in the line
+/// ends a variable whose braces are not balanced.
 fn closing(text: &str) -> Option<usize> {
-    let (bytes, mut open) = (text.as_bytes(), 1);
-    for (index, byte) in bytes.iter().enumerate() {
+    let (mut bytes, mut open) = (text.bytes().enumerate(), 1);
+    while let Some((index, byte)) = bytes.next() {
         match byte {
-            b'{' if index > 0 && bytes[index - 1] == b'$' => open += 1,
+            b'{' => {
+                open += 1;
+                bytes.next();
+            }
             b'}' if open == 1 => return Some(index),
             b'}' => open -= 1,
             _ => {}
         }
     }
-    None
+    text.lines().next()?.rfind('}')
 }
 
 #[cfg(test)]
@@ -159,6 +161,10 @@ mod tests {
             ("${NONE:-http://x:80/?a=b-c}", "http://x:80/?a=b-c"),
             ("${A:-${NONE?not needed}}", "a"),
             ("é$A", "éa"),
+            ("5$ ^a$|b $1 $(date) $? $2y$10$.", "5$ ^a$|b $1 $(date) $? $2y$10$."),
+            (r#"${A:-{"a":1}} ${NONE:-{"a":{"b":1}}}"#, r#"a {"a":{"b":1}}"#),
+            ("${A:-{}}", "a"),
+            ("${NONE:-{x}", "{x"),
         ] {
             assert_eq!(read(text).as_deref(), Ok(is), "{text}");
         }
@@ -169,9 +175,6 @@ mod tests {
         for (text, words) in [
             ("${DOMAIN?set it to your domain}", "`DOMAIN` is required and not set: set it to your domain"),
             ("${EMPTY:?}", "`EMPTY` is required and not set, or empty"),
-            ("cost: 5$", "written `$$`"),
-            ("^a$|b", "written `$$`"),
-            ("$1", "written `$$`"),
             ("${}", "written `$$`"),
             ("${A", "no `}` ends"),
             ("${A/b/c}", "`${A:-default}`"),

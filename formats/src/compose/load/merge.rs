@@ -128,7 +128,7 @@ mod tests {
         let (mut budget, mut marks) = (Budget::default(), Marks::default());
         let [base, over] = [("a.yaml", base), ("b.yaml", over)].map(|(file, text)| {
             let text = format!("services: {{a: {{{text}}}}}");
-            yaml::parse(&file.into(), &text, &mut budget, &mut marks).expect("YAML")
+            yaml::parse(&file.into(), &text, &mut budget, &mut marks).expect("YAML").remove(0)
         });
         let mut whole = merge(base, over, &[], &marks)?;
         marks.remove_reset(&mut whole);

@@ -1,42 +1,41 @@
 //! Profiles: services that belong to some take part only if one of them is wanted.
 
 use super::{Loader, take};
-use crate::compose::tree::{At, Node, Value};
+use crate::compose::Options;
+use crate::compose::tree::{Node, Value};
 use crate::files::Outcome;
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Loader<'_> {
-    /// Removes the services that no wanted profile has, and the key `profiles` from the others.
-    pub(super) fn select(&mut self, root: &mut Node, wanted: &BTreeSet<String>) {
+    /// Removes the services that no wanted profile has, and returns their keys. The profiles of the services that a
+    /// command names are wanted too. Removes the key `profiles` from the others.
+    pub(super) fn select(&mut self, root: &mut Node, options: &Options) -> BTreeSet<String> {
         let services = root.get_mut("services").map(|services| &mut services.value);
-        let Some(Value::Map(services)) = services else { return };
+        let Some(Value::Map(services)) = services else { return BTreeSet::new() };
+        let named = services.iter().filter(|(key, _)| options.services.contains(&key.name));
+        let implied = named.filter_map(|(_, service)| service.get("profiles")).flat_map(names);
+        let wanted: BTreeSet<String> = implied.map(str::to_owned).chain(options.profiles.clone()).collect();
         let mut absent = BTreeMap::new();
         services.retain_mut(|(name, service)| {
             let Some(profiles) = take(service, "profiles") else { return true };
-            let names: Vec<&str> = match profiles.text() {
-                Some(name) => vec![name],
-                None => profiles.items().iter().filter_map(Node::text).collect(),
-            };
+            let names = names(&profiles);
             // As in Compose, the profile with the empty name is the one that is active when no other is.
-            let is_wanted = |name: &&str| wanted.contains(*name) || name.is_empty() && wanted.is_empty();
+            let is_wanted =
+                |name: &&str| wanted.contains(*name) || name.is_empty() && options.profiles.is_empty();
             if names.is_empty() || wanted.contains("*") || names.iter().any(is_wanted) {
                 return true;
             }
-            absent.insert(name.name.clone(), (name.at.clone(), names.join("`, `")));
+            absent.insert(name.name.clone(), names.join("`, `"));
             false
         });
         for (name, service) in services {
             self.without_absent(&name.name, service, &absent);
         }
-        for (name, (at, profiles)) in absent {
-            let text =
-                format!("left out, because it belongs to the profile `{profiles}`; `--profile` adds it");
-            self.remark(&at, &["services", &name], Outcome::Noted, text);
-        }
+        absent.into_keys().collect()
     }
 
     /// Removes the dependencies that a service can do without, and refuses the others.
-    fn without_absent(&mut self, name: &str, service: &mut Node, absent: &BTreeMap<String, (At, String)>) {
+    fn without_absent(&mut self, name: &str, service: &mut Node, absent: &BTreeMap<String, String>) {
         let Some(needed) = service.get_mut("depends_on") else { return };
         if let Value::Map(entries) = &mut needed.value {
             entries.retain(|(key, entry)| {
@@ -46,7 +45,7 @@ impl Loader<'_> {
         let names = needed.entries().iter().map(|(key, _)| (key.name.as_str(), &key.at));
         let items = needed.items().iter().filter_map(|item| Some((item.text()?, &item.at)));
         for (other, at) in names.chain(items) {
-            if let Some((_, profiles)) = absent.get(other) {
+            if let Some(profiles) = absent.get(other) {
                 let text = format!(
                     "`{name}` depends on `{other}`, which only the profile `{profiles}` has; add `--profile`, or \
                      `required: false` to the dependency"
@@ -54,5 +53,12 @@ impl Loader<'_> {
                 self.remark(at, &["services", name, "depends_on"], Outcome::Refused, text);
             }
         }
+    }
+}
+
+fn names(profiles: &Node) -> Vec<&str> {
+    match profiles.text() {
+        Some(name) => vec![name],
+        None => profiles.items().iter().filter_map(Node::text).collect(),
     }
 }

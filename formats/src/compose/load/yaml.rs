@@ -12,21 +12,26 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
-/// The tree of a text. An empty text is null.
-pub fn parse(file: &Arc<str>, text: &str, budget: &mut Budget, marks: &mut Marks) -> Result<Node, Fault> {
+/// The trees of the documents in a text. There is at least one: an empty text is null.
+pub fn parse(
+    file: &Arc<str>,
+    text: &str,
+    budget: &mut Budget,
+    marks: &mut Marks,
+) -> Result<Vec<Node>, Fault> {
     let options = granit_parser::options! {
         emit_comments: false,
         flow_nesting_limit: DEPTH_MAX,
         block_nesting_limit: DEPTH_MAX
     };
     let mut builder =
-        Builder { file, budget, marks, frames: Vec::new(), anchors: BTreeMap::new(), root: None };
+        Builder { file, budget, marks, frames: Vec::new(), anchors: BTreeMap::new(), documents: Vec::new() };
     for event in Parser::new_from_str_with_options(text, options) {
         let (event, span) = event.map_err(|error| fault(&error, text))?;
         builder.on(event, span)?;
     }
     let nothing = || Node { at: At { file: file.clone(), line: 1, column: 1 }, value: Value::Null };
-    Ok(builder.root.unwrap_or_else(nothing))
+    Ok(if builder.documents.is_empty() { vec![nothing()] } else { builder.documents })
 }
 
 struct Builder<'a> {
@@ -36,7 +41,7 @@ struct Builder<'a> {
     /// The lists and mappings that have begun, the outermost first.
     frames: Vec<Frame>,
     anchors: BTreeMap<usize, (Node, Size)>,
-    root: Option<Node>,
+    documents: Vec<Node>,
 }
 
 /// A list or a mapping that has begun, with the number of its anchor or 0.
@@ -176,12 +181,7 @@ impl Builder<'_> {
             Some(Frame::List { items, .. }) => items.push(node),
             Some(Frame::Map { entries, .. }) => entries.add(node, line)?,
             None if node.value == Value::Null => {}
-            None if self.root.is_some() => {
-                let text =
-                    "a second document begins with `---`; save it as a file of its own and name both files";
-                return Err(Fault::new(line, text));
-            }
-            None => self.root = Some(node),
+            None => self.documents.push(node),
         }
         Ok(())
     }
@@ -308,7 +308,8 @@ mod tests {
 
     fn read(text: &str) -> Result<String, Fault> {
         let (mut budget, mut marks) = (Budget::default(), Marks::default());
-        parse(&"compose.yaml".into(), text, &mut budget, &mut marks).map(|node| write(&node))
+        parse(&"compose.yaml".into(), text, &mut budget, &mut marks)
+            .map(|documents| documents.iter().map(write).collect())
     }
 
     #[test]
@@ -333,7 +334,6 @@ mod tests {
     fn mistakes_are_told_with_line_and_cure() {
         for (text, line, words) in [
             ("a: 1\nb: 2\na: 3\n", 3, "`a` stands here and in line 1"),
-            ("a: 1\n---\nb: 2\n", 3, "a second document"),
             ("a:\n\tb: 1\n", 2, "a tab"),
             ("a: !Ref x\n", 1, "`!Ref` means nothing"),
             ("a: 1\nb: \"x\n", 2, "is not closed"),

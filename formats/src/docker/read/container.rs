@@ -34,6 +34,7 @@ pub(super) fn spec(from: &mut Fields, before: &ContainerSpec) -> ContainerSpec {
         init: from.flag("Init"),
         tty: from.flag("TTY"),
         health: from.object("Healthcheck", health),
+        keeps_unhealthy: from.kept("KeepUnhealthy", &before.keeps_unhealthy, Fields::flag),
         readiness: from.kept("Readiness", &before.readiness, |from, key| from.object(key, readiness)),
         profile: profile::profile(from, &before.profile),
     }
@@ -89,10 +90,20 @@ fn mount(from: &mut Fields, before: &[Mount]) -> Option<Mount> {
             if !source.is_empty() || read_only {
                 from.refuse("Type", "a mount of type tmpfs has no source and is writable");
             }
-            let (size_bytes, mode, exec) = from.object("TmpfsOptions", |from| {
-                (from.count("SizeBytes"), from.count("Mode"), from.switch("Options", ["noexec", "exec"]))
+            let former = before.iter().find_map(|former| match former {
+                Mount::Tmpfs { target: known, uid, gid, .. } if *known == target => Some((*uid, *gid)),
+                _ => None,
             });
-            Some(Mount::Tmpfs { target, size_bytes, mode, exec })
+            let (uid, gid) = former.unwrap_or_default();
+            let id = |from: &mut Fields, key: &str| from.number(key).unwrap_or(0);
+            Some(from.object("TmpfsOptions", |from| Mount::Tmpfs {
+                target,
+                size_bytes: from.count("SizeBytes"),
+                mode: from.count("Mode"),
+                exec: from.switch("Options", ["noexec", "exec"]),
+                uid: from.kept("UID", &uid, id),
+                gid: from.kept("GID", &gid, id),
+            }))
         }
         _ => {
             from.refuse("Type", "it is neither volume nor bind nor tmpfs");

@@ -16,11 +16,12 @@ pub(super) fn spec(from: &mut Fields) -> NetworkSpec {
     if from.has("EnableIPv4") && !from.flag("EnableIPv4") {
         from.refuse("EnableIPv4", "all networks have IPv4 addresses");
     }
-    let (subnet, gateway) = from.object("IPAM", addresses);
+    let (subnet, gateway, ip_range) = from.object("IPAM", addresses);
     NetworkSpec {
         labels: from.pairs("Labels"),
         subnet,
         gateway,
+        ip_range,
         mtu: from.object("Options", mtu),
         attachable: from.flag("Attachable"),
         internal: from.flag("Internal"),
@@ -29,12 +30,12 @@ pub(super) fn spec(from: &mut Fields) -> NetworkSpec {
     }
 }
 
-fn addresses(from: &mut Fields) -> (Option<Subnet>, Option<Ipv4Addr>) {
+fn addresses(from: &mut Fields) -> (Option<Subnet>, Option<Ipv4Addr>, Option<Subnet>) {
     from.only("Driver", &["default"]);
     let blocks = from.objects("Config", |from, _| {
         let subnet = from.parsed("Subnet", str::parse);
         let gateway = from.parsed("Gateway", str::parse);
-        Some((subnet, gateway))
+        Some((subnet, gateway, from.parsed("IPRange", str::parse)))
     });
     if blocks.len() > 1 {
         from.refuse("Config", "a network has one subnet");

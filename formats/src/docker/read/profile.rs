@@ -11,7 +11,17 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 /// The keys that Docker's clients do not know: without them, the option stays as it was.
-const OWN: [&str; 6] = ["Devices", "ShmSize", "UsernsMode", "Domainname", "NewPrivileges", "AppArmorProfile"];
+const OWN: [&str; 9] = [
+    "Devices",
+    "ShmSize",
+    "UsernsMode",
+    "Domainname",
+    "NewPrivileges",
+    "AppArmorProfile",
+    "Privileged",
+    "HostPID",
+    "HostIPC",
+];
 
 /// Reads a field that has a key of its own.
 macro_rules! field {

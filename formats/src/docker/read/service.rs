@@ -49,8 +49,9 @@ fn dependencies(from: &mut Fields, key: &str) -> Dependencies {
 
 fn joined(from: &mut Fields) -> Option<Joined> {
     let aliases = from.texts("Aliases").into_iter().collect();
+    let address = from.parsed("IPv4Address", str::parse);
     match from.text("Target") {
-        Some(network) => Some(Joined { network, aliases }),
+        Some(network) => Some(Joined { network, aliases, address }),
         None => {
             from.refuse("Target", "it is missing: the network to join");
             None
@@ -105,7 +106,7 @@ fn update(from: &mut Fields, key: &str, before: &UpdateConfig) -> UpdateConfig {
 fn endpoint(from: &mut Fields, before: &EndpointSpec) -> EndpointSpec {
     EndpointSpec {
         mode: from.named("Mode").unwrap_or_default(),
-        ports: from.objects("Ports", |from, _| Some(port(from, &before.ports))),
+        ports: from.objects("Ports", |from, index| Some(port(from, index, &before.ports))),
         allow: from.kept("AllowFrom", &before.allow, |from, key| from.each(key, str::parse)),
         client_affinity: from.kept("ClientAffinity", &before.client_affinity, Fields::flag),
         aliases: BTreeMap::new(),
@@ -113,7 +114,7 @@ fn endpoint(from: &mut Fields, before: &EndpointSpec) -> EndpointSpec {
     }
 }
 
-fn port(from: &mut Fields, before: &[PortSpec]) -> PortSpec {
+fn port(from: &mut Fields, index: usize, before: &[PortSpec]) -> PortSpec {
     if from.text("Name").is_some() {
         from.note("Name", "ports have no names here");
     }
@@ -123,7 +124,15 @@ fn port(from: &mut Fields, before: &[PortSpec]) -> PortSpec {
         protocol: from.named("Protocol").unwrap_or(Protocol::Tcp),
         mode: from.named("PublishMode").unwrap_or(PortMode::Ingress),
         proxy_protocol: true,
+        host_ip: None,
     };
+    // A client that drops the key must not open the port on all addresses. Ports may differ in nothing else.
+    let is_same = |it: &&PortSpec| {
+        (it.published, it.protocol) == (port.published, port.protocol)
+            && (it.published.is_some() || it.target == port.target)
+    };
+    let former = before.get(index).into_iter().chain(before).find(is_same).and_then(|it| it.host_ip);
+    port.host_ip = from.kept("HostIP", &former, |from, key| from.parsed(key, str::parse));
     if port.target == 0 {
         from.refuse("TargetPort", "it is missing: the port in the container");
     }

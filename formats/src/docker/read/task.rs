@@ -24,6 +24,7 @@ pub(super) fn spec(from: &mut Fields, before: &TaskSpec) -> TaskSpec {
         restart: from.object("RestartPolicy", restart),
         placement: from.object("Placement", |from| placement(from, &before.placement)),
         networks: Vec::new(),
+        addresses: before.addresses.clone(),
         force: from.number("ForceUpdate").unwrap_or(0),
         on_node_loss: from.kept("OnNodeLoss", &before.on_node_loss, Fields::named),
     }

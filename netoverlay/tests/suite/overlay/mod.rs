@@ -121,6 +121,7 @@ fn table(nodes: u8) -> Table {
             proxy_protocol: false,
             client_affinity: false,
             backends: (0..nodes).map(|n| Backend { node: id(n), address: task(n) }).collect(),
+            host_ip: None,
         }],
     }
 }

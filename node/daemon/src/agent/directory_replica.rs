@@ -66,7 +66,13 @@ mod tests {
 
     fn nodes(number: u64, whole: bool) -> Piece {
         let (id, addr) = (NodeId(number), "192.0.2.1:2377".into());
-        let place = NodeEntry { id, addr, status: NodeStatus::Ready, without_http: false };
+        let place = NodeEntry {
+            id,
+            addr,
+            status: NodeStatus::Ready,
+            without_http: false,
+            hostname: Default::default(),
+        };
         Piece::Nodes(NodesNews { whole, places: vec![(number, place)], gone: vec![] })
     }
 

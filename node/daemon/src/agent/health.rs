@@ -38,7 +38,8 @@ const SHELL: [&str; 2] = ["/bin/sh", "-c"];
 pub fn labels(spec: &ContainerSpec, config: &ImageConfig) -> Vec<(String, String)> {
     let encode = |bytes: Vec<u8>| STANDARD_NO_PAD.encode(bytes);
     let health = spec.health.over(&of_image(config)).map(|check| {
-        let check = HealthCheck { probe: runnable(check.probe, config), ..check };
+        let check =
+            HealthCheck { probe: runnable(check.probe, config), recovers: spec.keeps_unhealthy, ..check };
         (HEALTH_LABEL.to_owned(), encode(pb::HealthCheck::from(&check).encode_to_vec()))
     });
     let readiness = spec.readiness.clone().map(|readiness| {
@@ -204,6 +205,12 @@ impl Watch {
                 Status::Healthy if after != before => {
                     tracing::info!(task = %self.task, "healthy");
                     self.tell(Observation::Healthy).await;
+                }
+                Status::Unhealthy if check.recovers => {
+                    if after != before {
+                        tracing::warn!(task = %self.task, said = answer.words, "unhealthy");
+                        self.tell(Observation::Degraded(answer.words)).await;
+                    }
                 }
                 Status::Unhealthy => {
                     tracing::warn!(task = %self.task, said = answer.words, "unhealthy");

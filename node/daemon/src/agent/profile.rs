@@ -4,7 +4,9 @@ use anyhow::{Context, Result};
 use rswarm_containers::executor::{self, ContainerRequest, IoLimit, Limits, LogOptions, device_numbers};
 use rswarm_control::admission::{LOG_BYTES_MIN, LOG_FILES_MAX, log_bytes};
 use rswarm_control::assignment::AssignedTask;
-use rswarm_control::model::{ContainerSpec, DnsConfig, LogDriver, OWN_NODE, Profile, Swap, TaskResources};
+use rswarm_control::model::{
+    ContainerSpec, DnsConfig, LogDriver, OWN_NODE, Profile, Seccomp, Swap, TaskResources,
+};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
@@ -26,6 +28,14 @@ pub fn apply(profile: &Profile, node: IpAddr, resolv_conf: &str, request: &mut C
         // The node's name server asks the servers that the user names.
         request.profile.dns.servers = vec![RESOLVER];
         inherit_dns(&mut request.profile.dns, resolv_conf);
+    }
+    if profile.privileged {
+        let own = &mut request.profile;
+        (own.cap_add, own.cap_drop, own.new_privileges) = (vec!["ALL".into()], Vec::new(), true);
+        own.seccomp = Seccomp::Unconfined;
+        if own.apparmor.is_empty() {
+            own.apparmor = Profile::UNCONFINED.into();
+        }
     }
     request.log = log(&profile.log);
 }

@@ -35,6 +35,7 @@ pub fn translate(table: &told::Table, generation: u64, me: NodeId, my_addr: Sock
         let Some(number) = numbers.get(id).copied() else { continue };
         networks.push(overlay::Network {
             id: number,
+            name: entry.network.name.clone(),
             subnet: entry.network.subnet.base(),
             prefix: entry.network.subnet.prefix(),
             gateway: entry.network.gateway,
@@ -45,16 +46,19 @@ pub fn translate(table: &told::Table, generation: u64, me: NodeId, my_addr: Sock
         let mut names: BTreeMap<Ipv4Addr, Vec<String>> = BTreeMap::new();
         let mut called: BTreeMap<ServiceId, Arc<str>> = BTreeMap::new();
         for service in &entry.services {
-            for backend in &service.backends {
-                let (name, slot) = (&service.name, backend.slot);
-                let names = names.entry(backend.address).or_default();
-                names.extend([format!("{name}.{slot}"), format!("{slot}.{name}")]);
+            // A table that an earlier version has made has no names.
+            let is_unnamed =
+                |it: &&told::Backend| entry.routes.get(&it.address).is_some_and(|to| to.names.is_empty());
+            for told::Backend { address, slot, .. } in service.backends.iter().filter(is_unnamed) {
+                let name = &service.name;
+                names.insert(*address, vec![format!("{name}.{slot}"), format!("{slot}.{name}")]);
             }
             called.insert(service.service, service.name.as_str().into());
             services.push(overlay::Service {
                 network: number,
                 name: service.name.clone(),
                 aliases: service.aliases.iter().cloned().collect(),
+                stack: service.stack.clone(),
                 vip: service.vip,
                 client_affinity: service.client_affinity,
                 backends: service.backends.iter().map(|backend| backend.address).collect(),
@@ -72,7 +76,7 @@ pub fn translate(table: &told::Table, generation: u64, me: NodeId, my_addr: Sock
                 network: number,
                 address: *address,
                 node: node(route.node),
-                names: names.remove(address).unwrap_or_default(),
+                names: names.remove(address).unwrap_or_else(|| route.names.clone()),
                 service: route.service.map(owner),
             });
         }
@@ -88,6 +92,7 @@ pub fn translate(table: &told::Table, generation: u64, me: NodeId, my_addr: Sock
             .collect();
         ports.push(overlay::PublishedPort {
             port: port.published,
+            host_ip: port.host_ip,
             protocol: protocol(port.protocol),
             service: port.service_name.clone(),
             proxy_protocol: port.proxy_protocol,
@@ -163,6 +168,7 @@ mod tests {
             backends: Vec::new(),
             draining: Vec::new(),
             allow: Vec::new(),
+            stack: String::new(),
         };
         let routed = |id, route: &str| told::RoutedService {
             service: ServiceId(id),

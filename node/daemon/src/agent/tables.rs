@@ -174,6 +174,7 @@ fn ports(table: &Table) -> Ports {
         protocol: port.protocol,
         mode: port.mode,
         proxy_protocol: port.proxy_protocol,
+        host_ip: port.host_ip,
     };
     table.ports.iter().map(|of| (of.service, port(of))).collect()
 }
@@ -220,6 +221,7 @@ mod tests {
             client_affinity: false,
             vni: 0,
             backends: Vec::new(),
+            host_ip: None,
         };
         let table = pb::Table::from(&Table { ports: vec![port], ..Table::default() });
         let told = tables.ports();

@@ -536,11 +536,12 @@ fn mount(mount: &Mount, words: &Placeholders<'_>) -> Option<executor::Mount> {
             target: target.clone(),
             readonly: *read_only,
         },
-        Mount::Tmpfs { target, size_bytes, mode, exec } => executor::Mount::Tmpfs {
+        Mount::Tmpfs { target, size_bytes, mode, exec, uid, gid } => executor::Mount::Tmpfs {
             target: target.clone(),
             size_bytes: *size_bytes,
             mode: mode.unwrap_or(0o1777),
             exec: *exec,
+            owner: (*uid, *gid),
         },
     })
 }

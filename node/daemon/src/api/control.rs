@@ -24,6 +24,7 @@ use rswarm_control::admission::{
     find_node, find_running_task, find_service,
 };
 use rswarm_control::model::{Availability, Filling, NodeStatus, Role, Secret, Service, ServiceSpec, Task};
+use rswarm_control::rollout::Commit;
 use rswarm_control::state::{NotARequestId, RequestId, State};
 use rswarm_control::{NodeId, ServiceId, address_pools, convergence, drain, service_warnings, volumes};
 use rswarm_proto::convert::{brief_service, brief_tasks};
@@ -123,12 +124,24 @@ impl Control {
         once: Option<RequestId>,
         ask: Ask,
     ) -> Result<(Answer, Arc<State>), Status> {
+        self.commit(once, ask).await.map(|(answer, state, _)| (answer, state))
+    }
+
+    /// As [`admit`](Self::admit), with the request's log entry. The state may be later than that.
+    pub(super) async fn commit(
+        &self,
+        once: Option<RequestId>,
+        ask: Ask,
+    ) -> Result<(Answer, Arc<State>, Commit), Status> {
         let cluster = self.cluster()?;
-        if !is_repeated(&cluster.state(), once) {
+        let earlier = once
+            .filter(|_| is_repeated(&cluster.state(), once))
+            .and_then(|id| cluster.state().answered_at(id));
+        if earlier.is_none() {
             self.check_uploads(&cluster.state(), &ask).await?;
         }
-        let (answer, _) = cluster.admit_once(once, &ask).await?;
-        Ok((answer, cluster.state()))
+        let (answer, index) = cluster.admit_once(once, &ask).await?;
+        Ok((answer, cluster.state(), earlier.map_or(Commit::Index(index), Commit::At)))
     }
 
     pub(super) async fn check_uploads(&self, state: &State, ask: &Ask) -> Result<(), Status> {
@@ -215,14 +228,15 @@ fn keeping_volumes(keeps: bool, ask: Ask) -> Ask {
 }
 
 fn updated(
-    state: &State,
+    (state, commit): (&State, Commit),
     before: &Service,
     repeated: bool,
     warnings: Vec<String>,
 ) -> pb::UpdateServiceResponse {
     let (version, revision) =
-        state.service(before.id).map_or((0, 0), |service| (service.meta.version, service.revision));
-    let changed = repeated || version != before.meta.version;
+        state.service(before.id).map_or((0, 0), |service| (commit.version(service), service.revision));
+    let changed = repeated
+        || state.service(before.id).is_none_or(|service| service.meta.version != before.meta.version);
     let (id, images) = (before.id.to_string(), Vec::new());
     pb::UpdateServiceResponse { id, changed, warnings, version, revision, images }
 }
@@ -408,9 +422,9 @@ impl pb::control_server::Control for Control {
             warnings.extend(volumes::missed(&self.cluster()?.state(), &spec, None));
         }
         let ask = Ask::CreateService { spec, networks: request.networks };
-        let (answer, state) = self.admit(once, by(request.author, ask)).await?;
+        let (answer, state, commit) = self.commit(once, by(request.author, ask)).await?;
         let Answer::Service(id) = answer else { return Err(Status::internal("no service was made")) };
-        let version = state.service(id).map_or(0, |service| service.meta.version);
+        let version = state.service(id).map_or(0, |service| commit.version(service));
         let warnings = [warnings, service_warnings(&state, id)].concat();
         Ok(Response::new(pb::CreateServiceResponse { id: id.to_string(), warnings, version, images }))
     }
@@ -436,10 +450,10 @@ impl pb::control_server::Control for Control {
             spec,
             networks: request.networks,
         };
-        let (_, state) =
-            self.admit(once, by(request.author, ask.abandoning_data(request.abandon_data))).await?;
+        let (_, state, commit) =
+            self.commit(once, by(request.author, ask.abandoning_data(request.abandon_data))).await?;
         let warnings = [warnings, service_warnings(&state, before.id)].concat();
-        let updated = updated(&state, &before, repeated, warnings);
+        let updated = updated((&state, commit), &before, repeated, warnings);
         Ok(Response::new(pb::UpdateServiceResponse { images, ..updated }))
     }
 
@@ -453,8 +467,8 @@ impl pb::control_server::Control for Control {
         let repeated = is_repeated(&state, once);
         let before = find_service(&state, &service).map_err(refused)?;
         let ask = Ask::RollbackService { service: before.id.to_string(), to: version(to) };
-        let (_, state) = self.admit(once, by(author, ask.abandoning_data(abandon_data))).await?;
-        Ok(Response::new(updated(&state, &before, repeated, service_warnings(&state, before.id))))
+        let (_, state, commit) = self.commit(once, by(author, ask.abandoning_data(abandon_data))).await?;
+        Ok(Response::new(updated((&state, commit), &before, repeated, service_warnings(&state, before.id))))
     }
 
     async fn pause_update(
@@ -467,8 +481,8 @@ impl pb::control_server::Control for Control {
         let repeated = is_repeated(&state, once);
         let before = find_service(&state, &service).map_err(refused)?;
         let ask = Ask::PauseUpdate { service: before.id.to_string(), pause };
-        let (_, state) = self.admit(once, ask).await?;
-        Ok(Response::new(updated(&state, &before, repeated, Vec::new())))
+        let (_, state, commit) = self.commit(once, ask).await?;
+        Ok(Response::new(updated((&state, commit), &before, repeated, Vec::new())))
     }
 
     async fn rebalance(&self, request: Request<pb::RebalanceRequest>) -> Reply<pb::RebalanceResponse> {
@@ -478,12 +492,12 @@ impl pb::control_server::Control for Control {
         let named: Result<Vec<_>, _> = services.iter().map(|name| find_service(&before, name)).collect();
         let named: Vec<_> = named.map_err(refused)?.iter().map(|service| service.id).collect();
         let ask = by(author, Ask::Rebalance { services });
-        let (_, state) = self.admit(once, ask).await?;
+        let (_, state, commit) = self.commit(once, ask).await?;
         let asked = |service: &&Arc<Service>| named.is_empty() || named.contains(&service.id);
         let begun = state.services().filter(asked).filter(|service| service.rebalance.is_some());
         let begun = begun.map(|service| pb::rebalance_response::Begun {
             name: service.spec.name.clone(),
-            service: Some(updated(&state, service, true, Vec::new())),
+            service: Some(updated((&state, commit), service, true, Vec::new())),
         });
         Ok(Response::new(pb::RebalanceResponse { services: begun.collect() }))
     }
@@ -722,7 +736,7 @@ impl pb::control_server::Control for Control {
         let (sender, receiver) = mpsc::channel(16);
         match service {
             Some(service) => {
-                crate::background::spawn(watch::report(cluster, service, watch::Until::of(&request), sender));
+                crate::background::spawn(watch::report(cluster, service, request, sender));
             }
             None => {
                 let state = pb::service_progress::State::Removed.into();

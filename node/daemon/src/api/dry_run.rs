@@ -70,7 +70,7 @@ impl Control {
         }
         let before = self.cluster()?.state();
         let set = declared(&ask, &before);
-        let (answer, state) = self.admit(None, ask).await?;
+        let (answer, state, commit) = self.commit(None, ask).await?;
         let mut told = pb::ApplyPlanResponse::default();
         match answer {
             Answer::Service(id) => {
@@ -80,7 +80,7 @@ impl Control {
                         id: id.to_string(),
                         changed: true,
                         warnings: Vec::new(),
-                        version: service.meta.version,
+                        version: commit.version(service),
                         revision: service.revision,
                         images: Vec::new(),
                     });
@@ -91,7 +91,7 @@ impl Control {
             }
             Answer::Done => match set {
                 Some(set) => {
-                    told.set = Some(set::answer(&before, &state, &set));
+                    told.set = Some(set::answer(&before, &state, commit, &set));
                     told.name = set.owner;
                 }
                 None => "cluster".clone_into(&mut told.name),

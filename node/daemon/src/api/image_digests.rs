@@ -86,7 +86,7 @@ impl Control {
             }
             match self.meaning(typed_on, container, &reference).await {
                 Ok(Choice { image, from, warning }) => {
-                    meaning.images.push(format!("{} is {}, {from}", container.image, image.digest));
+                    meaning.images.push(format!("{} is {}, {from}", container.image, rswarm_control::images::short(&image.digest)));
                     meaning.warnings.extend(warning);
                     container.image_digest = Some(image.digest);
                     platforms = Some(image.platforms);

@@ -5,8 +5,11 @@ use super::image_digests::Meaning;
 use super::set_images;
 use futures_util::future::try_join_all;
 use prost::Message;
-use rswarm_control::admission::{DeclaredSet, Owned, Request as Ask, find_release, outcomes, owners};
+use rswarm_control::admission::{
+    DeclaredSet, Owned, Request as Ask, find_release, outcomes, owners, set_warnings,
+};
 use rswarm_control::model::{ContentKind, DeclaredService, Release};
+use rswarm_control::rollout::Commit;
 use rswarm_control::state::State;
 use rswarm_control::{service_warnings, uploads, volumes};
 use rswarm_proto::v1 as pb;
@@ -35,8 +38,9 @@ impl Control {
             false => self.pin_set(&typed_on, &before, &mut set).await?,
         };
         let ask = Ask::By { author, request: Box::new(Ask::ApplySet(set.clone()).abandoning_data(abandons)) };
-        let (_, after) = self.admit(once, ask).await?;
-        let told = answer(&before, &after, &set);
+        let (_, after, commit) = self.commit(once, ask).await?;
+        let mut told = answer(&before, &after, commit, &set);
+        told.warnings.extend(set_warnings(&after, &set));
         Ok(pb::ApplySetResponse { warnings: [warnings, told.warnings].concat(), images, repeated, ..told })
     }
 
@@ -54,8 +58,8 @@ impl Control {
             None => find_release(&before, &owner, Some(to).filter(|to| *to != 0)).map_err(refused)?,
         };
         let ask = Ask::RollbackSet { owner, to: Some(former.number) }.abandoning_data(abandon_data);
-        let (_, after) = self.admit(once, Ask::By { author, request: Box::new(ask) }).await?;
-        Ok(pb::ApplySetResponse { repeated, ..answer(&before, &after, &former.set) })
+        let (_, after, commit) = self.commit(once, Ask::By { author, request: Box::new(ask) }).await?;
+        Ok(pb::ApplySetResponse { repeated, ..answer(&before, &after, commit, &former.set) })
     }
 
     pub(super) async fn remove_declared(
@@ -66,9 +70,9 @@ impl Control {
         let owner = request.into_inner().owner;
         let before = self.fresh().await?;
         let repeated = is_repeated(&before, once);
-        let (_, after) = self.admit(once, Ask::RemoveSet { owner: owner.clone() }).await?;
+        let (_, after, commit) = self.commit(once, Ask::RemoveSet { owner: owner.clone() }).await?;
         let set = DeclaredSet { owner, ..DeclaredSet::default() };
-        Ok(pb::ApplySetResponse { repeated, ..answer(&before, &after, &set) })
+        Ok(pb::ApplySetResponse { repeated, ..answer(&before, &after, commit, &set) })
     }
 
     /// Resolves the images of all services to digests.
@@ -80,7 +84,7 @@ impl Control {
     ) -> Result<Meaning, Status> {
         let pinned = set.services.iter_mut().map(|service| async move {
             let name = service.spec.name.clone();
-            let before = state.service_named(&name).map(|before| &before.spec);
+            let before = state.service_named(&name).map(|before| before.desired());
             let meaning = self.pin(typed_on, &mut service.spec, before).await;
             let mut meaning = meaning.map_err(|status| {
                 Status::new(status.code(), format!("service {name}: {}", status.message()))
@@ -110,15 +114,23 @@ pub(super) fn read(wire: pb::DeclaredSet) -> Result<DeclaredSet, Status> {
 }
 
 /// The result for each object, with warnings about volumes that several services write to.
-pub(super) fn answer(before: &State, after: &State, set: &DeclaredSet) -> pb::ApplySetResponse {
-    let mut told = pb::ApplySetResponse::default();
+pub(super) fn answer(
+    before: &State,
+    after: &State,
+    commit: Commit,
+    set: &DeclaredSet,
+) -> pb::ApplySetResponse {
+    let release = after.releases_of(&set.owner).into_iter().find(|release| commit.has_made(release));
+    let (owner, release) = (set.owner.clone(), release.map_or(0, |release| release.number));
+    let mut told = pb::ApplySetResponse { owner, release, ..Default::default() };
     for outcome in outcomes(before, after, set) {
         let mut object = pb::apply_set_response::Object::from(&outcome);
         if let Some(service) = after.service_named(&outcome.name).filter(|_| outcome.kind == "service") {
-            (object.version, object.revision) = (service.meta.version, service.revision);
+            (object.version, object.revision) = (commit.version(service), service.revision);
             told.warnings.extend(service_warnings(after, service.id));
             let former = before.service(service.id).into_iter();
-            told.warnings.extend(former.flat_map(|former| uploads::switched(&former.spec, &service.spec)));
+            told.warnings
+                .extend(former.flat_map(|former| uploads::switched(former.desired(), service.desired())));
         }
         told.objects.push(object);
     }
@@ -163,7 +175,7 @@ fn sorted(names: impl Iterator<Item = String>) -> Vec<String> {
 }
 
 fn told(release: &Release) -> pb::Release {
-    let Release { number, at, author, rollback_to, set } = release;
+    let Release { number, at, author, rollback_to, set, outcome, reason, changes, .. } = release;
     let images = set.services.iter().filter_map(|DeclaredService { spec, .. }| {
         Some((spec.name.clone(), spec.task.containers.first()?.pinned_image()))
     });
@@ -174,6 +186,9 @@ fn told(release: &Release) -> pb::Release {
         author: author.clone(),
         images: images.collect(),
         rollback_to: rollback_to.unwrap_or_default(),
+        outcome: outcome.map(pb::ReleaseOutcome::from).unwrap_or_default().into(),
+        reason: reason.clone(),
+        changes: changes.clone(),
     }
 }
 

@@ -12,7 +12,7 @@ pub(super) fn keep(state: &State, set: &mut DeclaredSet, resolve: ResolveImage) 
     if resolve != ResolveImage::Unspecified {
         for declared in &mut set.services {
             if let Some(service) = state.service_named(&declared.spec.name) {
-                keep_digests(&mut declared.spec, &service.spec);
+                keep_digests(&mut declared.spec, service.desired());
             }
         }
     }

@@ -67,7 +67,7 @@ impl Routes {
 
 /// The addresses of this node's gateway, by the numbers of networks.
 fn own_addresses(table: &Table, me: NodeId) -> BTreeMap<u32, Ipv4Addr> {
-    let own = Route { node: me, service: Some(GATEWAYS) };
+    let own = Route { node: me, service: Some(GATEWAYS), names: Vec::new() };
     let of_network = |network: &NetworkTable| {
         let (address, _) = network.routes.iter().find(|(_, route)| **route == own)?;
         Some((network.network.vni, *address))
@@ -109,6 +109,7 @@ mod tests {
             client_affinity: false,
             vni: 4096,
             backends: Vec::new(),
+            host_ip: None,
         }
     }
 

@@ -224,6 +224,7 @@ mod tests {
                 protocol: Protocol::Tcp,
                 mode: PortMode::Ingress,
                 proxy_protocol: false,
+                host_ip: None,
             };
             let mut spec = ServiceSpec::new(name, replicas, ContainerSpec::new("web"));
             spec.endpoint.ports.push(port);

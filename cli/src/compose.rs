@@ -1,0 +1,99 @@
+//! `rswarm compose ps`, `rswarm compose logs -f web`, `rswarm compose exec web sh`
+
+use crate::service::logs::LogOptions;
+use crate::service::ps::{self, PsOptions};
+use crate::stack::short_names;
+use crate::stack::source::FileOptions;
+use crate::task::exec::{ExecOptions, Streams};
+use crate::up::ProjectOptions;
+use crate::{Context, pb};
+use anyhow::Result;
+use rswarm_control::model::Task;
+use std::io::IsTerminal as _;
+
+/// Work with the Compose project of this directory; `compose up`, `down`, `restart`, `config` and `ls` work too
+#[derive(Debug, clap::Args)]
+pub struct Compose {
+    #[command(flatten)]
+    project: ProjectOptions,
+    #[command(flatten)]
+    source: FileOptions,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// List the tasks of the project
+    Ps {
+        /// Services [default: all]
+        #[arg(value_name = "SERVICE")]
+        services: Vec<String>,
+        /// Also list tasks that have ended
+        #[arg(short, long)]
+        all: bool,
+        #[command(flatten)]
+        options: PsOptions,
+    },
+    /// Print the output of the project's tasks
+    Logs {
+        /// Services [default: all]
+        #[arg(value_name = "SERVICE")]
+        services: Vec<String>,
+        #[command(flatten)]
+        options: LogOptions,
+    },
+    /// Run a command in a service's task, with standard input, and with a terminal if there is one
+    Exec {
+        /// Give the command no terminal
+        #[arg(short = 'T', long, alias = "no-TTY")]
+        no_tty: bool,
+        /// Accepted for compatibility: it is the default
+        #[arg(short, long, hide = true)]
+        interactive: bool,
+        /// Accepted for compatibility: it is the default
+        #[arg(short, long, hide = true)]
+        tty: bool,
+        /// Slot of the task [default: the first that runs]
+        #[arg(long, value_name = "SLOT")]
+        index: Option<u32>,
+        #[command(flatten)]
+        options: ExecOptions,
+        /// Service
+        service: String,
+        /// Command and its arguments
+        #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true, value_name = "COMMAND")]
+        command: Vec<String>,
+    },
+}
+
+impl Compose {
+    pub async fn run(self, cx: &mut Context) -> Result<()> {
+        let project = self.project.name(cx, &self.source)?;
+        let mut client = cx.client().await?;
+        match self.command {
+            Command::Ps { services, all, options } => {
+                options.check()?;
+                let services = short_names::services(&mut client, &project, &services).await?;
+                let mut listed =
+                    client.tasks(pb::ListTasksRequest { services, ..Default::default() }).await?;
+                listed
+                    .tasks
+                    .retain(|task| all || !Task::try_from(task.clone()).is_ok_and(|task| !task.is_live()));
+                ps::print(cx, &mut client, listed, options).await
+            }
+            Command::Logs { services, options } => {
+                options.print_all(cx, &short_names::services(&mut client, &project, &services).await?).await
+            }
+            Command::Exec { no_tty, index, options, service, command, .. } => {
+                let service = short_names::services(&mut client, &project, &[service]).await?.concat();
+                let task = match index {
+                    Some(slot) => format!("{service}.{slot}"),
+                    None => short_names::first_running(&mut client, &service).await?,
+                };
+                let tty = !no_tty && std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
+                options.run(cx, &mut client, &task, command, Streams { interactive: true, tty }).await
+            }
+        }
+    }
+}

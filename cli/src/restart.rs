@@ -1,0 +1,60 @@
+//! `rswarm restart web`, as `docker compose restart`
+
+use crate::Context;
+use crate::service::update::{find, send};
+use crate::service::wait::{self, Awaited};
+use crate::stack::short_names;
+use crate::stack::source::FileOptions;
+use crate::up::ProjectOptions;
+use anyhow::{Context as _, Result};
+use std::sync::Arc;
+
+/// Replace the tasks of services as a rolling update, without applying changes in the files
+#[derive(Debug, clap::Args)]
+pub struct Restart {
+    /// Services, by their names in the cluster or in the project [default: all of the project]
+    #[arg(value_name = "SERVICE")]
+    services: Vec<String>,
+    #[command(flatten)]
+    project: ProjectOptions,
+    #[command(flatten)]
+    source: FileOptions,
+    /// Accepted for compatibility: only the named services are restarted
+    #[arg(long, hide = true)]
+    no_deps: bool,
+    #[command(flatten)]
+    wait: wait::Options,
+}
+
+impl Restart {
+    pub async fn run(self, cx: &mut Context) -> Result<()> {
+        let (mut client, mut names) = (cx.client().await?, Vec::new());
+        if self.services.is_empty() || self.project.is_named() {
+            let project = self.project.name(cx, &self.source)?;
+            names = short_names::services(&mut client, &project, &self.services).await?;
+        } else {
+            for name in &self.services {
+                names.push(short_names::expand(&mut client, name).await);
+            }
+        }
+        // A wrong name restarts nothing.
+        let mut services = std::collections::BTreeMap::new();
+        for name in &names {
+            let service =
+                find(&mut client, name).await.with_context(|| format!("cannot restart `{name}`"))?;
+            services.insert(service.spec.name.clone(), service);
+        }
+        let mut awaited = Vec::new();
+        for (name, service) in &services {
+            let mut spec = service.spec.clone();
+            Arc::make_mut(&mut spec.task).force += 1;
+            let updated = send(&mut client, service, &spec)
+                .await
+                .with_context(|| format!("cannot restart `{name}`"))?;
+            writeln!(cx.out, "{name}")?;
+            awaited.push(Awaited::changed(name, updated.version, updated.revision));
+        }
+        cx.out.flush()?;
+        wait::all(cx, &mut client, awaited, &self.wait).await
+    }
+}

@@ -1,0 +1,59 @@
+//! Waits for the outcome of a release, so that the exit code agrees with `stack history`. A service that has converged
+//! can still fail, or be changed again, while the others are updated.
+
+use super::Options;
+use super::stream::Retries;
+use crate::output::units::duration;
+use crate::{Client, Exit, Failure, pb};
+use pb::ReleaseOutcome as Outcome;
+use std::time::{Duration, Instant};
+use tonic::Code;
+
+const POLL: Duration = Duration::from_millis(100);
+
+/// Waits until a release has ended. Its command began to wait at `started`.
+///
+/// # Errors
+/// If the release has not succeeded, or not in time.
+pub async fn release(
+    client: &mut Client,
+    (owner, number): (&str, u64),
+    started: Instant,
+    options: &Options,
+) -> Result<(), Failure> {
+    if options.detach || number == 0 {
+        return Ok(());
+    }
+    let fail = |exit, what: String| {
+        let failure = Failure::new(exit, format!("release {number} of `{owner}` {what}"));
+        Err(failure.help(format!("see `rswarm stack history {owner}`")))
+    };
+    let mut retries = Retries::default();
+    loop {
+        let sets =
+            match client.control.list_sets(pb::ListSetsRequest { owners: vec![owner.to_owned()] }).await {
+                Ok(listed) => listed.into_inner().sets,
+                Err(status) if status.code() == Code::NotFound => Vec::new(),
+                Err(status) => {
+                    retries.after(&status).await?;
+                    continue;
+                }
+            };
+        retries = Retries::default();
+        let Some(release) = sets.into_iter().flat_map(|set| set.releases).find(|it| it.number == number)
+        else {
+            return fail(Exit::Superseded, "is no longer in the history".to_owned());
+        };
+        let reason = &release.reason;
+        match release.outcome() {
+            Outcome::Succeeded | Outcome::Unspecified => return Ok(()),
+            Outcome::Failed => return fail(Exit::NotConverged, format!("has failed: {reason}")),
+            Outcome::RolledBack => return fail(Exit::RolledBack, format!("was rolled back: {reason}")),
+            Outcome::Superseded => return fail(Exit::Superseded, format!("was superseded: {reason}")),
+            Outcome::InProgress if started.elapsed() >= options.timeout => {
+                return fail(Exit::TimedOut, format!("has not finished after {}", duration(options.timeout)));
+            }
+            Outcome::InProgress => tokio::time::sleep(POLL).await,
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! The short names of a project's services: in the directory of the project `shop`, `web` stands for `shop_web`.
+
+use super::project::no_such_service;
+use super::ps::summary;
+use super::source::{FileOptions, Source};
+use crate::{Client, Failure, pb};
+use anyhow::Result;
+use rswarm_client::checked;
+use rswarm_control::model::{Observed, Task};
+use rswarm_formats::compose::service_name;
+
+/// The full name for `text`: a service of this directory's project or one of its slots, unless a service has
+/// exactly that name.
+pub async fn expand(client: &mut Client, text: &str) -> String {
+    match in_project(text) {
+        Some((key, service)) if !is_service(client, key).await => service + &text[key.len()..],
+        _ => text.to_owned(),
+    }
+}
+
+/// As [`expand`], but a service of the project stands for its first running task.
+pub async fn expand_to_task(client: &mut Client, text: &str) -> Result<String> {
+    match in_project(text) {
+        Some((key, _)) if key == text => {
+            let service = expand(client, text).await;
+            first_running(client, &service).await
+        }
+        _ => Ok(expand(client, text).await),
+    }
+}
+
+/// The name of a service's first running task.
+pub async fn first_running(client: &mut Client, service: &str) -> Result<String> {
+    let request = pb::ListTasksRequest { services: vec![service.to_owned()], ..Default::default() };
+    // Without a leader, a node still reaches its own tasks by name.
+    let Ok(listed) = client.tasks(request).await else { return Ok(format!("{service}.1")) };
+    let tasks: Vec<Task> = checked(listed.tasks)?;
+    let has_container = |task: &&Task| matches!(task.observed, Observed::Starting | Observed::Running);
+    let is_lost = |task: &Task| task.node.is_some_and(|node| listed.lost_nodes.contains(&node.to_string()));
+    let first =
+        tasks.iter().filter(has_container).min_by_key(|task| (is_lost(task), !task.is_wanted(), task.slot));
+    let failure = || {
+        Failure::failed(format!("`{service}` has no running task"))
+            .help(format!("see `rswarm why {service}`"))
+    };
+    Ok(first.ok_or_else(failure)?.name())
+}
+
+/// The deployed services of a project that have these keys, or all of them.
+pub async fn services(client: &mut Client, project: &str, keys: &[String]) -> Result<Vec<String>> {
+    let deployed = summary(client, project).await?.services;
+    if keys.is_empty() && deployed.is_empty() {
+        return Err(Failure::failed(format!("the project `{project}` has no services")).into());
+    }
+    let find = |key: &String| {
+        let name = service_name(project, key);
+        let found = [&name, key].into_iter().find(|name| deployed.contains(name));
+        Ok(found.ok_or_else(|| no_such_service(project, &name, deployed.iter()))?.clone())
+    };
+    if keys.is_empty() { Ok(deployed.clone()) } else { keys.iter().map(find).collect() }
+}
+
+/// The key in this directory's project with which `text` begins, and the name of that service in the cluster.
+fn in_project(text: &str) -> Option<(&str, String)> {
+    let (project, keys) = Source::open(&[], &FileOptions::default()).ok()?.outline()?;
+    let without_slot = text.rsplit_once('.').map(|(key, _)| key);
+    let key = [text].into_iter().chain(without_slot).find(|key| keys.contains(*key))?;
+    Some((key, service_name(&project, key)))
+}
+
+async fn is_service(client: &mut Client, name: &str) -> bool {
+    let found = client.services(&[name.to_owned()]).await.map(|found| found.services).unwrap_or_default();
+    found.iter().any(|service| service.spec.as_ref().is_some_and(|spec| spec.name == name))
+}

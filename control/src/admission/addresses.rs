@@ -1,0 +1,43 @@
+//! Checks the static addresses of a service's task.
+
+use super::Refused;
+use super::validate::invalid;
+use crate::model::{ServiceSpec, UpdateOrder};
+use crate::state::State;
+
+/// Checks what follows from the spec alone: only one task at a time can have an address.
+pub(super) fn validate(spec: &ServiceSpec) -> Result<(), Refused> {
+    let Some(address) = spec.task.addresses.values().next() else { return Ok(()) };
+    if spec.mode.replicas().is_none_or(|replicas| replicas > 1) {
+        return invalid(format!("address {address}: a service with a static address has at most one task"));
+    }
+    if [&spec.update, &spec.rollback].iter().any(|config| config.order == UpdateOrder::StartFirst) {
+        return invalid(format!(
+            "address {address}: two tasks cannot share it, so updates must be `stop-first`"
+        ));
+    }
+    Ok(())
+}
+
+/// Checks that each address is one that its network can give, and that no other service asks for it.
+pub(super) fn check(state: &State, spec: &ServiceSpec) -> Result<(), Refused> {
+    for (id, address) in &spec.task.addresses {
+        let Some(network) = state.network(*id).filter(|_| spec.task.networks.contains(id)) else {
+            return invalid(format!("address {address}: the service does not join its network"));
+        };
+        let (subnet, name) = (network.subnet, &network.name);
+        let reserved = [Some(subnet.base()), subnet.nth(subnet.size() - 1), Some(network.gateway)];
+        if !subnet.contains(*address) || reserved.contains(&Some(*address)) {
+            return invalid(format!(
+                "address {address} is not available in network {name}, which has the subnet {subnet} and the gateway {}",
+                network.gateway
+            ));
+        }
+        let mut others = state.services().filter(|other| other.spec.name != spec.name);
+        if let Some(other) = others.find(|other| other.spec.task.addresses.get(id) == Some(address)) {
+            let other = &other.spec.name;
+            return Err(Refused::FailedPrecondition(format!("address {address} belongs to service {other}")));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,104 @@
+//! Validates a set without a cluster, by admitting it to an empty one.
+
+use super::{Answer, DataPolicy, Init, Refused, Request, admit, init, set};
+use crate::ids::PayloadId;
+use crate::level;
+use crate::model::{Availability, ContentKind, ContentSpec, DeclaredSet, Description, JoinTokens};
+use crate::model::{NetworkSpec, Opaque, Secret, Settings};
+use crate::state::{Change, Proposal, State};
+use crate::time::Timestamp;
+
+const NOW: Timestamp = Timestamp(1);
+
+/// A cluster of this version that has nothing but the objects that a set expects.
+#[derive(Debug)]
+pub struct EmptyCluster(State);
+
+impl EmptyCluster {
+    /// A cluster of one node.
+    ///
+    /// # Errors
+    /// Never, unless the requirements of `init` have changed.
+    pub fn new() -> Result<Self, Refused> {
+        let secret = |letter: &str| Secret(letter.repeat(16));
+        let request = Init {
+            name: "offline".into(),
+            id_seed: 1,
+            ca_cert_pem: "none".into(),
+            ca_key_pem: secret("k"),
+            tokens: JoinTokens { worker: secret("w"), manager: secret("m") },
+            settings: Settings::default(),
+            hostname: "offline".into(),
+            addr: "192.0.2.1:1".into(),
+            availability: Availability::Active,
+            description: Description { level: level::LATEST, ..Description::default() },
+        };
+        let mut cluster = Self(State::default());
+        cluster.commit(init(&cluster.0, &request, NOW)?.0)?;
+        if let Some(version) =
+            cluster.0.cluster().filter(|it| it.level < level::LATEST).map(|it| it.meta.version)
+        {
+            cluster.commit(vec![Change::SetLevel { version, level: level::LATEST }])?;
+        }
+        Ok(cluster)
+    }
+
+    /// Adds the bytes of a secret or a config.
+    ///
+    /// # Errors
+    /// If they are too large.
+    pub fn add_payload(&mut self, bytes: Opaque) -> Result<PayloadId, Refused> {
+        match self.ask(&Request::AddPayload(bytes))? {
+            Answer::Payload(id) => Ok(id),
+            _ => Ok(PayloadId::default()),
+        }
+    }
+
+    /// Adds an external secret or config.
+    ///
+    /// # Errors
+    /// If no cluster can have one of this name.
+    pub fn add_content(&mut self, kind: ContentKind, name: &str) -> Result<(), Refused> {
+        let payload = self.add_payload(Opaque(b"external".as_slice().into()))?;
+        self.ask(&Request::CreateContent(ContentSpec {
+            kind,
+            name: name.into(),
+            payload,
+            ..Default::default()
+        }))
+        .map(drop)
+    }
+
+    /// Checks a set. The networks that it joins and does not declare are assumed to exist and to fit.
+    ///
+    /// # Errors
+    /// If every cluster would reject the set.
+    pub fn check(&self, mut set: DeclaredSet) -> Result<(), Refused> {
+        // The subnet of a real cluster's default network is not known, so this one must not be in the way.
+        let overlaps = |spec: &NetworkSpec| {
+            spec.subnet.is_some_and(|own| self.0.networks().any(|it| it.subnet.overlaps(own)))
+        };
+        set.networks
+            .iter_mut()
+            .filter(|spec| overlaps(spec))
+            .for_each(|spec| *spec = NetworkSpec::new(&spec.name));
+        for joined in set.services.iter_mut().flat_map(|service| &mut service.networks) {
+            let declared = set.networks.iter().find(|network| network.name == joined.network);
+            joined.address.take_if(|_| declared.is_none_or(|network| network.subnet.is_none()));
+            if declared.is_none() && joined.network != crate::model::HOST_NETWORK {
+                set.networks.push(NetworkSpec::new(&joined.network));
+            }
+        }
+        set::apply(&self.0, &set, DataPolicy::Protect, NOW).map(drop)
+    }
+
+    fn ask(&mut self, request: &Request) -> Result<Answer, Refused> {
+        let (changes, answer) = admit(&self.0, request, NOW)?;
+        self.commit(changes).map(|()| answer)
+    }
+
+    fn commit(&mut self, changes: Vec<Change>) -> Result<(), Refused> {
+        let applied = self.0.apply(self.0.index() + 1, &Proposal { changes, at: NOW });
+        applied.map(drop).map_err(|stale| Refused::Conflict(stale.to_string()))
+    }
+}

@@ -1,0 +1,66 @@
+//! Specs that [wait](PendingSpec) for dependencies: how they take effect, and what other requests do to them.
+
+use super::{Admitted, Answer, DataPolicy, Refused, addresses, data_guard, find_service, service};
+use crate::model::{PendingSpec, Service, ServiceSpec};
+use crate::state::{Change, State};
+use crate::time::Timestamp;
+use std::sync::Arc;
+
+/// The changes that make a pending spec the current one.
+///
+/// # Errors
+/// If the cluster has changed since the deployment so that the spec is no longer possible.
+pub(crate) fn activate(
+    state: &State,
+    service: &Service,
+    pending: &PendingSpec,
+    now: Timestamp,
+) -> Result<Vec<Change>, Refused> {
+    addresses::check(state, &pending.spec)?;
+    let (mut changes, _) = service::change(state, service, pending.spec.clone())?;
+    for change in &mut changes {
+        if let Change::UpdateService { author, .. } = change {
+            author.clone_from(&pending.author);
+        }
+    }
+    changes.push(set(service, &changes, None));
+    let policy = if pending.abandons_data { DataPolicy::Abandon } else { DataPolicy::Protect };
+    changes.extend(data_guard::check(state, &changes, policy, now)?);
+    Ok(changes)
+}
+
+/// Completes a change that a user makes to a service by hand. A pending spec survives scaling and restarts, and is
+/// cancelled by anything else, which it would undo later.
+pub(super) fn follow(state: &State, (mut changes, answer): (Vec<Change>, Answer)) -> (Vec<Change>, Answer) {
+    let Some(Change::UpdateService { service, spec, .. }) = changes.first() else { return (changes, answer) };
+    let Some((service, pending)) = state.service(*service).and_then(|it| Some((it, it.pending.as_deref()?)))
+    else {
+        return (changes, answer);
+    };
+    let mut rest = ServiceSpec { mode: service.spec.mode.clone(), ..ServiceSpec::clone(spec) };
+    Arc::make_mut(&mut rest.task).force = service.spec.task.force;
+    let mut pending = pending.clone();
+    if spec.mode != service.spec.mode {
+        pending.spec.mode = spec.mode.clone();
+    }
+    changes.push(set(service, &changes, (rest == service.spec).then_some(pending)));
+    (changes, answer)
+}
+
+/// Rolls a service back. If its latest change is still pending, cancelling that is the whole rollback.
+pub(super) fn rollback(state: &State, text: &str, to: Option<u64>) -> Admitted {
+    let service = find_service(state, text)?;
+    if service.pending.is_none() {
+        return service::rollback(state, text, to);
+    }
+    let mut changes = if to.is_some() { service::rollback(state, text, to)?.0 } else { Vec::new() };
+    changes.push(set(&service, &changes, None));
+    Ok((changes, Answer::Service(service.id)))
+}
+
+/// The change that sets or drops a pending spec after the `earlier` changes of the same proposal.
+pub(super) fn set(service: &Service, earlier: &[Change], pending: Option<PendingSpec>) -> Change {
+    let is_changed = earlier.iter().any(|change| change.versioned() == Some(service.id.0));
+    let version = Some(service.meta.version).filter(|_| !is_changed);
+    Change::SetPending { service: service.id, version, pending: pending.map(Box::new) }
+}

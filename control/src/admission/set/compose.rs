@@ -1,0 +1,53 @@
+//! The defaults in which `rswarm up` follows Docker Compose instead of Swarm. They apply to new services only, so that a
+//! project of an earlier version stays as it is.
+
+use crate::model::{Declaration, DeclaredSet, Observed, RestartCondition, Service, ServiceSpec};
+use crate::orchestrator::{is_given_up, slots};
+use crate::state::{Change, Object, State};
+use crate::support;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Applies Compose's defaults to the fields that a new service does not declare.
+pub(super) fn apply_defaults(
+    state: &State,
+    set: &DeclaredSet,
+    fields: &BTreeSet<String>,
+    spec: &mut ServiceSpec,
+) {
+    if set.compose.is_none() {
+        return;
+    }
+    let task = Arc::make_mut(&mut spec.task);
+    if !fields.contains("restart") {
+        task.restart.condition = RestartCondition::OnFailure;
+    }
+    if !fields.contains("on-unhealthy") && support::follows_compose(state) {
+        task.containers.iter_mut().for_each(|container| container.keeps_unhealthy = true);
+    }
+}
+
+/// Whether a deployment runs a failed service again although its spec is the same. Under Compose, that holds for all
+/// services that were given up. One that others wait for to complete is always retried.
+pub(super) fn is_retried(state: &State, set: &DeclaredSet, service: &Service, is_awaited: bool) -> bool {
+    if !is_awaited && set.compose.is_none() || service.spec.task.restart.condition == RestartCondition::Any {
+        return false;
+    }
+    slots(state, service.id).values().any(|tasks| {
+        let last = tasks.iter().rfind(|task| task.observed >= Observed::Starting);
+        let has_failed = last.is_some_and(|task| {
+            matches!(task.observed, Observed::Failed | Observed::Rejected)
+                && task.spec_version == service.spec_version
+        });
+        has_failed && (is_awaited || is_given_up(service, tasks))
+    })
+}
+
+/// Whether a change only marks a service of an earlier version as one of a Compose project.
+pub(super) fn is_takeover(state: &State, change: &Change) -> bool {
+    let Change::Declare { object: Object::Service(id), declaration } = change else { return false };
+    let former = state.service(*id).and_then(|service| service.declaration.as_ref());
+    former.is_some_and(|former| {
+        *former == Declaration { origin: former.origin.clone(), compose: None, ..declaration.clone() }
+    })
+}

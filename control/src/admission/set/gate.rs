@@ -1,0 +1,131 @@
+//! Holds back the updates of a set whose dependencies are not met. The set is first admitted as if all of it took
+//! effect at once, so a deployment that is not possible is rejected before anything changes.
+
+use super::super::{DataPolicy, Refused, data_guard, pending};
+use crate::ids::ServiceId;
+use crate::model::{Declaration, DeclaredSet, PendingSpec, PublishedPort, Service};
+use crate::orchestrator::are_met;
+use crate::state::{Change, Object, State, Turn};
+use crate::time::Timestamp;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The services of a set that wait for their dependencies.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Gating {
+    /// New services and updates, whose data is treated by this policy.
+    All(DataPolicy),
+    /// Only new services.
+    NewServices,
+    /// None.
+    None,
+}
+
+/// Turns the `changes` that lead from `before` to `ungated` into those that respect dependencies, and returns them with
+/// the state that they lead to.
+pub(super) fn apply(
+    before: &State,
+    ungated: State,
+    set: &DeclaredSet,
+    changes: Vec<Change>,
+    gating: Gating,
+    now: Timestamp,
+) -> Result<(Vec<Change>, State), Refused> {
+    let (mut next, mut starts) = (BTreeMap::new(), Vec::new());
+    for new in set.services.iter().filter_map(|declared| ungated.service_named(&declared.spec.name)) {
+        if gating == Gating::None && new.held {
+            starts.push(Change::StartService { service: new.id });
+        }
+        let Some(old) = before.service(new.id).filter(|old| !old.held) else { continue };
+        let pending = match gating {
+            Gating::All(policy) if new.spec.task != old.spec.task && !are_met(&ungated, &new.spec) => {
+                let (author, rejection) = (String::new(), String::new());
+                let abandons_data = policy == DataPolicy::Abandon;
+                Some(PendingSpec { spec: new.spec.clone(), author, abandons_data, rejection })
+            }
+            _ => None,
+        };
+        if pending.is_some() || old.pending.is_some() {
+            next.insert(new.id, (&**old, pending));
+        }
+    }
+    let has_pending = changes.iter().any(|change| matches!(change, Change::SetPending { .. }));
+    if next.is_empty() && starts.is_empty() && !has_pending {
+        return Ok((changes, ungated));
+    }
+    if let Gating::All(policy) = gating {
+        let updates: Vec<_> =
+            changes.iter().filter(|it| !matches!(it, Change::SetPending { .. })).cloned().collect();
+        data_guard::check(before, &updates, policy, now)?;
+    }
+    let mut changes = rewrite(&ungated, changes, &next);
+    changes.extend(starts);
+    let mut turn = Turn::new(before.clone(), before.index() + 1, now);
+    changes.iter().try_for_each(|change| turn.apply(change)).map_err(|stale| {
+        Refused::FailedPrecondition(format!(
+            "some updates must wait for their dependencies, but other changes need them first ({})\nhelp: deploy the \
+             changes in two steps",
+            stale.0
+        ))
+    })?;
+    Ok((changes, turn.state))
+}
+
+/// Gives services their `next` pending specs in place of their updates, or drops those that they have.
+fn rewrite(
+    ungated: &State,
+    changes: Vec<Change>,
+    next: &BTreeMap<ServiceId, (&Service, Option<PendingSpec>)>,
+) -> Vec<Change> {
+    let waits = |id: &ServiceId| next.get(id).is_some_and(|(_, pending)| pending.is_some());
+    let is_same = |id: &ServiceId| {
+        next.get(id)
+            .and_then(|(old, new)| old.pending.as_deref().zip(new.as_ref()))
+            .is_some_and(|(old, new)| old.spec == new.spec && (old.abandons_data || !new.abandons_data))
+    };
+    let (mut rewritten, mut updated, mut last) = (Vec::new(), BTreeSet::new(), Vec::new());
+    for change in changes {
+        match change {
+            Change::UpdateService { service, .. } if next.contains_key(&service) => {
+                let (old, pending) = &next[&service];
+                let mut own =
+                    if waits(&service) { Vec::from_iter(yield_ports(ungated, old)) } else { vec![change] };
+                if !is_same(&service) {
+                    own.push(pending::set(old, &own, pending.clone()));
+                }
+                rewritten.append(&mut own);
+                updated.insert(service);
+            }
+            Change::ShortenStop { service, .. } if waits(&service) => {}
+            Change::SetPending { service, .. } if next.contains_key(&service) => {}
+            // A service that the set does not name has a new version of a secret. Its update may have been moved.
+            Change::SetPending { service, pending, .. } => {
+                last.push(Change::SetPending { service, version: None, pending });
+            }
+            Change::Declare { object: Object::Service(id), ref declaration } if is_same(&id) => {
+                let same = |old: &Declaration| {
+                    Declaration { origin: old.origin.clone(), ..declaration.clone() } == *old
+                };
+                if !next[&id].0.declaration.as_ref().is_some_and(same) {
+                    rewritten.push(change);
+                }
+            }
+            change => rewritten.push(change),
+        }
+    }
+    // These services keep their current specs, so only their pending ones are dropped.
+    let reverted = next.values().filter(|(old, _)| !updated.contains(&old.id));
+    reverted.map(|(old, _)| pending::set(old, &[], None)).chain(rewritten).chain(last).collect()
+}
+
+/// The update by which a service that keeps its current spec gives up the ports that other services take.
+fn yield_ports(ungated: &State, old: &Service) -> Option<Change> {
+    let is_kept = |port: &PublishedPort| ungated.port_holder(old.id, port).is_none();
+    if old.endpoint.ports.iter().all(is_kept) {
+        return None;
+    }
+    let (mut spec, mut endpoint) = (Box::new(old.spec.clone()), old.endpoint.clone());
+    let ports = old.spec.endpoint.ports.iter().zip(&old.endpoint.ports).filter(|(_, port)| is_kept(port));
+    (spec.endpoint.ports, endpoint.ports) = ports.map(|(spec, port)| (spec.clone(), *port)).unzip();
+    let (service, version) = (old.id, old.meta.version);
+    Some(Change::UpdateService { service, version, spec, endpoint, author: String::new(), rollback: None })
+}

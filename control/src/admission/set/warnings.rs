@@ -1,0 +1,36 @@
+//! Warnings about a set as a whole.
+
+use super::Owned;
+use crate::model::DeclaredSet;
+use crate::state::State;
+
+/// Warnings about what is different from the files, although the set has been applied.
+pub fn set_warnings(state: &State, set: &DeclaredSet) -> Vec<String> {
+    let bytes = |payload| state.payload(payload).map(|payload| &payload.bytes);
+    let rotated = set.contents.iter().filter(|spec| {
+        let current = state.content_named(spec.kind, &spec.name).and_then(|it| bytes(it.current().1.payload));
+        current.zip(bytes(spec.payload)).is_some_and(|(current, declared)| current != declared)
+    });
+    let mut warnings: Vec<String> = rotated
+        .map(|spec| {
+            format!(
+                "{0} {1} keeps the value from `rswarm {0} update`, which is newer than the deployed one; put it into \
+                 the project's files",
+                spec.kind, spec.name
+            )
+        })
+        .collect();
+    if set.compose.is_some() {
+        let mut owned = Owned::of(state, &set.owner).declared().without(&set.keep);
+        owned.services.retain(|it| set.services.iter().all(|named| named.spec.name != it.spec.name));
+        let mut orphans: Vec<&str> = owned.services.iter().map(|it| it.spec.name.as_str()).collect();
+        orphans.sort_unstable();
+        warnings.extend((!orphans.is_empty()).then(|| {
+            format!(
+                "found orphan services ({}) that the files no longer name; they keep running until you add --remove-orphans",
+                orphans.join(", ")
+            )
+        }));
+    }
+    warnings
+}

@@ -1,0 +1,98 @@
+//! The DNS names of single tasks: those of their slots, and their host names. Unlike a service's name they are not used
+//! for load balancing, so they resolve before a task is healthy. Peers of a clustered application need that to start.
+
+use super::Route;
+use super::directory::{NodeEntry, Section, ServiceAccess, TaskEntry, TrafficState};
+use crate::ids::{NodeId, TaskId};
+use crate::model::{STACK_LABEL, Service, Slot, Task};
+use crate::template::Placeholders;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+/// The last replica whose default host name resolves. An id is twice as large as the rest of a task's row, which every
+/// member of the network receives.
+const NAMED_REPLICAS_MAX: u32 = 256;
+/// The length of a default host name, which is the beginning of the task's id.
+const DEFAULT_HOSTNAME_CHARS: usize = 12;
+
+/// The settings of a service from which the names of its tasks follow.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Discovery {
+    /// Its stack, whose names its tasks prefer to those of others; may be empty.
+    pub stack: String,
+    /// The host name of its containers, with placeholders; empty for the default.
+    pub hostname: String,
+    /// Their domain; may be empty.
+    pub domainname: String,
+}
+
+impl Discovery {
+    pub(super) fn of(service: &Service) -> Self {
+        let container = service.spec.task.containers.first();
+        Self {
+            stack: service.spec.labels.get(STACK_LABEL).cloned().unwrap_or_default(),
+            hostname: container.and_then(|it| it.hostname.clone()).unwrap_or_default(),
+            domainname: container.map(|it| it.profile.domainname.clone()).unwrap_or_default(),
+        }
+    }
+}
+
+/// The id in a task's row; zero if its host name is not published.
+pub(super) fn id(task: &Task) -> TaskId {
+    match task.slot {
+        Slot::Replica(number) if number > NAMED_REPLICAS_MAX => TaskId(0),
+        _ => task.id,
+    }
+}
+
+/// Adds the names of a network's tasks to their routes, as node `me` sees them.
+pub(super) fn add(
+    nodes: &BTreeMap<u64, NodeEntry>,
+    section: &Section,
+    me: NodeId,
+    routes: &mut BTreeMap<Ipv4Addr, Route>,
+) {
+    let home = |row: &TaskEntry| nodes.get(&row.node).filter(|node| node.id == me || !node.status.is_lost());
+    let serves = |row: &TaskEntry| row.standing == TrafficState::Serving && home(row).is_some();
+    // While one task replaces another, the slot's names stay with the one that serves.
+    let ailing: BTreeSet<_> =
+        section.rows.values().filter(|it| it.is_ailing).map(|it| (it.service, it.slot)).collect();
+    let served = section.rows.values().filter(|row| serves(row)).map(|row| (row.service, row.slot));
+    let served: BTreeSet<_> = served.filter(|slot| ailing.contains(slot)).collect();
+    for ((_, address), row) in &section.rows {
+        let (Some(service), Some(node)) = (section.services.get(&row.service), home(row)) else { continue };
+        let Some(route) = routes.get_mut(address) else { continue };
+        let fills_slot = serves(row) || row.is_ailing && !served.contains(&(row.service, row.slot));
+        if fills_slot {
+            route.names = of_slot(service, row.slot);
+        }
+        let hostname =
+            hostname(service, row, node).filter(|_| fills_slot || service.discovery.hostname.is_empty());
+        let domain = &service.discovery.domainname;
+        let qualified =
+            hostname.as_ref().filter(|_| !domain.is_empty()).map(|name| format!("{name}.{domain}"));
+        route.names.extend(hostname.into_iter().chain(qualified));
+    }
+}
+
+/// `web.1` and `1.web` for the service's name and each alias, and Compose's container name `shop-web-1`.
+fn of_slot(service: &ServiceAccess, slot: Slot) -> Vec<String> {
+    let all = std::iter::once(&service.name).chain(&service.aliases);
+    let stack = &service.discovery.stack;
+    let short = service.name.strip_prefix(stack).and_then(|rest| rest.strip_prefix('_'));
+    let container = short.map(|short| format!("{stack}-{short}-{slot}"));
+    all.flat_map(|name| [format!("{name}.{slot}"), format!("{slot}.{name}")]).chain(container).collect()
+}
+
+/// A task's host name. One that is the same as its node's still stands for the machine.
+fn hostname(service: &ServiceAccess, row: &TaskEntry, node: &NodeEntry) -> Option<String> {
+    let name = match service.discovery.hostname.as_str() {
+        "" if row.task == TaskId(0) => return None,
+        "" => row.task.to_string().chars().take(DEFAULT_HOSTNAME_CHARS).collect(),
+        template => {
+            let place = (&*node.id.to_string(), node.hostname.as_str());
+            Placeholders::with((row.service, &service.name), (row.slot, row.task), place).fill(template)
+        }
+    };
+    (!name.eq_ignore_ascii_case(&node.hostname) && !name.eq_ignore_ascii_case("localhost")).then_some(name)
+}

@@ -1,0 +1,49 @@
+//! Rollouts: the identity of a service's latest change, specs that wait for other services, and the outcome of releases.
+
+use super::ServiceSpec;
+use crate::time::Timestamp;
+
+declare! {
+    /// The log entry that last changed which tasks a service should have. A command has been superseded if this is later
+    /// than its own entry.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub struct Rollout [level 7] [wire Rollout, unless default] {
+        /// The index of the entry; 0 if it was written at an earlier level.
+        pub index: u64,
+        /// The time of the entry.
+        pub at: Timestamp [wire at_ms],
+    }
+}
+
+declare! {
+    /// A spec that a deployment has submitted, and that takes effect once its [dependencies](ServiceSpec::depends_on) are
+    /// met. Until then the service restarts, scales and fails over with its current spec.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct PendingSpec [level 7] [wire PendingSpec] {
+        /// The spec.
+        pub spec: ServiceSpec,
+        /// The author of the deployment, as the client gave the name.
+        pub author: String,
+        /// Whether tasks may start without data that the spec's constraints leave behind.
+        pub abandons_data: bool,
+        /// Why the spec cannot take effect although its dependencies are met; usually empty.
+        pub rejection: String,
+    }
+}
+
+declare! {
+    /// The outcome of a release.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub enum ReleaseOutcome [level 7] [wire ReleaseOutcome] {
+        /// Its services are still being updated.
+        InProgress = "in progress",
+        /// All of its services ran, or completed.
+        Succeeded = "succeeded",
+        /// One of its services failed. The latest release can still succeed, for example after a retry.
+        Failed = "failed",
+        /// One of its services was rolled back automatically.
+        RolledBack = "rolled back",
+        /// One of its services was changed again before the release had finished.
+        Superseded = "superseded",
+    }
+}

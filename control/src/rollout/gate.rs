@@ -1,0 +1,97 @@
+//! Services that wait for their dependencies: when a pending spec takes effect, and when the wait has failed.
+
+use super::{Awaited, Stage, is_working, own_status};
+use crate::admission;
+use crate::convergence;
+use crate::ids::ServiceId;
+use crate::model::{Condition, PendingSpec, Service};
+use crate::orchestrator::{blockers, is_undone, seconds, unmet};
+use crate::plan::PlanBuilder;
+use crate::state::{Change, State};
+use crate::time::Timestamp;
+
+/// The beginning of each message about a service that does not start because of another one, as in Docker Compose.
+const DEPENDENCY_FAILED: &str = "dependency failed to start";
+
+/// Why the wait for dependencies has failed. The service still proceeds if they are met later.
+pub(super) enum Blocked {
+    /// A dependency has failed.
+    Failed(String),
+    /// The progress deadline has passed.
+    Overdue(String),
+}
+
+/// Gives services their pending specs where the dependencies are met, and returns these services.
+pub(crate) fn activate(builder: &mut PlanBuilder) -> Vec<ServiceId> {
+    let pending = builder.state().services().filter(|service| service.pending.is_some());
+    let mut activated = Vec::new();
+    for service in pending.cloned().collect::<Vec<_>>() {
+        let Some(pending) = &service.pending else { continue };
+        if unmet(builder.state(), &service).next().is_some() {
+            continue;
+        }
+        match admission::activate(builder.state(), &service, pending, builder.now) {
+            Ok(changes) => {
+                changes.into_iter().for_each(|change| builder.propose(change));
+                activated.push(service.id);
+            }
+            Err(refused) if refused.to_string() != pending.rejection => {
+                let pending = PendingSpec { rejection: refused.to_string(), ..PendingSpec::clone(pending) };
+                let (version, pending) = (Some(service.meta.version), Some(Box::new(pending)));
+                builder.propose(Change::SetPending { service: service.id, version, pending });
+            }
+            Err(_) => {}
+        }
+    }
+    activated
+}
+
+/// Why a service waits in vain, if it does.
+pub(crate) fn blocked(state: &State, service: &Service, now: Timestamp) -> Option<String> {
+    let rejection = service.pending.as_ref().map(|it| it.rejection.clone()).filter(|it| !it.is_empty());
+    let (Blocked::Failed(why) | Blocked::Overdue(why)) =
+        rejection.map(Blocked::Failed).or_else(|| check(state, service, gated_since(service), now))?;
+    Some(why)
+}
+
+/// When the wait of a gated service is overdue, if it has a deadline.
+pub(crate) fn deadline(service: &Service) -> Option<Timestamp> {
+    let deadline = service.desired().update.progress_deadline;
+    (service.is_gated() && !deadline.is_zero()).then(|| gated_since(service).after(deadline))
+}
+
+fn gated_since(service: &Service) -> Timestamp {
+    if service.held { service.spec_since } else { service.rollout.at }
+}
+
+/// Checks the services for which a gated one has been waiting `since`.
+pub(super) fn check(state: &State, service: &Service, since: Timestamp, now: Timestamp) -> Option<Blocked> {
+    let blockers = blockers(state, service);
+    let failure = |(other, condition): &(&Service, Condition)| {
+        let name = &other.spec.name;
+        if is_undone(other, service) {
+            return Some(format!("{name} was rolled back"));
+        }
+        let must_complete = *condition == Condition::Completed && other.may_complete();
+        let status = own_status(state, other, Awaited { since, ..Awaited::default() }, must_complete, now)?;
+        match (status.stage, status.progress.trouble) {
+            (Stage::Failed, Some(task)) => Some(format!("{} has failed: {}", task.name, task.words)),
+            (Stage::Failed | Stage::Paused, _) => Some(format!("{name}: {}", status.reason)),
+            _ => None,
+        }
+    };
+    if let Some(why) = blockers.iter().find_map(failure) {
+        return Some(Blocked::Failed(format!("{DEPENDENCY_FAILED}: {why}")));
+    }
+    // A migration may take any time.
+    let is_busy = |(other, condition): &(&Service, Condition)| {
+        *condition == Condition::Completed && !other.is_gated() && is_working(state, other)
+    };
+    let timeout = service.desired().update.progress_deadline;
+    let is_late = deadline(service).is_some_and(|due| due.max(since.after(timeout)) <= now);
+    let waits = convergence::held(state, service).filter(|_| is_late && !blockers.iter().any(is_busy))?;
+    Some(Blocked::Overdue(format!(
+        "{DEPENDENCY_FAILED}: after {} the service still {waits}",
+        seconds(timeout)
+    )))
+}

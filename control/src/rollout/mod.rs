@@ -1,0 +1,245 @@
+//! Rollouts: how far the change that a command has submitted has come, and how it has ended. Waiting commands and the
+//! history of releases both use [`status`], so they agree.
+
+mod gate;
+mod outcomes;
+
+pub(crate) use gate::{activate, blocked, deadline};
+pub(crate) use outcomes::record_outcomes;
+
+use crate::convergence::{self, Progress, Trouble, Verdict};
+use crate::ids::ServiceId;
+use crate::model::{Condition, Observed, Release, Service, UpdateStatus};
+use crate::state::State;
+use crate::time::Timestamp;
+use gate::Blocked;
+use std::time::Duration;
+
+/// How long all tasks must have run before a rollout succeeds.
+const STABLE: Duration = Duration::from_secs(5);
+/// How long a task may stay pending or keep failing before a rollout fails.
+const FAILURE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The number of failed attempts after which a service that others wait for to complete has failed.
+const ATTEMPTS_MAX: u32 = 3;
+
+/// The log entry of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Commit {
+    /// Its index.
+    Index(u64),
+    /// Its time, which is all that the state remembers of a request that is retried.
+    At(Timestamp),
+}
+
+impl Commit {
+    /// The version of a service for which the request's client waits. If another change has arrived since, this is
+    /// older than its rollout.
+    pub fn version(self, service: &Service) -> u64 {
+        let is_superseded = match self {
+            Self::Index(index) => service.rollout.index > index,
+            Self::At(at) => service.rollout.at > at,
+        };
+        if is_superseded { service.rollout.index.saturating_sub(1) } else { service.meta.version }
+    }
+
+    /// Whether the request has made this release.
+    pub fn has_made(self, release: &Release) -> bool {
+        match self {
+            Self::Index(index) => release.index == index,
+            Self::At(at) => release.index != 0 && release.at == at,
+        }
+    }
+}
+
+/// The change for which a command waits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Awaited {
+    /// The [version](Commit::version) of the service after the change; 0 accepts any.
+    pub version: u64,
+    /// Its revision after the change; 0 accepts any.
+    pub revision: u64,
+    /// When the wait began.
+    pub since: Timestamp,
+    /// Whether the change is to the current spec, so that a pending one does not matter.
+    pub ignores_pending: bool,
+}
+
+/// The stage of a rollout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    /// It may still succeed by itself.
+    Converging,
+    /// All tasks run, but not for long enough.
+    Stabilizing,
+    /// All tasks have run for long enough, or have completed.
+    Succeeded,
+    /// Tasks keep failing, cannot be placed or were given up, or a dependency has failed.
+    Failed,
+    /// The update is paused.
+    Paused,
+    /// The update has made no progress within its deadline.
+    TimedOut,
+    /// The update has failed, and the service is returning to its earlier spec.
+    RollingBack,
+    /// The service runs its earlier spec again.
+    RolledBack,
+    /// Another change has taken its place.
+    Superseded,
+}
+
+/// The status of a rollout.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Status {
+    /// Its stage.
+    pub stage: Stage,
+    /// The progress of the service's tasks.
+    pub progress: Progress,
+    /// Why it has failed, or what it waits for; may be empty.
+    pub reason: String,
+    /// When the stage may change although the state does not.
+    pub next: Option<Timestamp>,
+}
+
+/// The status of a change to a service; `None` if the service is gone.
+pub fn status(state: &State, id: ServiceId, awaited: Awaited, now: Timestamp) -> Option<Status> {
+    let service = state.service(id)?;
+    let must_complete = service.may_complete()
+        && state
+            .services()
+            .any(|it| it.desired().depends_on.get(&service.spec.name) == Some(&Condition::Completed));
+    let status = own_status(state, service, awaited, must_complete, now)?;
+    if status.stage != Stage::Converging || !is_gated(service, awaited) {
+        return Some(status);
+    }
+    Some(match gate::check(state, service, awaited.since, now) {
+        Some(Blocked::Failed(reason)) => Status { stage: Stage::Failed, reason, ..status },
+        Some(Blocked::Overdue(reason)) => Status { stage: Stage::TimedOut, reason, ..status },
+        None => status,
+    })
+}
+
+fn is_gated(service: &Service, awaited: Awaited) -> bool {
+    service.held && service.spec.mode.replicas() != Some(0)
+        || service.pending.is_some() && !awaited.ignores_pending
+}
+
+/// The status of a change, without regard to failures of other services. If it `must_complete`, the change succeeds only
+/// when the service's tasks have exited.
+fn own_status(
+    state: &State,
+    service: &Service,
+    awaited: Awaited,
+    must_complete: bool,
+    now: Timestamp,
+) -> Option<Status> {
+    let mut progress = convergence::progress(state, service.id)?;
+    let end = |stage, progress, reason| Some(Status { stage, progress, reason, next: None });
+    if let Some(rollback) = automatic_rollback(service, awaited) {
+        let failed = rollback.failed_task.and_then(|task| state.task(task));
+        progress.trouble = failed.map(|task| convergence::trouble(task)).or(progress.trouble);
+        let stage = match rollback.state {
+            state if state.is_complete() => Stage::RolledBack,
+            state if state.is_paused() && rollback.timed_out => Stage::TimedOut,
+            state if state.is_paused() => Stage::Paused,
+            _ => Stage::RollingBack,
+        };
+        return end(stage, progress, rollback.message.clone());
+    }
+    if is_superseded(service, awaited) {
+        return end(Stage::Superseded, Progress { trouble: None, ..progress }, successor(state, service));
+    }
+    if is_gated(service, awaited) {
+        let replicas = service.desired().mode.replicas().unwrap_or(progress.replicas);
+        let progress = Progress { replicas, current: 0, completed: 0, trouble: None, ..progress };
+        return match service.pending.as_ref().filter(|pending| !pending.rejection.is_empty()) {
+            Some(pending) => end(Stage::Failed, progress, pending.rejection.clone()),
+            None => end(Stage::Converging, progress, convergence::held(state, service).unwrap_or_default()),
+        };
+    }
+    let update = service.update_status.as_ref();
+    let stable_at = progress.since.filter(|_| !progress.job).map(|since| since.after(STABLE));
+    let failed_at = awaited.since.max(service.version_since).after(FAILURE_TIMEOUT);
+    let overdue = convergence::overdue(state, service.id, now);
+    let is_working = must_complete && is_working(state, service);
+    let stage = match progress.verdict {
+        Verdict::Settled if must_complete && progress.completed < progress.replicas => Stage::Converging,
+        Verdict::Settled if stable_at.is_some_and(|at| at > now) => Stage::Stabilizing,
+        Verdict::Settled => Stage::Succeeded,
+        Verdict::GivenUp => Stage::Failed,
+        _ if is_working => Stage::Converging,
+        _ if must_complete && has_failed_often(state, service) => Stage::Failed,
+        Verdict::Paused if update.is_some_and(|status| status.timed_out) => Stage::TimedOut,
+        Verdict::Paused if !must_complete => Stage::Paused,
+        _ if overdue.is_some() => Stage::TimedOut,
+        // A job may take long, and its failed tasks are tried again.
+        Verdict::Converging if progress.job => Stage::Converging,
+        _ if progress.trouble.is_some() && failed_at <= now => Stage::Failed,
+        _ => Stage::Converging,
+    };
+    if is_working {
+        progress.trouble = None;
+    }
+    // A pause has its own reason, which names the task.
+    let paused = matches!(stage, Stage::Paused | Stage::TimedOut);
+    let reason = update.map(|status| status.message.clone()).or(overdue).filter(|_| paused);
+    let trouble = progress.trouble.as_ref().map(|Trouble { words, .. }| words.clone());
+    let reason = reason.or(trouble).or_else(|| progress.held.clone()).unwrap_or_default();
+    let due = [stable_at, Some(failed_at), convergence::due(state, service)];
+    let next = due.into_iter().flatten().filter(|at| *at > now).min();
+    Some(Status { stage, progress, reason, next })
+}
+
+/// Whether a container of the current spec is running, healthy or not.
+fn is_working(state: &State, service: &Service) -> bool {
+    state.tasks_of(service.id).any(|task| {
+        matches!(task.observed, Observed::Starting | Observed::Running)
+            && task.is_wanted()
+            && task.spec_version == service.spec_version
+            && !state.is_lost(task)
+    })
+}
+
+/// Whether a slot has used up the attempts that a deployment waits for.
+fn has_failed_often(state: &State, service: &Service) -> bool {
+    let failed = state
+        .tasks_of(service.id)
+        .filter(|task| matches!(task.observed, Observed::Failed | Observed::Rejected));
+    let attempts =
+        service.spec.task.restart.max_attempts.map_or(ATTEMPTS_MAX, |retries| retries.saturating_add(1));
+    let attempts = if service.spec.task.restart.condition == crate::model::RestartCondition::None {
+        1
+    } else {
+        attempts
+    };
+    failed.filter(|task| task.spec_version == service.spec_version).any(|task| task.restarts >= attempts - 1)
+}
+
+/// The status of the rollback by which the cluster has undone the awaited change.
+fn automatic_rollback(service: &Service, awaited: Awaited) -> Option<&UpdateStatus> {
+    let is_later = match service.rollout.index {
+        0 => awaited.revision != 0 && service.revision > awaited.revision,
+        index => awaited.version != 0 && index > awaited.version && service.pending.is_none(),
+    };
+    service.update_status.as_ref().filter(|status| status.automatic && is_later)
+}
+
+/// Whether the tasks have been changed again. A change of only their number is also superseded by another number.
+fn is_superseded(service: &Service, awaited: Awaited) -> bool {
+    let revision = |number: u64| service.previous.iter().find(|it| it.number == number).map(|it| &it.spec);
+    let own = revision(awaited.revision).zip(revision(awaited.revision.saturating_sub(1)));
+    let is_rescaled = own.is_some_and(|(own, before)| {
+        own.task == before.task && own.mode != before.mode && own.mode != service.spec.mode
+    });
+    awaited.version != 0 && service.rollout.index > awaited.version || is_rescaled
+}
+
+/// The change that has superseded another one: `release 3 of ci@build`.
+fn successor(state: &State, service: &Service) -> String {
+    let releases = service.declaration.as_ref().map(|it| state.releases_of(&it.owner)).unwrap_or_default();
+    let (change, author) =
+        match releases.into_iter().find(|it| it.index != 0 && it.index == service.rollout.index) {
+            Some(release) => (format!("release {}", release.number), &release.author),
+            None => (format!("revision {}", service.revision), &service.author),
+        };
+    if author.is_empty() { change } else { format!("{change} of {author}") }
+}

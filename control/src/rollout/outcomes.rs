@@ -1,0 +1,80 @@
+//! Records how each release has ended, from the rollouts of its services.
+
+use super::{Awaited, Stage, own_status};
+use crate::model::{Condition, Release, ReleaseOutcome};
+use crate::plan::PlanBuilder;
+use crate::state::{Change, State};
+use crate::time::Timestamp;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The longest reason that a release keeps, in bytes.
+const REASON_BYTES_MAX: usize = 512;
+
+/// The outcome of a release so far.
+enum Finding {
+    /// It is in progress, and may change by itself at this time.
+    Open(Option<Timestamp>),
+    /// It has ended, for this reason.
+    Ended(ReleaseOutcome, String),
+}
+
+/// Ends the releases that are in progress. An owner's latest release can also succeed after it has failed.
+pub(crate) fn record_outcomes(builder: &mut PlanBuilder) {
+    let state = builder.state();
+    let is_open = |release: &&Arc<Release>| match release.outcome {
+        Some(ReleaseOutcome::InProgress) => true,
+        Some(ReleaseOutcome::Failed) => {
+            state.releases_of(&release.set.owner).last().is_some_and(|last| last.number == release.number)
+        }
+        _ => false,
+    };
+    for release in state.releases().filter(is_open).cloned().collect::<Vec<_>>() {
+        match examine(builder.state(), &release, builder.now) {
+            Finding::Open(next) => next.into_iter().for_each(|at| builder.wake_at(at)),
+            Finding::Ended(outcome, mut reason) => {
+                if release.outcome == Some(ReleaseOutcome::InProgress) || outcome == ReleaseOutcome::Succeeded
+                {
+                    reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
+                    let (owner, index) = (release.set.owner.clone(), release.index);
+                    builder.propose(Change::SetOutcome { owner, index, outcome, reason });
+                }
+            }
+        }
+    }
+}
+
+fn examine(state: &State, release: &Release, now: Timestamp) -> Finding {
+    let specs = || release.set.services.iter().map(|service| &service.spec);
+    let dependencies = specs().flat_map(|spec| &spec.depends_on);
+    let completing: BTreeSet<&String> = dependencies
+        .filter(|(_, condition)| **condition == Condition::Completed)
+        .map(|(name, _)| name)
+        .collect();
+    let awaited = Awaited { version: release.index, since: release.at, ..Awaited::default() };
+    let (mut is_open, mut next, mut superseded) = (false, None, None);
+    for name in specs().map(|spec| &spec.name).filter(|name| !release.unnamed.contains(*name)) {
+        let status = state.service_named(name).and_then(|service| {
+            own_status(state, service, awaited, service.may_complete() && completing.contains(name), now)
+        });
+        let Some(status) = status else {
+            superseded.get_or_insert_with(|| format!("{name} was removed"));
+            continue;
+        };
+        let ended = |outcome| Finding::Ended(outcome, format!("{name}: {}", status.reason));
+        match status.stage {
+            Stage::Failed | Stage::Paused | Stage::TimedOut => return ended(ReleaseOutcome::Failed),
+            Stage::RollingBack | Stage::RolledBack => return ended(ReleaseOutcome::RolledBack),
+            Stage::Superseded => drop(superseded.get_or_insert_with(|| format!("by {}", status.reason))),
+            Stage::Converging | Stage::Stabilizing => {
+                (is_open, next) = (true, next.into_iter().chain(status.next).min());
+            }
+            Stage::Succeeded => {}
+        }
+    }
+    match superseded {
+        Some(reason) => Finding::Ended(ReleaseOutcome::Superseded, reason),
+        None if is_open => Finding::Open(next),
+        None => Finding::Ended(ReleaseOutcome::Succeeded, String::new()),
+    }
+}
