@@ -76,6 +76,13 @@ pub fn wanted(state: &State, service: &Service) -> u32 {
     orchestrator::wanted(state, service)
 }
 
+/// The number of tasks that should be running in the cluster, without those that have done their work.
+pub fn all_wanted(state: &State) -> u32 {
+    let is_one_shot = |service: &&Arc<Service>| service.may_complete();
+    let done = state.services().filter(is_one_shot).filter_map(|it| Some(progress(state, it.id)?.completed));
+    state.services().map(|service| wanted(state, service)).sum::<u32>().saturating_sub(done.sum())
+}
+
 /// The total number of tasks that a service asks for; for a job, of completions.
 pub fn total(state: &State, service: &Service) -> u32 {
     match service.spec.mode.is_job() {

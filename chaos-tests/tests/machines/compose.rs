@@ -121,7 +121,7 @@ networks:
         let client = container(&foo.id)?.0;
         let resolve = |name: &str| inside(client, || lookup(name));
         eventually("both peers are unhealthy", 20, || {
-            Ok(cluster.ok("n1", &["compose", "-p", "foo", "ps", "zk"])?.matches("unhealthy").count() == 2)
+            Ok(cluster.ok("n1", &["compose", "-p", "foo", "ps", "zk"])?.matches("(unhealthy)").count() == 2)
         })?;
         let peers: Vec<String> = cluster.tasks("n1", "foo_zk")?.into_iter().map(|task| task.id).collect();
         eventually("the names resolve", 10, || {

@@ -94,7 +94,7 @@ fn validate(name: &str, mut declared: Declared) -> Result<()> {
     for mount in tasks.flat_map(|task| &mut task.containers).flat_map(|container| &mut container.mounts) {
         // The files of relative paths are not read.
         if let Mount::Volume { upload: Some(upload), .. } = mount {
-            upload.digest = format!("sha256:{}", "0".repeat(64));
+            upload.digest = "0".repeat(64);
         }
     }
     let check = |compose| {

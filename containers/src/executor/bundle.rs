@@ -14,6 +14,7 @@ use rswarm_shim::protocol::{
     CONFIG_FILE, LAUNCH_FILE, Launch, OWNED, ROOT_DIR, SECCOMP_FILE, StopOptions, WindowSize,
 };
 use rswarm_shim::{ALL_CAPABILITIES, huge_pages, in_user_namespace, record};
+use rustix::thread::{CapabilitySet, capability_is_in_bounding_set};
 use serde_json::{Value, json};
 
 use super::entry::Meta;
@@ -360,6 +361,13 @@ fn capabilities(request: &ContainerRequest, cgroup: Option<&Cgroup>) -> BTreeSet
     let base = if added.contains(ALL) { &ALL_CAPABILITIES[..] } else { &CAPABILITIES[..] };
     let mut set: BTreeSet<&str> =
         base.iter().copied().filter(|name| guarded || *name != MAKE_DEVICES || added.contains(ALL)).collect();
+    if added.contains(ALL) {
+        // As in Docker, that is all that the daemon can pass on; it may run in a container itself.
+        let number = |name: &str| ALL_CAPABILITIES.iter().position(|known| *known == name);
+        let is_held =
+            |number: usize| capability_is_in_bounding_set(CapabilitySet::from_bits_retain(1 << number));
+        set.retain(|name| number(name).is_some_and(|number| is_held(number) == Ok(true)));
+    }
     set.retain(|name| !dropped.contains(name) && (!dropped.contains(ALL) || added.contains(ALL)));
     set.extend(added.into_iter().filter(|name| *name != ALL));
     set

@@ -489,8 +489,7 @@ secrets:
 
 #[test]
 fn names_that_the_cluster_cannot_have_are_refused() {
-    let long = "x".repeat(60);
-    for service in ["web-", long.as_str()] {
+    for service in ["web-", "w+b"] {
         let declared = declared(&format!("services:\n  {service}:\n    image: nginx\n"));
         let refused = remarks(&declared, Outcome::Refused).concat();
         assert!(refused.contains(&format!("the service would be called `shop_{service}`")), "{refused}");
@@ -502,6 +501,8 @@ fn a_dot_in_a_key_becomes_a_dash_and_the_key_an_alias() {
     let dotted = declared("services:\n  a.b: {image: x}\n  c: {image: x, depends_on: [a.b]}\n");
     assert_eq!(dotted.services["shop_a-b"].networks[0].aliases, BTreeSet::from(["a.b".to_owned()]));
     assert!(dotted.services["shop_c"].spec.depends_on.contains_key("shop_a-b"));
+    let long = declared(&format!("services:\n  {0}1: {{image: x}}\n  {0}2: {{image: x}}\n", "x".repeat(60)));
+    assert_eq!(long.services.keys().map(String::len).collect::<Vec<_>>(), [63, 63]);
     let twice = declared("services:\n  a.b: {image: x}\n  a-b: {image: x}\n");
     assert!(remarks(&twice, Outcome::Refused).concat().contains("the name of the service `a.b`"));
 }

@@ -1,6 +1,6 @@
 //! A walk through the tree of a project: values that know their places, and the remarks about them.
 
-use super::names::without_dots;
+use super::names::as_label;
 use super::numbers::as_docker_reads;
 use super::path_layout::{Layout, Uses};
 use super::shown;
@@ -83,7 +83,7 @@ impl<'a> Scope<'a> {
 
     /// The name of a service in the cluster.
     pub(super) fn service_name(&self, key: &str) -> String {
-        without_dots(&self.scoped(key))
+        as_label(&self.scoped(key))
     }
 
     /// The names of the services that their profiles leave out.

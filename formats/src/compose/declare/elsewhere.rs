@@ -35,7 +35,7 @@ pub(super) const KEYS: &[Key<Draft>] = &[
 ];
 
 fn pull_policy(from: &Cursor<'_>, _: &mut Draft) {
-    if matches!(from.text(), Some("never" | "missing" | "if_not_present")) {
-        from.note("each deployment looks for a newer image of this name; `--resolve-image changed` keeps the current one");
+    if from.text() == Some("never") {
+        from.note("an image of this name in a registry wins over a loaded one; `--resolve-image never` asks no registry");
     }
 }

@@ -1,7 +1,7 @@
 //! The networks that a service joins, and its names there.
 
 use super::names::{check_label, shown};
-use super::objects::{DEFAULT_NETWORK, find};
+use super::objects::{DEFAULT_NETWORK, NO_IPV6, find};
 use super::{Applied, Cursor, Draft, Key, Noted, Refused, needs_nothing, object};
 use rswarm_control::admission::Joined;
 use rswarm_control::model::{HOST_NETWORK, PortMode};
@@ -32,7 +32,7 @@ pub(super) const NETWORK: &[Key<Attachment>] = &[
     ("gw_priority", Noted, "the way out of the cluster does not depend on it"),
     ("interface_name", Refused, "the cluster names the interfaces; leave it out"),
     ("ipv4_address", Applied(ipv4_address), "for a service with one task, on a network with a `subnet`"),
-    ("ipv6_address", Refused, "networks have IPv4 addresses only; leave it out"),
+    ("ipv6_address", Noted, NO_IPV6),
     ("link_local_ips", Refused, "the cluster gives the addresses; leave it out"),
     ("mac_address", Refused, "the cluster gives the addresses; leave it out"),
     ("priority", Applied(needs_nothing), "a service joins all its networks at once"),

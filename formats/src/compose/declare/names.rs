@@ -9,12 +9,22 @@ pub(super) const CONTENT_MAX: usize = 64;
 
 /// The name in the cluster of the service with this key in the files of a stack.
 pub fn service_name(stack: &str, key: &str) -> String {
-    without_dots(&format!("{stack}_{key}"))
+    as_label(&format!("{stack}_{key}"))
 }
 
-/// The name of a service or a network as a DNS label, which has no dots.
-pub(super) fn without_dots(name: &str) -> String {
-    name.replace('.', "-")
+/// The name of a service or a network as a DNS label: dots become dashes, and the end of a long name a hash.
+pub(super) fn as_label(name: &str) -> String {
+    let label = name.replace('.', "-");
+    match label.get(..LABEL_MAX - "-".len() - 8).filter(|_| label.len() > LABEL_MAX) {
+        Some(start) => format!("{start}-{:08x}", hash(name) >> 32),
+        None => label,
+    }
+}
+
+/// A hash that never changes, because names depend on it (FNV-1a).
+pub(super) fn hash(text: &str) -> u64 {
+    text.bytes()
+        .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
 }
 
 /// Checks the name of a service or a network, which is a DNS label.

@@ -1,8 +1,8 @@
 //! The objects to which services refer: networks, volumes, secrets and configs.
 
 use super::contents;
-use super::names::{check_label, shown, without_dots};
-use super::{Applied, Cursor, Key, Only, Refused, object, read_before};
+use super::names::{as_label, check_label, shown};
+use super::{Applied, Cursor, Key, Noted, Only, Refused, object, read_before};
 use crate::draft::ContentDraft;
 use rswarm_control::admission::NetworkSpec;
 use rswarm_control::model::{ContentKind, HOST_NETWORK, Labels, STACK_LABEL, VolumeScope, VolumeSpec};
@@ -13,6 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) const DEFAULT_NETWORK: &str = "default";
 /// The prefix of a network's subnet: room for 4,000 addresses, since each service and each task takes one.
 const PREFIX: u8 = 20;
+
+/// The note about all settings for IPv6. Services of a dual-stack network still reach each other.
+pub(super) const NO_IPV6: &str = "containers get IPv4 addresses only; published ports accept IPv6 clients";
 
 /// An object, under the name that it has in the cluster.
 pub(super) struct Object<T> {
@@ -36,7 +39,7 @@ impl Objects {
     pub(super) fn read(top: &Cursor<'_>) -> Self {
         let mut networks = section(top, "networks", network);
         networks.entry(DEFAULT_NETWORK.to_owned()).or_insert_with(|| {
-            let name = without_dots(&top.scope.scoped(DEFAULT_NETWORK));
+            let name = as_label(&top.scope.scoped(DEFAULT_NETWORK));
             let value = NetworkSpec { labels: labels(top), prefix: Some(PREFIX), ..NetworkSpec::new(&name) };
             Object { name, is_external: false, value }
         });
@@ -103,7 +106,7 @@ pub(super) const NETWORK: &[Key<NetworkSpec>] = &[
     ("driver", Applied(driver), "`overlay` or `bridge`; every network spans all nodes"),
     ("driver_opts", Applied(driver_opts), "the MTU; all networks are encrypted"),
     ("enable_ipv4", Applied(enable_ipv4), "`true`"),
-    ("enable_ipv6", Refused, "networks have IPv4 addresses only; leave it out"),
+    ("enable_ipv6", Noted, NO_IPV6),
     ("external", Applied(read_before), "the network exists already"),
     ("internal", Applied(|from, into| into.internal = from.flag()), ""),
     (
@@ -130,7 +133,7 @@ pub(super) const BLOCK: &[Key<NetworkSpec>] = &[
 
 fn network(from: &Cursor<'_>, key: &str) -> Object<NetworkSpec> {
     let (name, is_external) = identity(from, key);
-    let name = without_dots(&name);
+    let name = as_label(&name);
     let mut value = NetworkSpec { labels: labels(from), ..NetworkSpec::new(&name) };
     if !is_external {
         object(from, &[NETWORK], &mut value);
@@ -166,7 +169,7 @@ fn driver_opts(from: &Cursor<'_>, into: &mut NetworkSpec) {
             "com.docker.network.driver.mtu" => into.mtu = value.number(),
             "encrypted" | "com.docker.network.bridge.name" => {}
             "com.docker.network.enable_ipv6" if value.is_off() => {}
-            "com.docker.network.enable_ipv6" => value.refuse("networks have IPv4 addresses only; leave it out"),
+            "com.docker.network.enable_ipv6" => value.note(NO_IPV6),
             "com.docker.network.bridge.host_binding_ipv4" => {
                 value.note("ports listen on all addresses nevertheless; write the address before each: `127.0.0.1:80:80`")
             }
@@ -180,7 +183,12 @@ fn driver_opts(from: &Cursor<'_>, into: &mut NetworkSpec) {
 }
 
 fn ipam_config(from: &Cursor<'_>, into: &mut NetworkSpec) {
-    for (index, block) in from.items().iter().enumerate() {
+    let is_ipv6 = |block: &Cursor<'_>| {
+        block.get("subnet").and_then(|it| it.node.text()).is_some_and(|it| it.contains(':'))
+    };
+    let (ipv6, ipv4): (Vec<_>, Vec<_>) = from.items().into_iter().partition(is_ipv6);
+    ipv6.iter().for_each(|block| block.note(NO_IPV6));
+    for (index, block) in ipv4.iter().enumerate() {
         match index {
             0 => object(block, &[BLOCK], into),
             _ => block.refuse("a network has one subnet"),

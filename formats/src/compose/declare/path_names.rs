@@ -64,8 +64,7 @@ fn key(path: &[String]) -> String {
     if !path.is_empty() && joined.len() <= PATH_BYTES_MAX && path.iter().all(|it| it.chars().all(is_plain)) {
         return joined;
     }
-    let fnv1a = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
-    let hash = path.join("/").bytes().fold(0xcbf2_9ce4_8422_2325, fnv1a);
+    let hash = super::names::hash(&path.join("/"));
     let last: String =
         path.last().into_iter().flat_map(|it| it.chars()).filter(|c| is_plain(*c)).take(24).collect();
     format!("{last}..{hash:016x}")

@@ -205,7 +205,7 @@ fn manager_status(
     answer.nodes = state.nodes().map(|node| (&**node).into()).collect();
     answer.services = state.services().count() as u32;
     answer.tasks_running = rswarm_control::problems::running(&state);
-    answer.tasks_wanted = state.services().map(|service| convergence::wanted(&state, service)).sum();
+    answer.tasks_wanted = convergence::all_wanted(&state);
 
     let up = started_at.elapsed().unwrap_or_default();
     let leaderless = raft.quorum_heard_at.map_or(up, |at| at.elapsed());
