@@ -32,6 +32,9 @@ enum Command {
         /// Also list tasks that have ended
         #[arg(short, long)]
         all: bool,
+        /// Print only the names of the services that have such tasks
+        #[arg(long = "services")]
+        names: bool,
         #[command(flatten)]
         options: PsOptions,
     },
@@ -72,7 +75,7 @@ impl Compose {
         let project = self.project.name(cx, &self.source)?;
         let mut client = cx.client().await?;
         match self.command {
-            Command::Ps { services, all, options } => {
+            Command::Ps { services, all, names, options } => {
                 options.check()?;
                 let services = short_names::services(&mut client, &project, &services).await?;
                 let mut listed =
@@ -80,7 +83,16 @@ impl Compose {
                 listed
                     .tasks
                     .retain(|task| all || !Task::try_from(task.clone()).is_ok_and(|task| !task.is_live()));
-                ps::print(cx, &mut client, listed, options).await
+                if !names {
+                    return ps::print(cx, &mut client, listed, options).await;
+                }
+                let tasks: Vec<Task> = rswarm_client::checked(listed.tasks)?;
+                let prefix = format!("{project}_");
+                let names: std::collections::BTreeSet<&str> =
+                    tasks.iter().map(|task| task.service_name.as_str()).collect();
+                let lines =
+                    names.into_iter().map(|name| format!("{}\n", name.strip_prefix(&prefix).unwrap_or(name)));
+                cx.print(&lines.collect::<String>())
             }
             Command::Logs { services, options } => {
                 options.print_all(cx, &short_names::services(&mut client, &project, &services).await?).await

@@ -32,7 +32,11 @@ const REASON_CHARS: usize = 60;
 impl Why {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
-        let of = client.node(&self.of).await?;
+        let of = match self.kind.as_str() {
+            "node" => self.of.clone(),
+            _ => crate::stack::short_names::expand(&mut client, &self.of).await,
+        };
+        let of = client.node(&of).await?;
         let request = pb::WhyRequest { of, r#type: self.kind };
         let mut told = client.insight.why(request.clone()).await;
         // The leader may have changed during the call.

@@ -83,6 +83,9 @@ pub fn all_wanted(state: &State) -> u32 {
     state.services().map(|service| wanted(state, service)).sum::<u32>().saturating_sub(done.sum())
 }
 
+/// How long all tasks must have run before a rollout succeeds.
+pub(crate) const STABLE: std::time::Duration = std::time::Duration::from_secs(5);
+
 /// The total number of tasks that a service asks for; for a job, of completions.
 pub fn total(state: &State, service: &Service) -> u32 {
     match service.spec.mode.is_job() {
@@ -174,7 +177,10 @@ pub fn progress(state: &State, service: ServiceId) -> Option<Progress> {
     (progress.running, progress.current) = (count(running), count(current));
     let slots = slots(state, service.id);
     let moved = slots.values().find_map(|tasks| orchestrator::moving(state, service, tasks.first()?));
-    let ended = slots.values().filter(|tasks| is_given_up(service, tasks)).filter_map(|tasks| tasks.last());
+    let ended = slots
+        .values()
+        .filter(|tasks| is_given_up(service, tasks) || orchestrator::has_finished(state, service, tasks))
+        .filter_map(|tasks| tasks.last());
     let (done, failed): (Vec<_>, Vec<_>) = ended.partition(|task| task.observed == Observed::Completed);
     let done = done.iter().filter(|task| orchestrator::is_open(state, service, task.slot)).count();
     progress.completed += u32::try_from(done).unwrap_or(0);

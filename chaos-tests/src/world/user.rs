@@ -441,6 +441,7 @@ impl World {
             rollback,
             endpoint,
             depends_on: Default::default(),
+            optional_dependencies: Default::default(),
         }
     }
 

@@ -43,12 +43,16 @@ services:
     container_name: other
     expose: [80]
     networks: [meet.jitsi]
+    volumes: ["@MISSING:/input:ro"]
     tmpfs: ["/run/app:uid=1000,gid=1001"]
     environment: {HASH: "$2y$10$."}
     logging: {driver: syslog, options: {tag: plain}}
 "#;
     story("compose-keys", 2, 1, |cluster| {
-        let deployed = up(cluster, "n1", "shop", FILE, &[])?;
+        let missing = cluster.state("n1").join("missing");
+        let file = FILE.replace("@MISSING", &missing.display().to_string());
+        let deployed = up(cluster, "n1", "shop", &file, &[])?;
+        ensure!(missing.is_dir() && deployed.stderr.contains("does not exist here"), "{deployed:?}");
         let notes: Vec<&str> = deployed.stderr.lines().filter(|line| line.starts_with("Note:")).collect();
         ensure!(
             deployed.code == 0 && notes.len() == 1 && notes[0].contains("no log driver `syslog`"),
@@ -90,9 +94,10 @@ services:
 
         // The address follows its task to another node.
         let before = task()?;
-        up(cluster, "n1", "shop", &FILE.replace("==n2", "==n1"), &["wazuh.manager"])?.ok()?;
+        up(cluster, "n1", "shop", &file.replace("==n2", "==n1"), &["wazuh.manager"])?.ok()?;
         eventually("the new task has the address", 10, || Ok(task()? != before))?;
-        ensure!(process(cluster, "shop_plain")? == plain);
+        let again = up(cluster, "n1", "shop", &file.replace("==n2", "==n1"), &[])?.ok()?;
+        ensure!(!again.contains("updated") && process(cluster, "shop_plain")? == plain, "{again}");
         Ok(())
     });
 }

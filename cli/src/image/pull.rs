@@ -32,7 +32,8 @@ impl Pull {
         let mut progress = cx.progress();
         let mut layers: Vec<pb::ImageProgress> = Vec::new();
         let mut last = None;
-        while let Some(message) = stream.message().await.answered().with_context(what)? {
+        // Errors of the registry name the image themselves.
+        while let Some(message) = stream.message().await.answered()? {
             if !message.digest.is_empty() {
                 last = Some(message.clone());
             }

@@ -181,6 +181,7 @@ impl SpecOptions {
                 ..EndpointSpec::default()
             },
             depends_on: Default::default(),
+            optional_dependencies: Default::default(),
         };
         self.http.apply(&mut spec);
         self.common.apply(&mut spec)?;

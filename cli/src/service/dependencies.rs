@@ -36,6 +36,7 @@ impl DependsOnChanges {
 
     pub fn apply(self, spec: &mut ServiceSpec) {
         spec.depends_on.retain(|name, _| !self.depends_on_rm.contains(name));
+        spec.optional_dependencies.retain(|name| spec.depends_on.contains_key(name));
         spec.depends_on.extend(self.depends_on_add);
     }
 }

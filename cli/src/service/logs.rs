@@ -48,6 +48,9 @@ pub struct LogOptions {
     /// Accepted for compatibility; ids are always printed in full
     #[arg(long, hide = true)]
     no_trunc: bool,
+    /// Accepted for compatibility; the lines have no colors
+    #[arg(long, hide = true)]
+    no_color: bool,
 }
 
 fn tail(text: &str) -> Result<i64, String> {

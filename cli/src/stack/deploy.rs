@@ -11,9 +11,11 @@ use crate::service::results::finish;
 use crate::service::{anonymous, wait};
 use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
+use rswarm_control::model::Mount;
 use rswarm_formats::files::Declared;
 use rswarm_proto::v1::planned_request::What;
-use std::path::PathBuf;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 
 /// Create or change a stack: the services, networks, secrets and configs of Compose files
 #[derive(Debug, clap::Args)]
@@ -101,6 +103,7 @@ pub async fn deploy(
     let (is_compose, names) = (mode.compose.is_some(), declared.services.keys().cloned().collect::<Vec<_>>());
     if is_compose {
         anonymous::warn_of_takeover(cx, &mut client, &names).await?;
+        cx.warn(&limit_created_paths(&mut declared))?;
     }
     let asked = request(&mut client, name, source.origin(), declared, mode, options.resolve_image).await;
     let asked = pb::DeclaredSet { abandon_data: options.abandon_data, ..asked.with_context(what)? };
@@ -123,4 +126,22 @@ pub async fn deploy(
 /// Whether a service mounts a volume, which may have taken the place of a relative path.
 fn has_volumes(declared: &Declared) -> bool {
     declared.services.values().any(|service| service.spec.task.volumes().next().is_some())
+}
+
+/// Keeps nodes from creating an empty directory for a read-only path that has files here. Returns warnings about those
+/// that are missing here too, for which Compose would mount an empty one.
+fn limit_created_paths(declared: &mut Declared) -> Vec<String> {
+    let mounts = || declared.services.values().flat_map(|service| service.spec.task.mounts());
+    let written: BTreeSet<&str> = mounts().filter_map(Mount::data_path).collect();
+    let read: BTreeSet<&str> =
+        mounts().filter_map(Mount::input_path).filter(|path| !written.contains(path)).collect();
+    declared.create_paths.retain(|path| !read.contains(path.as_str()) || !Path::new(path).exists());
+    let missing = read.into_iter().filter(|path| declared.create_paths.contains(*path));
+    missing
+        .map(|path| {
+            format!(
+                "{path} does not exist here; a new service gets an empty directory if its node lacks it too"
+            )
+        })
+        .collect()
 }

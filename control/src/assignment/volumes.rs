@@ -1,7 +1,7 @@
 //! The part of a node's assignment that concerns volumes.
 
 use crate::ids::{NodeId, PayloadId};
-use crate::model::{Service, Task, Volume, VolumeKind, VolumeOrigin, VolumeScope, VolumeState};
+use crate::model::{Mount, Service, Task, Volume, VolumeKind, VolumeOrigin, VolumeScope, VolumeState};
 use crate::state::State;
 use crate::volume_copies::{AssignedMove, AssignedVolume, MoveImage, VolumeRole};
 use crate::volume_use::{self, Index};
@@ -20,6 +20,9 @@ pub struct TaskStorage {
     /// The volumes for which a later upload than the task's has been deployed.
     pub superseded: BTreeSet<String>,
 }
+
+/// For how long after a service's creation its read-only paths are created. Later, a node without them lacks files.
+const FIRST_START: std::time::Duration = std::time::Duration::from_secs(600);
 
 impl TaskStorage {
     pub(super) fn of(state: &State, task: &Task) -> Self {
@@ -41,6 +44,11 @@ impl TaskStorage {
             {
                 storage.create_paths.insert(used.source);
             }
+        }
+        if task.restarts == 0 && task.meta.created_at <= service.meta.created_at.after(FIRST_START) {
+            let inputs = task.spec.mounts().filter_map(Mount::input_path);
+            let inputs = inputs.filter(|path| compose.is_some_and(|it| it.create_paths.contains(*path)));
+            storage.create_paths.extend(inputs.map(str::to_owned));
         }
         storage
     }

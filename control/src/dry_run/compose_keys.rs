@@ -52,7 +52,17 @@ pub(super) fn labels(labels: &Labels) -> impl Iterator<Item = (&String, &String)
 /// All settings of a service of the set `owner`.
 pub(super) fn entries(state: &State, spec: &ServiceSpec, owner: &str, secrets: &[&str]) -> Vec<Entry> {
     let mut out = Entries { all: Vec::new(), secrets };
-    let ServiceSpec { name, labels: own, task, mode, update, rollback, endpoint, depends_on } = spec;
+    let ServiceSpec {
+        name,
+        labels: own,
+        task,
+        mode,
+        update,
+        rollback,
+        endpoint,
+        depends_on,
+        optional_dependencies,
+    } = spec;
     let short = |name: &'_ str| {
         name.strip_prefix(owner).and_then(|it| it.strip_prefix('_')).unwrap_or(name).to_owned()
     };
@@ -67,6 +77,9 @@ pub(super) fn entries(state: &State, spec: &ServiceSpec, owner: &str, secrets: &
     out.update("deploy.rollback_config", rollback);
     for (other, condition) in depends_on {
         out.set(&format!("depends_on.{}", short(other)), condition);
+        if optional_dependencies.contains(other) {
+            out.set(&format!("depends_on.{}.required", short(other)), "false");
+        }
     }
     let EndpointSpec { mode, ports, client_affinity, allow, aliases, http } = endpoint;
     out.set("deploy.endpoint_mode", dashed(mode));

@@ -324,11 +324,20 @@ impl Mount {
 
     /// The source of a writable bind mount, unless it is a place that never holds an application's data.
     pub fn data_path(&self) -> Option<&str> {
+        self.application_path(false)
+    }
+
+    /// As [`data_path`](Self::data_path), for a read-only bind mount.
+    pub fn input_path(&self) -> Option<&str> {
+        self.application_path(true)
+    }
+
+    fn application_path(&self, is_read_only: bool) -> Option<&str> {
         const NO_DATA: [&str; 7] =
             ["/dev", "/etc/localtime", "/etc/timezone", "/proc", "/run", "/sys", "/var/run"];
-        let Self::Bind { source, read_only: false, .. } = self else { return None };
+        let Self::Bind { source, read_only, .. } = self else { return None };
         let is_system = NO_DATA.iter().any(|system| std::path::Path::new(source).starts_with(system));
-        (!is_system && !source.ends_with(".sock")).then_some(source.as_str())
+        (*read_only == is_read_only && !is_system && !source.ends_with(".sock")).then_some(source.as_str())
     }
 
     /// Absolute path in the container.

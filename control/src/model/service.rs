@@ -4,7 +4,7 @@ use super::{ContainerSpec, Declaration, Dependencies, Endpoint, EndpointMode, En
 use super::{PendingSpec, RestartCondition, Rollout, TaskSpec, UpdateConfig, UpdateStatus};
 use crate::ids::{ContentId, NetworkId, ServiceId, TaskId};
 use crate::time::Timestamp;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -187,6 +187,8 @@ declare! {
         pub endpoint: EndpointSpec [json always "EndpointSpec"],
         /// The services for which the first tasks of the service wait, and so do its updates in a deployment.
         pub depends_on: Dependencies [level 6] [json "DependsOn"],
+        /// Those of them that it stops waiting for when they fail.
+        pub optional_dependencies: BTreeSet<String> [level 7] [json "OptionalDependencies"],
     }
 }
 
@@ -208,6 +210,7 @@ impl ServiceSpec {
             rollback: UpdateConfig::default(),
             endpoint: EndpointSpec::default(),
             depends_on: Dependencies::new(),
+            optional_dependencies: Default::default(),
         }
     }
 }

@@ -3,7 +3,7 @@
 //! change in the log, so restarts, node failures and new leaders never make a service wait again.
 
 use super::global;
-use super::slots::{is_given_up, slots};
+use super::slots::{has_finished, slots};
 use super::update::is_settled_on;
 use crate::ids::ServiceId;
 use crate::model::{Condition, FailureAction, NodeStatus, Observed, Service, ServiceSpec, Task};
@@ -67,18 +67,51 @@ pub(crate) fn unmet<'a>(
     state: &'a State,
     service: &'a Service,
 ) -> impl Iterator<Item = (&'a str, Condition)> {
-    let all = service.desired().depends_on.iter().filter(move |_| service.is_gated());
-    let all = all.map(|(name, condition)| (name.as_str(), *condition));
-    all.filter(move |(name, condition)| {
-        let other = state.service_named(name);
-        !other.is_some_and(|other| !is_undone(other, service) && is_met(state, other, *condition))
-    })
+    service.is_gated().then(|| missing(state, service, service.desired())).into_iter().flatten()
 }
 
-/// Whether all dependencies of a spec are met.
-pub(crate) fn are_met(state: &State, spec: &ServiceSpec) -> bool {
-    let mut all = spec.depends_on.iter();
-    all.all(|(name, condition)| state.service_named(name).is_some_and(|it| is_met(state, it, *condition)))
+/// Whether the dependencies of a service's current spec are met.
+pub(crate) fn are_met(state: &State, service: &Service) -> bool {
+    missing(state, service, &service.spec).is_empty()
+}
+
+/// The dependencies of one of a service's specs that are not met. If its own all are, these are the indirect ones that
+/// its deployment has changed: the unchanged services in between do not wait for them.
+fn missing<'a>(state: &'a State, service: &'a Service, spec: &'a ServiceSpec) -> Vec<(&'a str, Condition)> {
+    let holds = |of: &ServiceSpec, name: &str, condition| match state.service_named(name) {
+        Some(other) if !is_undone(other, service) && is_met(state, other, condition) => true,
+        other => {
+            of.optional_dependencies.contains(name) && other.is_none_or(|it| has_failed(state, it, service))
+        }
+    };
+    let edges = |of: &'a ServiceSpec| of.depends_on.iter().map(move |(name, it)| (of, name.as_str(), *it));
+    let unmet = |(of, name, condition)| (!holds(of, name, condition)).then_some((name, condition));
+    let mut found: Vec<_> = edges(spec).filter_map(unmet).collect();
+    let (mut next, mut seen): (Vec<_>, _) =
+        (edges(spec).filter(|_| found.is_empty()).collect(), BTreeSet::new());
+    while let Some(edge @ (_, name, _)) = next.pop() {
+        let Some(other) = state.service_named(name).filter(|other| other.id != service.id) else { continue };
+        if other.rollout.index >= service.rollout.index {
+            found.extend(unmet(edge));
+        } else if seen.insert(other.id) {
+            next.extend(edges(&other.spec));
+        }
+    }
+    found.sort_by_key(|(name, _)| *name);
+    found.dedup();
+    found
+}
+
+/// Whether an optional dependency is no longer worth waiting for.
+fn has_failed(state: &State, dependency: &Service, waiting: &Service) -> bool {
+    let is_failure = |task: &Task| {
+        matches!(task.observed, Observed::Failed | Observed::Rejected) || task.is_kept_unhealthy()
+    };
+    is_undone(dependency, waiting)
+        || dependency.pending.is_none()
+            && state
+                .tasks_of(dependency.id)
+                .any(|task| task.spec_version == dependency.spec_version && is_failure(task))
 }
 
 /// Whether the latest spec of a service has come as far as another one wants it.
@@ -111,10 +144,7 @@ fn has_come_so_far(state: &State, service: &Service, tasks: &[Arc<Task>], condit
     };
     let is_over = || match is_job {
         true => is_done(),
-        false => {
-            let last = tasks.last().is_some_and(|task| task.observed == Observed::Completed);
-            last && is_given_up(service, tasks)
-        }
+        false => has_finished(state, service, tasks),
     };
     let is_present = |task: &&Arc<Task>| {
         task.is_wanted()

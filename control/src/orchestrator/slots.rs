@@ -135,6 +135,16 @@ pub(crate) fn is_given_up(service: &Service, tasks: &[Arc<Task>]) -> bool {
     ended && !done && restart::decide(service, tasks, Timestamp::default()) == Restart::Never
 }
 
+/// Whether a slot's last task has exited with 0 and is not run again. Earlier tasks on lost nodes do not matter.
+pub(crate) fn has_finished(state: &State, service: &Service, tasks: &[Arc<Task>]) -> bool {
+    service.may_complete()
+        && tasks.last().is_some_and(|task| task.observed == Observed::Completed)
+        && is_given_up(
+            service,
+            &tasks.iter().filter(|task| !task.is_live() || !state.is_lost(task)).cloned().collect::<Vec<_>>(),
+        )
+}
+
 /// Starts tasks that were held back, once their time has come and their slot is free, or filled by a task
 /// beside which they may run. A task on a lost node waits until the node is back or the slot has another
 /// task.

@@ -4,7 +4,7 @@ use super::Kind;
 use crate::ids::ServiceId;
 use crate::model::matching;
 use crate::model::{Availability, Desired, Health, Node, NodeStatus, Observed, Service, Slot, Task};
-use crate::orchestrator::{is_done, is_given_up};
+use crate::orchestrator::{has_finished, is_done, is_given_up};
 use crate::state::State;
 use crate::state::events::{Action, Subject};
 use crate::time::Timestamp;
@@ -55,7 +55,8 @@ impl<'a> Look<'a> {
 
     /// The problem of one slot. `tasks` are its tasks, oldest first.
     pub(super) fn trouble(&self, service: &Service, tasks: &[Arc<Task>]) -> Option<Trouble> {
-        let is_over = service.spec.mode.is_job() && is_done(tasks);
+        let is_over =
+            service.spec.mode.is_job() && is_done(tasks) || has_finished(self.state, service, tasks);
         if is_over || tasks.first().is_some_and(|task| !self.is_open(service, task.slot)) {
             return None;
         }

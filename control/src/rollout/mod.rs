@@ -7,7 +7,7 @@ mod outcomes;
 pub(crate) use gate::{activate, blocked, deadline};
 pub(crate) use outcomes::record_outcomes;
 
-use crate::convergence::{self, Progress, Trouble, Verdict};
+use crate::convergence::{self, Progress, STABLE, Trouble, Verdict};
 use crate::ids::ServiceId;
 use crate::model::{Condition, Observed, Release, Service, UpdateStatus};
 use crate::state::State;
@@ -15,8 +15,6 @@ use crate::time::Timestamp;
 use gate::Blocked;
 use std::time::Duration;
 
-/// How long all tasks must have run before a rollout succeeds.
-const STABLE: Duration = Duration::from_secs(5);
 /// How long a task may stay pending or keep failing before a rollout fails.
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of failed attempts after which a service that others wait for to complete has failed.

@@ -237,6 +237,14 @@ fn under_compose_a_service_that_exits_with_0_is_done_and_one_that_crashes_is_rep
     shop.world.run_coarsely(Duration::from_secs(60));
     assert_eq!((shop.running("web"), shop.world.state.tasks_of(waits[0].service).count()), (vec![1], 1));
 
+    // `up` starts a server again that has shut down, and no one-shot.
+    shop.world.exit(*shop.world.running().keys().next().expect("web runs"), 0);
+    shop.world.run_coarsely(Duration::from_secs(60));
+    assert!(shop.running("web").is_empty());
+    let waits = shop.deploy(set.clone());
+    assert_eq!(shop.finish(&waits), [Stage::Succeeded; 2]);
+    assert_eq!((shop.running("web"), shop.world.state.tasks_of(waits[0].service).count()), (vec![1], 1));
+
     let smaller = DeclaredSet { services: set.services[1..].into(), ..set };
     assert!(set_warnings(&shop.world.state, &smaller).concat().contains("orphan services (migrate)"));
     let with_profile = DeclaredSet { keep: ["migrate".into()].into(), prune: true, ..smaller };
@@ -281,6 +289,75 @@ fn a_rotated_secret_outlasts_deployments_until_its_file_changes() {
     assert_eq!(current(&shop), Some(rotated));
     shop.deploy(with(3, edited));
     assert_eq!(current(&shop), Some(edited));
+
+    shop.world.ask(&rotation).expect("it exists");
+    shop.world
+        .ask(&Request::RollbackSet { owner: "shop".into(), to: Some(1) })
+        .expect("it is in the history");
+    assert_eq!(current(&shop), Some(rotated));
+    shop.deploy(with(3, edited));
+    assert_eq!(current(&shop), Some(rotated));
+}
+
+fn declared(spec: ServiceSpec) -> DeclaredService {
+    DeclaredService { spec, fields: ["env", "depends-on"].map(str::to_owned).into(), networks: Vec::new() }
+}
+
+#[test]
+fn a_release_of_one_service_does_not_carry_the_failed_change_of_others() {
+    let mut shop = Shop::deployed();
+    let waits = shop.deploy(project(2, "broken", "app"));
+    shop.finish(&waits);
+    for mark in [3, 4] {
+        let services = vec![declared(marked(spec("side", 1, "app"), mark))];
+        let set = DeclaredSet { owner: "shop".into(), services, ..DeclaredSet::default() };
+        let waits = shop.ask(&Request::ApplySet(set), &["side"], false);
+        shop.finish(&waits);
+    }
+    let rollback = |shop: &mut Shop, to| {
+        let waits = shop.ask(&Request::RollbackSet { owner: "shop".into(), to }, &["side"], false);
+        shop.finish(&waits);
+        shop.world.run_coarsely(Duration::from_secs(30));
+        (shop.running("side"), shop.running("web"), shop.outcomes().pop())
+    };
+    assert_eq!(rollback(&mut shop, None), (vec![3], vec![1, 1], Some("succeeded")));
+    let waits = shop.deploy(project(5, "done", "app"));
+    shop.finish(&waits);
+    assert_eq!(rollback(&mut shop, Some(4)), (vec![4], vec![1, 1], Some("succeeded")));
+}
+
+#[test]
+fn a_migration_whose_node_is_lost_completes_elsewhere() {
+    let mut shop = Shop::deployed();
+    let waits = shop.deploy(project(2, "work", "app"));
+    shop.world.run_coarsely(Duration::from_secs(3));
+    let task = shop.world.state.tasks_of(waits[0].service).find(|task| task.serves());
+    shop.world.power_off(task.and_then(|task| task.node).expect("it runs"));
+    let began = shop.world.now;
+    assert_eq!(shop.finish(&waits), [Stage::Succeeded; 2]);
+    assert!(shop.world.now.since(began) < Duration::from_secs(60));
+}
+
+#[test]
+fn a_failed_migration_holds_back_indirect_dependents_but_not_optional_ones() {
+    let with = |mark, migration| {
+        let mut set = project(mark, migration, "app");
+        set.services[1] = project(1, migration, "app").services.remove(1);
+        let [mut worker, mut extra] = ["worker", "extra"].map(|name| marked(spec(name, 1, "app"), mark));
+        worker.depends_on.insert("web".into(), Condition::Started);
+        extra.depends_on.insert("migrate".into(), Condition::Completed);
+        extra.optional_dependencies.insert("migrate".into());
+        set.services.extend([worker, extra].map(declared));
+        Request::ApplySet(set)
+    };
+    let mut shop = Shop::new();
+    for (mark, migration, end, worker) in
+        [(1, "done", Stage::Succeeded, 1), (2, "broken", Stage::Failed, 1), (3, "work", Stage::Succeeded, 3)]
+    {
+        let waits = shop.ask(&with(mark, migration), &["worker", "extra"], false);
+        assert_eq!(shop.finish(&waits), [end, Stage::Succeeded]);
+        assert_eq!((shop.running("worker"), shop.running("extra")), (vec![worker], vec![mark]));
+    }
 }
 
 #[derive(Clone, Debug)]

@@ -8,7 +8,7 @@ use super::value::{Struct, Value};
 use crate::named::Named;
 use rswarm_control::model::*;
 use rswarm_control::{TaskId, Timestamp, each_declared};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -120,6 +120,12 @@ impl<T: Shown> Shown for Option<T> {
 impl<T: Shown> Shown for Vec<T> {
     fn shown(&self) -> Value {
         Value::List(self.iter().map(T::shown).collect())
+    }
+}
+
+impl Shown for BTreeSet<String> {
+    fn shown(&self) -> Value {
+        Value::List(self.iter().map(String::shown).collect())
     }
 }
 

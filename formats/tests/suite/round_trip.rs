@@ -15,7 +15,8 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 /// The keys that Docker's clients do not know, and therefore drop when they change a service.
-const OURS: [&str; 31] = [
+const OURS: [&str; 32] = [
+    "OptionalDependencies",
     "KeepUnhealthy",
     "Privileged",
     "HostPID",

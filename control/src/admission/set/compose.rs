@@ -1,8 +1,9 @@
 //! The defaults in which `rswarm up` follows Docker Compose instead of Swarm. They apply to new services only, so that a
 //! project of an earlier version stays as it is.
 
-use crate::model::{Declaration, DeclaredSet, Observed, RestartCondition, Service, ServiceSpec};
-use crate::orchestrator::{is_given_up, slots};
+use crate::convergence::STABLE;
+use crate::model::{Declaration, DeclaredSet, Observed, RestartCondition, Service, ServiceSpec, Task};
+use crate::orchestrator::{has_finished, is_given_up, slots};
 use crate::state::{Change, Object, State};
 use crate::support;
 use std::collections::BTreeSet;
@@ -28,7 +29,8 @@ pub(super) fn apply_defaults(
 }
 
 /// Whether a deployment runs a failed service again although its spec is the same. Under Compose, that holds for all
-/// services that were given up. One that others wait for to complete is always retried.
+/// services that were given up, and for servers that have shut down. One that others wait for to complete is retried
+/// until it has.
 pub(super) fn is_retried(state: &State, set: &DeclaredSet, service: &Service, is_awaited: bool) -> bool {
     if !is_awaited && set.compose.is_none() || service.spec.task.restart.condition == RestartCondition::Any {
         return false;
@@ -39,8 +41,18 @@ pub(super) fn is_retried(state: &State, set: &DeclaredSet, service: &Service, is
             matches!(task.observed, Observed::Failed | Observed::Rejected)
                 && task.spec_version == service.spec_version
         });
-        has_failed && (is_awaited || is_given_up(service, tasks))
+        let has_shut_down = !is_awaited
+            && has_finished(state, service, tasks)
+            && last.is_some_and(|task| is_server(service, task));
+        has_shut_down || has_failed && (is_awaited || is_given_up(service, tasks))
     })
+}
+
+/// Whether a task that has exited was a server, not a one-shot: a deployment would have seen it running, or it has clients.
+fn is_server(service: &Service, task: &Task) -> bool {
+    let endpoint = &service.spec.endpoint;
+    let has_run = task.status.running_at.is_some_and(|since| task.status.at.since(since) >= STABLE);
+    has_run || !endpoint.ports.is_empty() || !endpoint.http.is_empty()
 }
 
 /// Whether a change only marks a service of an earlier version as one of a Compose project.

@@ -34,7 +34,10 @@ const FIELDS: &[(&str, Take)] = &[
     }),
     ("update", take!(spec update)),
     ("rollback", take!(spec rollback)),
-    ("depends-on", take!(spec depends_on)),
+    ("depends-on", |from, into| {
+        into.depends_on.clone_from(&from.depends_on);
+        into.optional_dependencies.clone_from(&from.optional_dependencies);
+    }),
     ("endpoint-mode", take!(spec endpoint.mode)),
     ("ports", take!(spec endpoint.ports)),
     ("allow", take!(spec endpoint.allow)),

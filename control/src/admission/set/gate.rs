@@ -37,7 +37,7 @@ pub(super) fn apply(
         }
         let Some(old) = before.service(new.id).filter(|old| !old.held) else { continue };
         let pending = match gating {
-            Gating::All(policy) if new.spec.task != old.spec.task && !are_met(&ungated, &new.spec) => {
+            Gating::All(policy) if new.spec.task != old.spec.task && !are_met(&ungated, new) => {
                 let (author, rejection) = (String::new(), String::new());
                 let abandons_data = policy == DataPolicy::Abandon;
                 Some(PendingSpec { spec: new.spec.clone(), author, abandons_data, rejection })

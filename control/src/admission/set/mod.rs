@@ -56,7 +56,7 @@ pub(super) fn apply(state: &State, set: &DeclaredSet, policy: DataPolicy, now: T
 /// for dependencies: an older migration often fails on a newer database.
 pub(super) fn rollback(state: &State, owner: &str, to: Option<u64>, now: Timestamp) -> Admitted {
     let former = find_release(state, owner, to)?;
-    let mut set = super::uploads::undoing_set(state, DeclaredSet { prune: true, ..former.set.clone() });
+    let mut set = super::uploads::undoing_set(state, release::undoing(state, former));
     if former.index == 0 && set.compose.is_none() {
         // Earlier versions did not record whether `up` has made a release.
         set.compose = Owned::of(state, owner).services.iter().find_map(|it| it.declaration.clone()?.compose);

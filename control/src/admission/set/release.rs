@@ -3,7 +3,7 @@
 use super::super::Refused;
 use super::{DeclaredSet, Done, Owned, outcomes};
 use crate::ids::{ContentId, PayloadId};
-use crate::model::{ContentKind, Release, ReleaseOutcome, ServiceSpec};
+use crate::model::{ContentKind, DeclaredService, Release, ReleaseOutcome, ServiceSpec};
 use crate::state::State;
 use crate::time::Timestamp;
 use crate::{hidden, level};
@@ -62,6 +62,7 @@ pub(super) fn record(
     let last = before.releases_of(&set.owner).pop();
     if let Some(last) = last {
         add_unnamed(&mut set, &last.set, after);
+        replace_failed(&mut set.services[named..], before, last);
     }
     let unnamed = set.services[named..].iter().map(|service| service.spec.name.clone()).collect();
     let contents: BTreeSet<(ContentKind, String)> =
@@ -103,6 +104,50 @@ fn add_unnamed(set: &mut DeclaredSet, last: &DeclaredSet, after: &State) {
         owned.contents.iter().any(|there| (there.kind, &there.name) == (known.kind, &known.name))
     });
     set.contents.extend(contents.cloned());
+}
+
+/// Gives services that the `last` release has not managed to change their specs of the last good release, so that a
+/// release which does not name them can succeed without carrying a failed change.
+fn replace_failed(unnamed: &mut [DeclaredService], state: &State, last: &Release) {
+    let Ok(good) = find_release(state, &last.set.owner, None) else { return };
+    let has_failed = matches!(last.outcome, Some(ReleaseOutcome::Failed | ReleaseOutcome::RolledBack));
+    for service in unnamed.iter_mut().filter(|it| has_changed(last, &it.spec.name)) {
+        let is_pending = state.service_named(&service.spec.name).is_some_and(|it| it.pending.is_some());
+        let earlier = good.set.services.iter().find(|it| it.spec.name == service.spec.name);
+        if let Some(earlier) = earlier.filter(|_| has_failed || is_pending) {
+            service.clone_from(earlier);
+        }
+    }
+}
+
+fn has_changed(release: &Release, service: &str) -> bool {
+    release.changes.contains_key(&format!("service {service}"))
+}
+
+/// The set that returns to a release. It leaves alone what no release has changed since: services that this one did not
+/// name, and secrets and configs that were updated by hand.
+pub(super) fn undoing(state: &State, former: &Release) -> DeclaredSet {
+    let releases = state.releases_of(&former.set.owner);
+    let later = || releases.iter().filter(|release| release.number > former.number);
+    let is_untouched = |name: &&String| {
+        state.service_named(name).is_some() && !later().any(|release| has_changed(release, name))
+    };
+    let keep: BTreeSet<String> = former.unnamed.iter().filter(is_untouched).cloned().collect();
+    let mut set = DeclaredSet { prune: true, ..former.set.clone() };
+    set.services.retain(|service| !keep.contains(&service.spec.name));
+    let bytes = |payload| state.payload(payload).map(|payload| &payload.bytes);
+    for content in &mut set.contents {
+        let mut deployed = releases.last().into_iter().flat_map(|last| &last.set.contents);
+        let deployed = deployed.find(|it| (it.kind, &it.name) == (content.kind, &content.name));
+        let current = state.content_named(content.kind, &content.name).map(|it| it.current().1.payload);
+        // A value that repeats the last release's changes nothing.
+        if let Some((deployed, _)) =
+            deployed.zip(current).filter(|(it, now)| bytes(it.payload) != bytes(*now))
+        {
+            content.payload = deployed.payload;
+        }
+    }
+    DeclaredSet { keep, ..set }
 }
 
 /// Gives the service's files the versions that are in force, apart from those of `declared` secrets and configs:

@@ -64,7 +64,12 @@ pub fn outcomes(before: &State, after: &State, set: &DeclaredSet) -> Vec<Outcome
         let (now, then) = (after.service_named(name)?, before.service_named(name));
         let done = match then {
             None => Done::Created,
-            Some(then) if then.desired() == now.desired() && fields(then) == fields(now) => Done::Unchanged,
+            Some(then)
+                if (then.desired(), &then.spec) == (now.desired(), &now.spec)
+                    && fields(then) == fields(now) =>
+            {
+                Done::Unchanged
+            }
             Some(_) => Done::Updated,
         };
         Some(Outcome::new("service", name, now.id, done))

@@ -246,6 +246,12 @@ fn declare_service(
     let (mut changes, _) = update(&spec)?;
     let is_replaced =
         matches!(changes.first(), Some(Change::UpdateService { spec, .. }) if spec.task != service.spec.task);
+    if !is_replaced && !service.is_gated() && spec.optional_dependencies != service.spec.optional_dependencies
+    {
+        // They matter only while a service waits, and earlier versions did not record them.
+        spec.optional_dependencies.clone_from(&service.spec.optional_dependencies);
+        (changes, _) = update(&spec)?;
+    }
     let is_retried = !is_replaced
         && compose::is_retried(state, set, service, context.awaited.contains(spec.name.as_str()));
     if set.recreates.contains(&spec.name) || renews_anonymous_volumes(set) || is_retried {
@@ -292,13 +298,22 @@ fn avoid_static_addresses(
 /// A service's part of the settings of a Compose project.
 fn project(set: &DeclaredSet, spec: &ServiceSpec, former: Option<&Service>) -> Option<ComposeProject> {
     let project = set.compose.as_ref()?;
+    let is_new = former.is_none();
     let former = former.and_then(|service| service.declaration.as_ref()?.compose.as_ref());
     let paths =
         spec.task.mounts().filter_map(Mount::data_path).filter(|path| project.create_paths.contains(*path));
+    // A path that is only read is created for a new service, and not if another service's writes are expected there.
+    let is_written = |path| {
+        set.services.iter().flat_map(|it| it.spec.task.mounts()).any(|it| it.data_path() == Some(path))
+    };
+    let inputs = spec.task.mounts().filter_map(Mount::input_path).filter(|path| match former {
+        Some(former) => former.create_paths.contains(*path),
+        None => is_new && project.create_paths.contains(*path) && !is_written(*path),
+    });
     let generation = former.map_or(0, |former| former.anonymous_generation);
     Some(ComposeProject {
         node: former.map_or(project.node, |former| former.node),
-        create_paths: paths.map(str::to_owned).collect(),
+        create_paths: paths.chain(inputs).map(str::to_owned).collect(),
         anonymous_generation: generation.wrapping_add(renews_anonymous_volumes(set).into()),
     })
 }

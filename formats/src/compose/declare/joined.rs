@@ -123,7 +123,10 @@ pub(super) fn joined(from: &Cursor<'_>, draft: &Draft, key: &str) -> Vec<Joined>
     let join = |(network, own): (&String, &Attachment)| {
         let network = draft.objects.networks.get(network)?.name.clone();
         let mut aliases: BTreeSet<String> = own.aliases.union(&draft.aliases).cloned().collect();
-        aliases.insert(key.to_owned());
+        // A key such as `_base` is not a host name.
+        aliases.extend(
+            key.split('.').all(|label| check_label("service", label).is_ok()).then(|| key.to_owned()),
+        );
         aliases.remove(&from.scope.service_name(key));
         if aliases.len() > ALIASES_MAX {
             from.refuse(format!("a service has at most {ALIASES_MAX} further names on a network"));

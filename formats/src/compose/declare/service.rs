@@ -58,6 +58,8 @@ pub(super) struct Draft {
     pub(super) endpoint: EndpointSpec,
     /// The services for which this one waits, by their keys in the file.
     pub(super) waits: BTreeMap<String, Condition>,
+    /// Those of them that may fail.
+    pub(super) optional: BTreeSet<String>,
     /// Other services by their keys in the file, with the names that this one has for them.
     pub(super) links: Vec<(String, String)>,
     pub(super) is_on_host: bool,
@@ -165,6 +167,7 @@ pub(super) fn read(from: &Cursor<'_>, objects: &Rc<Objects>) -> Draft {
         rollback: UpdateConfig::default(),
         endpoint: EndpointSpec::default(),
         waits: BTreeMap::new(),
+        optional: BTreeSet::new(),
         links: Vec::new(),
         is_on_host: false,
         networks: BTreeMap::new(),
@@ -230,6 +233,7 @@ impl Draft {
             rollback: self.rollback,
             endpoint: self.endpoint,
             depends_on: waits.map(|(key, condition)| (from.scope.service_name(&key), condition)).collect(),
+            optional_dependencies: self.optional.iter().map(|key| from.scope.service_name(key)).collect(),
         };
         ServiceDraft { spec, networks, fields: self.fields.into_iter().map(str::to_owned).collect() }
     }

@@ -1,6 +1,6 @@
 //! Relations of services to each other: `depends_on` and `links`.
 
-use super::{Applied, Cursor, Draft, Key, Refused, object, shown};
+use super::{Applied, Cursor, Draft, Key, Noted, Refused, object, shown};
 use rswarm_control::model::Condition;
 use rswarm_control::spelling::hint;
 
@@ -22,19 +22,21 @@ pub(super) struct Wait {
 
 pub(super) const WAIT: &[Key<Wait>] = &[
     ("condition", Applied(condition), ""),
-    ("required", Applied(|from, into| into.is_required = from.flag()), ""),
-    ("restart", Applied(restart), ""),
+    (
+        "required",
+        Applied(|from, into| into.is_required = from.flag()),
+        "with `false`, the service starts although the other has failed or is left out",
+    ),
+    (
+        "restart",
+        Noted,
+        "a change of the other service replaces only its own tasks; `rswarm restart` replaces those of this one",
+    ),
 ];
 
 fn condition(from: &Cursor<'_>, into: &mut Wait) {
     let all = [Condition::Started, Condition::Healthy, Condition::Completed];
     into.condition = from.named(&all.map(|condition| (condition.word(), condition))).unwrap_or_default();
-}
-
-fn restart(from: &Cursor<'_>, _: &mut Wait) {
-    if from.flag() {
-        from.note("a change of the other service replaces only its own tasks");
-    }
 }
 
 fn depends_on(from: &Cursor<'_>, into: &mut Draft) {
@@ -53,6 +55,7 @@ fn depends_on(from: &Cursor<'_>, into: &mut Draft) {
         let is_absent = !wait.is_required && !into.objects.services.contains(key);
         if !is_absent && is_service(&value, key, into) {
             into.waits.insert(key.to_owned(), wait.condition);
+            into.optional.extend((!wait.is_required).then(|| key.to_owned()));
         }
     }
 }

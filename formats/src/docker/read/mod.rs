@@ -47,6 +47,7 @@ impl Absent<'_> {
             update,
             endpoint: EndpointSpec::default(),
             depends_on: Dependencies::new(),
+            optional_dependencies: Default::default(),
         }
     }
 }

@@ -29,6 +29,11 @@ pub(super) fn spec(from: &mut Fields, before: &ServiceSpec) -> ServiceDraft {
         rollback: update(from, "RollbackConfig", &before.rollback),
         endpoint: from.object("EndpointSpec", |from| endpoint(from, &before.endpoint)),
         depends_on: from.kept("DependsOn", &before.depends_on, dependencies),
+        optional_dependencies: from.kept(
+            "OptionalDependencies",
+            &before.optional_dependencies,
+            |from, key| from.texts(key).into_iter().collect(),
+        ),
     };
     ServiceDraft { spec, networks, fields: BTreeSet::new() }
 }

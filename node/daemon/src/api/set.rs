@@ -59,7 +59,9 @@ impl Control {
         };
         let ask = Ask::RollbackSet { owner, to: Some(former.number) }.abandoning_data(abandon_data);
         let (_, after, commit) = self.commit(once, Ask::By { author, request: Box::new(ask) }).await?;
-        Ok(pb::ApplySetResponse { repeated, ..answer(&before, &after, commit, &former.set) })
+        let mut told = answer(&before, &after, commit, &former.set);
+        told.warnings.extend(set_warnings(&after, &former.set));
+        Ok(pb::ApplySetResponse { repeated, ..told })
     }
 
     pub(super) async fn remove_declared(
@@ -121,9 +123,14 @@ pub(super) fn answer(
     set: &DeclaredSet,
 ) -> pb::ApplySetResponse {
     let release = after.releases_of(&set.owner).into_iter().find(|release| commit.has_made(release));
+    // A rollback leaves some services of its release alone.
+    let is_left_alone = |name: &String| release.is_some_and(|release| release.unnamed.contains(name));
+    let outcomes = outcomes(before, after, set)
+        .into_iter()
+        .filter(|it| it.kind != "service" || !is_left_alone(&it.name));
     let (owner, release) = (set.owner.clone(), release.map_or(0, |release| release.number));
     let mut told = pb::ApplySetResponse { owner, release, ..Default::default() };
-    for outcome in outcomes(before, after, set) {
+    for outcome in outcomes {
         let mut object = pb::apply_set_response::Object::from(&outcome);
         if let Some(service) = after.service_named(&outcome.name).filter(|_| outcome.kind == "service") {
             (object.version, object.revision) = (commit.version(service), service.revision);
