@@ -181,7 +181,9 @@ pub fn progress(state: &State, service: ServiceId) -> Option<Progress> {
         .values()
         .filter(|tasks| is_given_up(service, tasks) || orchestrator::has_finished(state, service, tasks))
         .filter_map(|tasks| tasks.last());
-    let (done, failed): (Vec<_>, Vec<_>) = ended.partition(|task| task.observed == Observed::Completed);
+    let (done, failed): (Vec<_>, Vec<_>) = ended.partition(|task| {
+        task.observed == Observed::Completed && !orchestrator::has_quit_early(state, service, task)
+    });
     let done = done.iter().filter(|task| orchestrator::is_open(state, service, task.slot)).count();
     progress.completed += u32::try_from(done).unwrap_or(0);
     let given_up = failed.first().copied();
@@ -289,6 +291,9 @@ fn last_failure<'a>(state: &'a State, service: &Service) -> Option<&'a Arc<Task>
 /// The description of a task that keeps its service from settling.
 pub fn trouble(task: &Task) -> Trouble {
     let words = match task.observed {
+        Observed::Completed if task.spec.restart.condition != crate::model::RestartCondition::Any => {
+ "it exited with code 0 at once, but the task that it replaces kept running".into()
+ }
         Observed::Completed => "it exited with code 0 and is restarted; set the restart policy to `on-failure` if it should run only once".into(),
         _ => task.status_text(),
     };

@@ -18,7 +18,7 @@ pub(crate) use dependencies::{are_met, awaited, blockers, is_undone, start, unme
 pub(crate) use global::{holders, is_open, wanted};
 pub(crate) use job::{completed, is_done};
 pub(crate) use slot_cache::SlotCache;
-pub(crate) use slots::{has_finished, is_given_up, slots};
+pub(crate) use slots::{has_finished, has_quit_early, is_given_up, slots};
 pub(crate) use stall::waiting;
 pub(crate) use turn_budget::{TURN_MAX, TurnBudget, lacks};
 pub(crate) use update::{AUTHOR, is_settled_on, runs_spec_of, seconds, unblock};

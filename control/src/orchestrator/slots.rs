@@ -5,7 +5,7 @@ use super::restart::{self, Restart};
 use super::{data, global, job, update};
 use crate::ids::ServiceId;
 use crate::model::matching;
-use crate::model::{Desired, Observed, Service, Slot, Task, UpdateOrder};
+use crate::model::{Condition, Desired, Observed, Service, Slot, Task, UpdateOrder};
 use crate::plan::{HoldReason, HoldSubject, PlanBuilder, Start};
 use crate::shutdown;
 use crate::state::State;
@@ -138,11 +138,32 @@ pub(crate) fn is_given_up(service: &Service, tasks: &[Arc<Task>]) -> bool {
 /// Whether a slot's last task has exited with 0 and is not run again. Earlier tasks on lost nodes do not matter.
 pub(crate) fn has_finished(state: &State, service: &Service, tasks: &[Arc<Task>]) -> bool {
     service.may_complete()
-        && tasks.last().is_some_and(|task| task.observed == Observed::Completed)
+        && tasks
+            .last()
+            .is_some_and(|task| task.observed == Observed::Completed && !has_quit_early(state, service, task))
         && is_given_up(
             service,
             &tasks.iter().filter(|task| !task.is_live() || !state.is_lost(task)).cloned().collect::<Vec<_>>(),
         )
+}
+
+/// Whether a task has exited with 0 at once, although it was to take the place of one that kept running. Unless another
+/// service waits for that end, it is a broken server, for example one that has put itself into the background.
+pub(crate) fn has_quit_early(state: &State, service: &Service, task: &Task) -> bool {
+    let ran = |task: &Task| task.status.running_at.map(|since| task.status.at.since(since));
+    let is_early =
+        task.observed == Observed::Completed && ran(task).is_none_or(|ran| ran < service.pace().monitor);
+    if !is_early || !service.may_complete() {
+        return false;
+    }
+    let older = || state.tasks_of(service.id).filter(|other| other.spec_version < task.spec_version);
+    let before = older().filter(|other| other.slot == task.slot).max_by_key(|other| other.meta.number);
+    let was_stopped = before.is_some_and(|it| it.observed == Observed::Shutdown && ran(it).is_some());
+    let is_awaited = |other: &Arc<Service>| {
+        other.desired().depends_on.get(&service.spec.name) == Some(&Condition::Completed)
+    };
+    (was_stopped || older().any(|other| other.is_wanted() && other.serves()))
+        && !state.services().any(is_awaited)
 }
 
 /// Starts tasks that were held back, once their time has come and their slot is free, or filled by a task

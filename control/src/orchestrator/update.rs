@@ -3,7 +3,7 @@
 //! comes first, and what happens on failures.
 
 use super::restart::{self, Restart};
-use super::slots::{Slots, successor};
+use super::slots::{Slots, has_quit_early, successor};
 use super::stall::stalled;
 use super::{data, global};
 use crate::allocator;
@@ -60,8 +60,10 @@ pub(super) fn roll(builder: &mut PlanBuilder, id: ServiceId) -> bool {
     if status_moves(&service) && is_unproven(builder, &service, &all) {
         leaving.retain(|slot| slot.drained);
     }
-    // Slots without a running task come first.
-    leaving.sort_by_key(|slot| (slot.runs(), slot.slot));
+    // Slots without a running task, or with an unhealthy one, come first.
+    leaving.sort_by_key(|slot| {
+        (slot.runs() && !slot.tasks.iter().any(|task| task.is_kept_unhealthy()), slot.slot)
+    });
     let width = match service.pace().parallelism {
         0 => usize::MAX,
         width => width as usize,
@@ -73,7 +75,9 @@ pub(super) fn roll(builder: &mut PlanBuilder, id: ServiceId) -> bool {
         let room_left = if slot.drained { room.saturating_sub(waiting) } else { room };
         if room_left > 0 || !counts {
             let holds_up = replace(builder, &service, &slot, &all[&slot.slot]);
-            room -= usize::from(holds_up && counts);
+            // After a release that never became healthy, the next one is tried in that slot before it reaches others.
+            let is_trial = slot.tasks.iter().any(|task| task.observed == Observed::Starting);
+            room = room.saturating_sub(usize::from(holds_up && (counts || is_trial)));
         } else {
             builder.hold_back(HoldSubject::Slot(id, slot.slot), HoldReason::Turn);
         }
@@ -446,7 +450,7 @@ fn too_many_failures<'a>(
     }
     let made =
         |task: &Task| task.spec_version == service.spec_version && task.meta.created_at >= status.since;
-    let failed = |task: &&Arc<Task>| made(task) && failed_early(service, task);
+    let failed = |task: &&Arc<Task>| made(task) && failed_early(state, service, task);
     let failures: Vec<_> = all.values().filter_map(|tasks| tasks.iter().find(failed)).collect();
     let affected = |tasks: &&Vec<Arc<Task>>| {
         tasks.iter().any(|task| made(task) || task.is_live() && !is_current(state, service, task))
@@ -457,12 +461,12 @@ fn too_many_failures<'a>(
 }
 
 /// Whether a task ended by itself within the monitor time, or keeps running although it has never become healthy.
-fn failed_early(service: &Service, task: &Task) -> bool {
+fn failed_early(state: &State, service: &Service, task: &Task) -> bool {
     let monitor = service.pace().monitor;
     let early = task.status.running_at.is_none_or(|began| task.status.at.since(began) < monitor);
     match task.observed {
         Observed::Failed | Observed::Rejected => early,
-        Observed::Completed => early && !service.may_complete(),
+        Observed::Completed => early && !service.may_complete() || has_quit_early(state, service, task),
         Observed::Starting => task.is_kept_unhealthy(),
         _ => false,
     }

@@ -297,6 +297,13 @@ fn a_rotated_secret_outlasts_deployments_until_its_file_changes() {
     assert_eq!(current(&shop), Some(rotated));
     shop.deploy(with(3, edited));
     assert_eq!(current(&shop), Some(rotated));
+
+    // The file catches up.
+    shop.deploy(with(4, rotated));
+    shop.world
+        .ask(&Request::RollbackSet { owner: "shop".into(), to: Some(1) })
+        .expect("it is in the history");
+    assert_eq!(current(&shop), Some(rotated));
 }
 
 fn declared(spec: ServiceSpec) -> DeclaredService {
@@ -358,6 +365,98 @@ fn a_failed_migration_holds_back_indirect_dependents_but_not_optional_ones() {
         assert_eq!(shop.finish(&waits), [end, Stage::Succeeded]);
         assert_eq!((shop.running("worker"), shop.running("extra")), (vec![worker], vec![mark]));
     }
+}
+
+/// A Compose project of three replicas of `web`.
+fn servers(mark: u32, image: &str, update: UpdateConfig) -> Request {
+    let mut web = declared(ServiceSpec { update, ..marked(spec("web", 3, image), mark) });
+    web.fields.insert("update".into());
+    let compose = Some(ComposeProject::default());
+    Request::ApplySet(DeclaredSet {
+        owner: "shop".into(),
+        services: vec![web],
+        compose,
+        ..DeclaredSet::default()
+    })
+}
+
+#[test]
+fn bad_releases_in_a_row_cost_only_one_replica() {
+    for (bad, order) in ["checked", "done", "broken"]
+        .into_iter()
+        .flat_map(|it| [(it, UpdateOrder::StopFirst), (it, UpdateOrder::StartFirst)])
+    {
+        let (mut shop, update) = (Shop::new(), UpdateConfig { order, ..UpdateConfig::default() });
+        let waits = shop.ask(&servers(1, "app", update.clone()), &["web"], false);
+        shop.finish(&waits);
+        for mark in 2..5 {
+            let waits = shop.ask(&servers(mark, bad, update.clone()), &["web"], false);
+            shop.world.run_coarsely(Duration::from_secs(2));
+            let starting = shop.world.state.tasks().filter(|task| task.observed == Observed::Starting);
+            for task in starting.map(|task| task.id).collect::<Vec<_>>() {
+                shop.world.find(task, &Observation::Degraded("no".into()));
+            }
+            assert_eq!(shop.finish(&waits), [Stage::Paused], "{bad}, {order:?}");
+            let good = shop.running("web").into_iter().filter(|mark| *mark == 1).count();
+            assert_eq!(
+                good,
+                if order == UpdateOrder::StopFirst { 2 } else { 3 },
+                "{bad}, {order:?}, release {mark}"
+            );
+        }
+        let waits = shop.ask(&servers(5, "app", update), &["web"], false);
+        assert_eq!(
+            (shop.finish(&waits), shop.running("web")),
+            (vec![Stage::Succeeded], vec![5; 3]),
+            "{bad}, {order:?}"
+        );
+    }
+}
+
+#[test]
+fn a_server_that_exits_with_0_at_once_is_rolled_back() {
+    let (mut shop, update) =
+        (Shop::new(), UpdateConfig { failure_action: FailureAction::Rollback, ..UpdateConfig::default() });
+    for (mark, image, end) in [(1, "app", Stage::Succeeded), (2, "done", Stage::RolledBack)] {
+        let waits = shop.ask(&servers(mark, image, update.clone()), &["web"], false);
+        assert_eq!((shop.finish(&waits), shop.running("web")), (vec![end], vec![1; 3]));
+    }
+}
+
+#[test]
+fn a_failed_migration_leaves_the_old_ports_open() {
+    let port = |published| PortSpec {
+        published: Some(published),
+        target: 80,
+        protocol: Protocol::Tcp,
+        mode: PortMode::Ingress,
+        proxy_protocol: false,
+        host_ip: None,
+    };
+    let with = |migration, published| {
+        let mut set = project(1, migration, "app");
+        set.services[1].spec.endpoint.ports = vec![port(published)];
+        set.services[1].fields.insert("ports".into());
+        set
+    };
+    let mut shop = Shop::new();
+    for (migration, published, end, open) in [
+        ("done", 80, Stage::Succeeded, 80),
+        ("broken", 81, Stage::Failed, 80),
+        ("work", 81, Stage::Succeeded, 81),
+    ] {
+        let waits = shop.deploy(with(migration, published));
+        assert_eq!(shop.finish(&waits), [end; 2]);
+        assert_eq!(
+            shop.world.state.service_named("web").map(|web| web.endpoint.ports[0].published),
+            Some(open)
+        );
+    }
+    let mut moved = with("broken", 82);
+    moved.services.push(declared(spec("front", 1, "app")));
+    moved.services[2].spec.endpoint.ports = vec![port(81)];
+    let refused = shop.world.ask(&Request::ApplySet(moved)).expect_err("web keeps its port for now");
+    assert!(refused.to_string().contains("two steps"), "{refused}");
 }
 
 #[derive(Clone, Debug)]

@@ -3,7 +3,7 @@
 
 use super::super::{DataPolicy, Refused, data_guard, pending};
 use crate::ids::ServiceId;
-use crate::model::{Declaration, DeclaredSet, PendingSpec, PublishedPort, Service};
+use crate::model::{Declaration, DeclaredSet, PendingSpec, Service};
 use crate::orchestrator::are_met;
 use crate::state::{Change, Object, State, Turn};
 use crate::time::Timestamp;
@@ -37,7 +37,7 @@ pub(super) fn apply(
         }
         let Some(old) = before.service(new.id).filter(|old| !old.held) else { continue };
         let pending = match gating {
-            Gating::All(policy) if new.spec.task != old.spec.task && !are_met(&ungated, new) => {
+            Gating::All(policy) if changes_service(old, new) && !are_met(&ungated, new) => {
                 let (author, rejection) = (String::new(), String::new());
                 let abandons_data = policy == DataPolicy::Abandon;
                 Some(PendingSpec { spec: new.spec.clone(), author, abandons_data, rejection })
@@ -57,7 +57,7 @@ pub(super) fn apply(
             changes.iter().filter(|it| !matches!(it, Change::SetPending { .. })).cloned().collect();
         data_guard::check(before, &updates, policy, now)?;
     }
-    let mut changes = rewrite(&ungated, changes, &next);
+    let mut changes = rewrite(changes, &next);
     changes.extend(starts);
     let mut turn = Turn::new(before.clone(), before.index() + 1, now);
     changes.iter().try_for_each(|change| turn.apply(change)).map_err(|stale| {
@@ -71,11 +71,7 @@ pub(super) fn apply(
 }
 
 /// Gives services their `next` pending specs in place of their updates, or drops those that they have.
-fn rewrite(
-    ungated: &State,
-    changes: Vec<Change>,
-    next: &BTreeMap<ServiceId, (&Service, Option<PendingSpec>)>,
-) -> Vec<Change> {
+fn rewrite(changes: Vec<Change>, next: &BTreeMap<ServiceId, (&Service, Option<PendingSpec>)>) -> Vec<Change> {
     let waits = |id: &ServiceId| next.get(id).is_some_and(|(_, pending)| pending.is_some());
     let is_same = |id: &ServiceId| {
         next.get(id)
@@ -87,8 +83,7 @@ fn rewrite(
         match change {
             Change::UpdateService { service, .. } if next.contains_key(&service) => {
                 let (old, pending) = &next[&service];
-                let mut own =
-                    if waits(&service) { Vec::from_iter(yield_ports(ungated, old)) } else { vec![change] };
+                let mut own = if waits(&service) { Vec::new() } else { vec![change] };
                 if !is_same(&service) {
                     own.push(pending::set(old, &own, pending.clone()));
                 }
@@ -117,15 +112,8 @@ fn rewrite(
     reverted.map(|(old, _)| pending::set(old, &[], None)).chain(rewritten).chain(last).collect()
 }
 
-/// The update by which a service that keeps its current spec gives up the ports that other services take.
-fn yield_ports(ungated: &State, old: &Service) -> Option<Change> {
-    let is_kept = |port: &PublishedPort| ungated.port_holder(old.id, port).is_none();
-    if old.endpoint.ports.iter().all(is_kept) {
-        return None;
-    }
-    let (mut spec, mut endpoint) = (Box::new(old.spec.clone()), old.endpoint.clone());
-    let ports = old.spec.endpoint.ports.iter().zip(&old.endpoint.ports).filter(|(_, port)| is_kept(port));
-    (spec.endpoint.ports, endpoint.ports) = ports.map(|(spec, port)| (spec.clone(), *port)).unzip();
-    let (service, version) = (old.id, old.meta.version);
-    Some(Change::UpdateService { service, version, spec, endpoint, author: String::new(), rollback: None })
+/// Whether an update changes what a service runs, or where its clients reach it.
+fn changes_service(old: &Service, new: &Service) -> bool {
+    let (own, its) = (&old.spec.endpoint, &new.spec.endpoint);
+    new.spec.task != old.spec.task || own.ports != its.ports || own.http != its.http
 }

@@ -3,7 +3,7 @@
 use super::super::Refused;
 use super::{DeclaredSet, Done, Owned, outcomes};
 use crate::ids::{ContentId, PayloadId};
-use crate::model::{ContentKind, DeclaredService, Release, ReleaseOutcome, ServiceSpec};
+use crate::model::{ContentKind, ContentSpec, DeclaredService, Release, ReleaseOutcome, ServiceSpec};
 use crate::state::State;
 use crate::time::Timestamp;
 use crate::{hidden, level};
@@ -135,19 +135,28 @@ pub(super) fn undoing(state: &State, former: &Release) -> DeclaredSet {
     let keep: BTreeSet<String> = former.unnamed.iter().filter(is_untouched).cloned().collect();
     let mut set = DeclaredSet { prune: true, ..former.set.clone() };
     set.services.retain(|service| !keep.contains(&service.spec.name));
-    let bytes = |payload| state.payload(payload).map(|payload| &payload.bytes);
+    let since = &releases[releases.partition_point(|release| release.number < former.number)..];
     for content in &mut set.contents {
-        let mut deployed = releases.last().into_iter().flat_map(|last| &last.set.contents);
-        let deployed = deployed.find(|it| (it.kind, &it.name) == (content.kind, &content.name));
-        let current = state.content_named(content.kind, &content.name).map(|it| it.current().1.payload);
         // A value that repeats the last release's changes nothing.
-        if let Some((deployed, _)) =
-            deployed.zip(current).filter(|(it, now)| bytes(it.payload) != bytes(*now))
-        {
-            content.payload = deployed.payload;
-        }
+        content.payload = rotated(state, since, content).unwrap_or(content.payload);
     }
     DeclaredSet { keep, ..set }
+}
+
+/// The value of a secret or a config in the last of some `releases`, if it has been updated by hand since the first.
+fn rotated(state: &State, releases: &[&Arc<Release>], content: &ContentSpec) -> Option<PayloadId> {
+    let ContentSpec { kind, name, .. } = content;
+    let of = |release: &Release| {
+        release.set.contents.iter().find(|it| (it.kind, &it.name) == (*kind, name)).map(|it| it.payload)
+    };
+    let bytes = |payload| state.payload(payload).map(|payload| &payload.bytes);
+    let (deployed, current) = (of(releases.last()?)?, state.content_named(*kind, name)?.current().1.payload);
+    // A release has a new value without changing anything if the file has caught up with such an update.
+    let has_caught_up = releases.windows(2).any(|pair| {
+        let differs = of(pair[0]).zip(of(pair[1])).is_some_and(|(old, new)| bytes(old) != bytes(new));
+        differs && pair[1].outcome.is_some() && !pair[1].changes.contains_key(&format!("{kind} {name}"))
+    });
+    (has_caught_up || bytes(deployed) != bytes(current)).then_some(deployed)
 }
 
 /// Gives the service's files the versions that are in force, apart from those of `declared` secrets and configs:

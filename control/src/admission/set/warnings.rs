@@ -14,8 +14,8 @@ pub fn set_warnings(state: &State, set: &DeclaredSet) -> Vec<String> {
     let mut warnings: Vec<String> = rotated
         .map(|spec| {
             format!(
-                "{0} {1} keeps the value from `rswarm {0} update`, which is newer than the deployed one; put it into \
-                 the project's files",
+                "{0} {1} keeps the value from `rswarm {0} update`, which is newer than this release's; the \
+                 project's files should have it too",
                 spec.kind, spec.name
             )
         })
