@@ -88,7 +88,7 @@ fn validate(name: &str, mut declared: Declared) -> Result<()> {
     }
     for ContentDraft { kind, name, labels, template, bytes } in std::mem::take(&mut declared.contents) {
         let payload = cluster.add_payload(bytes).with_context(|| format!("{kind} {name}"))?;
-        contents.push(ContentSpec { kind, name, labels, template, payload, ..ContentSpec::default() });
+        contents.push(ContentSpec { kind, name, labels, template, payload });
     }
     let tasks = declared.services.values_mut().map(|service| Arc::make_mut(&mut service.spec.task));
     for mount in tasks.flat_map(|task| &mut task.containers).flat_map(|container| &mut container.mounts) {

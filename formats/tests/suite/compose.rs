@@ -527,6 +527,11 @@ fn a_selection_has_the_named_services_with_what_they_need() {
 }
 
 #[test]
+#[allow(
+    clippy::disallowed_types,
+    clippy::disallowed_methods,
+    reason = "the test, not the crate, reads the clock"
+)]
 fn reading_takes_linear_time() {
     let time = |lines: usize, services: usize| {
         let chain = (1..services).map(|at| format!("  s{at}: {{image: x, depends_on: [s{}]}}\n", at - 1));
