@@ -113,15 +113,15 @@ services:
     healthcheck: {test: [HTTP, "/healthz:80"], interval: 100ms, retries: 1}
     deploy: {replicas: 2}
   api: {image: rswarm/demo, networks: [proxy, default]}
+  client: {image: rswarm/demo, networks: [proxy]}
 networks:
   proxy: {external: true}
 "#;
     story("compose-names", 2, 1, |cluster| {
         cluster.ok("n1", &["network", "create", "proxy"])?;
-        up(cluster, "n1", "bar", PEERS, &["--detach", "api"])?.ok()?;
+        up(cluster, "n1", "bar", PEERS, &["--detach", "api", "client"])?.ok()?;
         up(cluster, "n1", "foo", PEERS, &["--detach"])?.ok()?;
-        let [foo, bar] = ["foo_api", "bar_api"].map(|service| cluster.runs("n1", service, 1, 20));
-        let (foo, bar) = (foo?.remove(0), bar?.remove(0));
+        let foo = cluster.runs("n1", "foo_api", 1, 20)?.remove(0);
         ensure!(!cluster.services("n1")?.contains(&"bar_zk".to_owned()));
         let client = container(&foo.id)?.0;
         let resolve = |name: &str| inside(client, || lookup(name));
@@ -135,13 +135,14 @@ networks:
         for name in ["zk.1", "foo_zk.1", "zk-1.foo_default", "foo-zk-1"] {
             ensure!(resolve(name)? == resolve("zk-1")?, "{name}");
         }
-        for (task, other) in [(&foo, "bar_api"), (&bar, "foo_api")] {
-            inside(container(&task.id)?.0, || {
+        for (client, other) in [("foo_client", "bar_api"), ("bar_client", "foo_api")] {
+            inside(container(&cluster.runs("n1", client, 1, 20)?[0].id)?.0, || {
                 let own = lookup("api")?;
                 ensure!(own.len() == 1 && own != lookup(other)?, "{own:?}");
                 Ok(())
             })?;
         }
+        ensure!(resolve("api")? == resolve("api.1")?, "a task cannot listen on its service's name");
         for peer in ["zk-1", "zk-2"] {
             inside(client, || get(lookup(peer)?[0], 80, "/healthy"))?;
         }

@@ -1,9 +1,11 @@
 //! Specs that [wait](PendingSpec) for dependencies: how they take effect, and what other requests do to them.
 
 use super::{Admitted, Answer, DataPolicy, Refused, addresses, data_guard, find_service, service};
-use crate::model::{PendingSpec, Service, ServiceSpec};
+use crate::model::{PendingSpec, Service, ServiceSpec, dependency_order};
+use crate::orchestrator::is_undone;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The changes that make a pending spec the current one.
@@ -30,8 +32,16 @@ pub(crate) fn activate(
 }
 
 /// Completes a change that a user makes to a service by hand. A pending spec survives scaling and restarts, and is
-/// cancelled by anything else, which it would undo later.
+/// canceled by anything else, which it would undo later.
 pub(super) fn follow(state: &State, (mut changes, answer): (Vec<Change>, Answer)) -> (Vec<Change>, Answer) {
+    if let Some(Change::UpdateService { service, spec, .. }) = changes.first()
+        && let Some(old) = state.service(*service)
+    {
+        // Neither of these is the migration for which a pending spec waits.
+        let is_stopped = spec.mode.replicas() == Some(0);
+        let is_lost = |waiting: &Service| is_stopped || is_undone(old, waiting) && spec.task != old.spec.task;
+        changes.extend(cancel_dependents(state, [old.spec.name.as_str()].into(), is_lost));
+    }
     let Some(Change::UpdateService { service, spec, .. }) = changes.first() else { return (changes, answer) };
     let Some((service, pending)) = state.service(*service).and_then(|it| Some((it, it.pending.as_deref()?)))
     else {
@@ -45,6 +55,28 @@ pub(super) fn follow(state: &State, (mut changes, answer): (Vec<Change>, Answer)
     }
     changes.push(set(service, &changes, (rest == service.spec).then_some(pending)));
     (changes, answer)
+}
+
+/// Cancels the `chosen` pending specs that depend on the `changed` services, directly or not.
+pub(super) fn cancel_dependents<'a>(
+    state: &'a State,
+    mut changed: BTreeSet<&'a str>,
+    chosen: impl Fn(&Service) -> bool,
+) -> Vec<Change> {
+    let mut changes = Vec::new();
+    if !state.services().any(|service| service.pending.is_some() && chosen(service)) {
+        return changes;
+    }
+    let all =
+        state.services().map(|service| (service.spec.name.as_str(), &service.desired().depends_on)).collect();
+    for service in dependency_order(&all).0.into_iter().filter_map(|name| state.service_named(name)) {
+        if service.desired().depends_on.keys().any(|name| changed.contains(name.as_str())) {
+            changed.insert(&service.spec.name);
+            let cancel = Change::SetPending { service: service.id, version: None, pending: None };
+            changes.extend((service.pending.is_some() && chosen(service)).then_some(cancel));
+        }
+    }
+    changes
 }
 
 /// Rolls a service back. If its latest change is still pending, cancelling that is the whole rollback.

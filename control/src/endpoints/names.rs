@@ -72,6 +72,10 @@ pub(super) fn add(
         let qualified =
             hostname.as_ref().filter(|_| !domain.is_empty()).map(|name| format!("{name}.{domain}"));
         route.names.extend(hostname.into_iter().chain(qualified));
+        // Under Compose, a program can listen on its service's name. For other tasks, that name is still the service's.
+        if service.fails_open && node.id == me {
+            route.names.extend(std::iter::once(&service.name).chain(&service.aliases).cloned());
+        }
     }
 }
 

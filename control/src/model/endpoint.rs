@@ -110,6 +110,13 @@ declare! {
     }
 }
 
+impl EndpointSpec {
+    /// Whether clients outside of the cluster reach the service.
+    pub fn has_clients(&self) -> bool {
+        !self.ports.is_empty() || !self.http.is_empty()
+    }
+}
+
 impl PublishedPort {
     /// Whether the two ports would need the same socket on a node.
     pub fn overlaps(&self, other: &Self) -> bool {

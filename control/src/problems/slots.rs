@@ -55,8 +55,15 @@ impl<'a> Look<'a> {
 
     /// The problem of one slot. `tasks` are its tasks, oldest first.
     pub(super) fn trouble(&self, service: &Service, tasks: &[Arc<Task>]) -> Option<Trouble> {
-        let is_over =
-            service.spec.mode.is_job() && is_done(tasks) || has_finished(self.state, service, tasks);
+        let is_finished = has_finished(self.state, service, tasks);
+        if let Some(last) = tasks.last().filter(|_| is_finished && service.spec.endpoint.has_clients()) {
+            let words = format!(
+                "{} has exited with code 0, and its restart policy leaves its ports closed",
+                self.called(last)
+            );
+            return Some(Trouble { kind: Kind::GivenUp, since: Some(last.status.at), words, is_down: true });
+        }
+        let is_over = service.spec.mode.is_job() && is_done(tasks) || is_finished;
         if is_over || tasks.first().is_some_and(|task| !self.is_open(service, task.slot)) {
             return None;
         }

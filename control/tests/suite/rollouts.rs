@@ -367,6 +367,36 @@ fn a_failed_migration_holds_back_indirect_dependents_but_not_optional_ones() {
     }
 }
 
+#[test]
+fn only_a_deployment_of_both_services_ends_the_wait_for_a_failed_migration() {
+    let only_migration =
+        DeclaredSet { services: project(1, "done", "app").services[..1].into(), ..project(1, "", "") };
+    for way in ["revert", "scale", "restart"] {
+        let (mut shop, mut bad) = (Shop::deployed(), project(2, "broken", "app"));
+        if way == "restart" {
+            bad.services[0].spec.update.failure_action = FailureAction::Rollback;
+        }
+        let waits = shop.deploy(bad);
+        shop.finish(&waits);
+        let mut spec = shop.world.state.service_named("migrate").expect("it is deployed").spec.clone();
+        Arc::make_mut(&mut spec.task).force += 1;
+        let request = match way {
+            "revert" => Request::ApplySet(only_migration.clone()),
+            "scale" => Request::ScaleService { service: "migrate".into(), replicas: 0 },
+            _ => Request::UpdateService {
+                service: "migrate".into(),
+                version: None,
+                spec,
+                networks: Vec::new(),
+            },
+        };
+        shop.world.ask(&request).expect(way);
+        shop.world.run_coarsely(Duration::from_secs(30));
+        assert_eq!(shop.running("web"), [1, 1], "{way}");
+        assert_ne!(shop.outcomes()[1], "succeeded", "{way}");
+    }
+}
+
 /// A Compose project of three replicas of `web`.
 fn servers(mark: u32, image: &str, update: UpdateConfig) -> Request {
     let mut web = declared(ServiceSpec { update, ..marked(spec("web", 3, image), mark) });

@@ -19,6 +19,7 @@ use http::StatusCode;
 use rswarm_client::{Client, checked, one};
 use rswarm_control::NetworkId;
 use rswarm_control::assignment::AssignedTask;
+use rswarm_control::model::RestartCondition;
 use rswarm_control::model::{ContainerSpec, Network, Resources, STACK_LABEL, signal_number};
 pub(crate) use rswarm_formats::docker::container::swarm_labels;
 use rswarm_formats::docker::container_id;
@@ -197,6 +198,15 @@ pub(crate) async fn start(api: &Api, name: &str) -> Result<Reply, Failure> {
 
 /// Stops a container, which its service then replaces.
 pub(crate) async fn restart(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
+    let containers = Containers::ask(&mut api.client().await?).await?;
+    let container = containers.find(name)?;
+    let may_stay_down =
+        container.task.as_ref().is_some_and(|task| task.spec.restart.condition != RestartCondition::Any);
+    if may_stay_down && container.spec().is_some_and(|spec| spec.keeps_unhealthy) {
+        return Err(Failure::invalid(
+            "the container would stay down if it exits with 0; use `rswarm restart SERVICE`",
+        ));
+    }
     let stopped = stop(api, call, name).await?;
     if stopped.0.status() == StatusCode::NOT_MODIFIED { start(api, name).await } else { Ok(stopped) }
 }

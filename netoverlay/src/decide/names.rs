@@ -1,5 +1,5 @@
-//! The answers to containers' DNS questions: question and table in, answer out. Names of the container's own
-//! stack come first, then those of services before those of tasks, then its networks in order. A name that none of them
+//! The answers to containers' DNS questions: question and table in, answer out. The container's own names come
+//! first, then those of its stack, then those of services before those of tasks, then its networks in order. A name that none of them
 //! has is left to the host's name servers.
 
 use std::{
@@ -179,6 +179,12 @@ impl Names {
     /// The addresses of a name, for a container with these addresses.
     fn find(&self, networks: &[(NetworkId, Ipv4Addr)], name: &str) -> Option<Vec<Ipv4Addr>> {
         let nets = || networks.iter().filter_map(|(id, address)| Some((self.nets.get(id)?, address)));
+        let is_self = |(net, address): &(&Net, &Ipv4Addr)| {
+            net.meanings(name).iter().any(|it| it.is_of_task && it.addresses.contains(address))
+        };
+        if let Some((_, address)) = nets().find(is_self) {
+            return Some(vec![*address]);
+        }
         let own = nets().find_map(|(net, address)| net.stacks.get(address));
         let ranked = nets().enumerate().flat_map(|(place, (net, _))| {
             let rank = move |it: &Meaning| (own.is_none() || it.stack.as_ref() != own, it.is_of_task, place);

@@ -50,9 +50,8 @@ pub(super) fn is_retried(state: &State, set: &DeclaredSet, service: &Service, is
 
 /// Whether a task that has exited was a server, not a one-shot: a deployment would have seen it running, or it has clients.
 fn is_server(service: &Service, task: &Task) -> bool {
-    let endpoint = &service.spec.endpoint;
     let has_run = task.status.running_at.is_some_and(|since| task.status.at.since(since) >= STABLE);
-    has_run || !endpoint.ports.is_empty() || !endpoint.http.is_empty()
+    has_run || service.spec.endpoint.has_clients()
 }
 
 /// Whether a change only marks a service of an earlier version as one of a Compose project.

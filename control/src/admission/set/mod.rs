@@ -92,6 +92,13 @@ fn recorded(
         if set.prune { Owned::of(state, &set.owner).declared().without(&set.keep) } else { Owned::default() };
     let (changes, ungated) = decide(state, set, &owned, now)?;
     let (mut changes, after) = gate::apply(state, ungated, set, changes, gating, now)?;
+    // The waiting update of a service that the set leaves out belongs to other versions of its dependencies.
+    let named: BTreeSet<&str> = set.services.iter().map(|service| service.spec.name.as_str()).collect();
+    let task = |state: &State, name: &str| state.service_named(name).map(|it| it.desired().task.clone());
+    let changed = named.iter().copied().filter(|name| task(state, name) != task(&after, name)).collect();
+    changes.extend(super::pending::cancel_dependents(&after, changed, |it| {
+        !named.contains(it.spec.name.as_str())
+    }));
     if changes.iter().any(|change| !compose::is_takeover(state, change)) {
         let record = release::record(state, &after, set, rollback_to, now);
         changes.push(Change::AddRelease(Box::new(record)));
