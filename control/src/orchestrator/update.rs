@@ -76,7 +76,8 @@ pub(super) fn roll(builder: &mut PlanBuilder, id: ServiceId) -> bool {
         if room_left > 0 || !counts {
             let holds_up = replace(builder, &service, &slot, &all[&slot.slot]);
             // After a release that never became healthy, the next one is tried in that slot before it reaches others.
-            let is_trial = slot.tasks.iter().any(|task| task.observed == Observed::Starting);
+            let has_run = all[&slot.slot].iter().any(|task| task.status.running_at.is_some());
+            let is_trial = has_run && slot.tasks.iter().any(|task| task.observed == Observed::Starting);
             room = room.saturating_sub(usize::from(holds_up && (counts || is_trial)));
         } else {
             builder.hold_back(HoldSubject::Slot(id, slot.slot), HoldReason::Turn);

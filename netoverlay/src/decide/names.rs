@@ -415,19 +415,21 @@ mod tests {
             service: Some(format!("{stack}_api").into()),
             ..Endpoint::new(net(BLUE), at(last), NodeId::new("a"))
         };
+        let nameless = |stack, last| Endpoint { names: Vec::new(), ..endpoint(stack, last) };
         let names = Names::new(&Table {
             networks: vec![Network { name: "Proxy".into(), ..Network::new(net(BLUE), at(0), 24) }],
             services: vec![service("foo", 100), service("bar", 101)],
-            endpoints: vec![endpoint("foo", 3), endpoint("bar", 4)],
+            endpoints: vec![endpoint("foo", 3), endpoint("bar", 4), nameless("foo", 5), nameless("bar", 6)],
             ..Table::default()
         });
         for (from, name, found) in [
-            (3, "api", &[100][..]),
-            (4, "api", &[101]),
+            (5, "api", &[100][..]),
+            (6, "api", &[101]),
+            (3, "api", &[3]),
             (9, "api", &[100, 101]),
             (4, "api.1", &[4]),
             (3, "bar_api", &[101]),
-            (3, "api.proxy", &[100]),
+            (5, "api.proxy", &[100]),
         ] {
             let found = found.iter().copied().map(at).collect();
             assert_eq!(names.find(&[(net(BLUE), at(from))], name), Some(found), "{name} from {from}");
