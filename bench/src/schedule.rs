@@ -174,6 +174,8 @@ pub fn report(task: &Task, message: &str) -> Option<Change> {
         pid: None,
         health: Health::Unchecked,
         ready: None,
+        closed_ports: Default::default(),
+        exposed_port: Default::default(),
     }))
 }
 

@@ -1,7 +1,7 @@
 //! Determines the nodes that a change affects: those whose [assignment](crate::assignment) or relation to the
 //! managers may have changed. In a large cluster, most changes affect few nodes.
 
-use crate::assignment::gateway_settings;
+use crate::assignment::{RouteFiles, gateway_settings};
 use crate::diff::sides;
 use crate::http::has_gateway;
 use crate::ids::{NodeId, ServiceId};
@@ -103,7 +103,8 @@ pub fn between(before: &State, after: &State) -> AffectedNodes {
     if !before.shares_contents_with(after) && of_nodes(before) != of_nodes(after) {
         return AffectedNodes::Everyone;
     }
-    if gateway_settings(before) != gateway_settings(after) {
+    if gateway_settings(before) != gateway_settings(after) || RouteFiles::of(before) != RouteFiles::of(after)
+    {
         return AffectedNodes::Everyone;
     }
     for change in before.network_map().diff(after.network_map()) {

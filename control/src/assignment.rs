@@ -9,7 +9,8 @@ use crate::http::has_gateway;
 use crate::ids::{NetworkId, NodeId, PayloadId, ServiceId, TaskId};
 use crate::images;
 use crate::model::{
-    Claims, ContentKind, Desired, GatewaySettings, Health, Network, Observed, Slot, Task, TaskSpec,
+    Claims, ContentKind, Desired, GatewaySettings, Health, HttpReference, Network, Observed, Slot, Task,
+    TaskSpec,
 };
 use crate::state::State;
 use crate::template::Placeholders;
@@ -31,10 +32,39 @@ pub struct Assignment {
     pub payloads: BTreeSet<PayloadId>,
     /// Those of them that are certificates for the node's gateway.
     pub certificates: BTreeSet<PayloadId>,
+    /// Those that its routes use.
+    pub route_files: RouteFiles,
     /// The settings of the node's gateway.
     pub gateway: GatewaySettings,
     /// The volumes that the node has, receives, or is asked to mount, by name.
     pub volumes: BTreeMap<String, AssignedVolume>,
+}
+
+/// The secrets and configs that routes use, by name.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RouteFiles {
+    /// The htpasswd files.
+    pub passwords: BTreeMap<String, PayloadId>,
+    /// The maintenance pages.
+    pub pages: BTreeMap<String, PayloadId>,
+}
+
+impl RouteFiles {
+    /// Those of all routes.
+    pub(crate) fn of(state: &State) -> Self {
+        let mut files = Self::default();
+        for reference in state.http_references() {
+            let HttpReference::File(kind, name) = reference else { continue };
+            let into = if *kind == ContentKind::Secret { &mut files.passwords } else { &mut files.pages };
+            into.extend(state.content_named(*kind, name).map(|it| (name.clone(), it.current().1.payload)));
+        }
+        files
+    }
+
+    /// Their bytes.
+    pub fn payloads(&self) -> impl Iterator<Item = PayloadId> {
+        self.passwords.values().chain(self.pages.values()).copied()
+    }
 }
 
 /// A task, as far as its node needs to know it.
@@ -148,6 +178,7 @@ pub struct Difference {
     pub removed_payloads: Vec<PayloadId>,
     pub certificates: Vec<PayloadId>,
     pub removed_certificates: Vec<PayloadId>,
+    pub route_files: Option<RouteFiles>,
     pub gateway: Option<GatewaySettings>,
     pub volumes: Vec<AssignedVolume>,
     pub removed_volumes: Vec<String>,
@@ -176,12 +207,17 @@ impl Assignment {
             task.spec.payloads().chain(credential(&credentials, task)).collect::<Vec<_>>()
         };
         let certificates = certificates(state, node);
+        let serves_http = state.node(node).is_some_and(|node| has_gateway(node));
+        let route_files = if serves_http { RouteFiles::of(state) } else { RouteFiles::default() };
         let of_tasks = tasks.iter().filter(|task| task.is_live()).flat_map(needed);
         let volumes = volumes::of(state, node, |image| credentials.get(images::registry(image)).copied());
         let moves = volumes.values().filter_map(|volume| volume.transfer.as_ref());
         let of_moves = moves.flat_map(|transfer| &transfer.images).filter_map(|image| image.credential);
-        let payloads: BTreeSet<PayloadId> =
-            of_tasks.chain(certificates.iter().copied()).chain(of_moves).collect();
+        let payloads: BTreeSet<PayloadId> = of_tasks
+            .chain(certificates.iter().copied())
+            .chain(route_files.payloads())
+            .chain(of_moves)
+            .collect();
 
         let is_news = |task: &&&Arc<Task>| {
             !self
@@ -205,6 +241,7 @@ impl Assignment {
             removed_payloads: self.payloads.difference(&payloads).copied().collect(),
             certificates: certificates.difference(&self.certificates).copied().collect(),
             removed_certificates: self.certificates.difference(&certificates).copied().collect(),
+            route_files: Some(route_files).filter(|files| *files != self.route_files),
             gateway: gateway_settings(state).filter(|settings| **settings != self.gateway).cloned(),
             removed_volumes: self
                 .volumes
@@ -237,6 +274,9 @@ impl Assignment {
             self.certificates.remove(&id);
         }
         self.certificates.extend(difference.certificates);
+        if let Some(files) = difference.route_files {
+            self.route_files = files;
+        }
         if let Some(gateway) = difference.gateway {
             self.gateway = gateway;
         }

@@ -81,6 +81,8 @@ pub const VOLUME_OBJECTS: u32 = 7;
 pub const ROLLOUTS: u32 = 7;
 /// The level from which nodes can bind a published port to one address, and keep unhealthy containers.
 pub const COMPOSE: u32 = 7;
+/// The level from which routes have options, the cluster has settings for them, and certificates record their CA.
+pub const HTTP_OPTIONS: u32 = 7;
 
 /// The level from which a daemon supports everything in a task's spec. An older one would silently ignore
 /// some of it.

@@ -44,6 +44,7 @@ pub mod certificates;
 pub mod conditions;
 mod control_loop;
 pub mod convergence;
+pub mod csv;
 mod diff;
 pub mod disk;
 pub mod drain;
@@ -73,6 +74,7 @@ mod reaper;
 mod rebalance;
 mod refused;
 pub mod rollout;
+pub mod route_status;
 mod scheduler;
 pub mod scrape;
 mod service_warnings;
@@ -103,4 +105,5 @@ pub use state::events;
 pub use state::{
     Applied, Change, NewTask, Proposal, Report, RequestId, Requests, Rollback, Snapshot, Stale, State,
 };
+pub use support::http_options as supports_http_options;
 pub use time::Timestamp;

@@ -3,7 +3,7 @@
 use crate::ids::ServiceId;
 use crate::model::Node;
 use crate::state::State;
-use crate::{api_programs, conditions, host_network, nowhere, volumes, writers};
+use crate::{api_programs, conditions, host_network, nowhere, route_status, volumes, writers};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
@@ -16,6 +16,7 @@ pub fn service_warnings(state: &State, service: ServiceId) -> Vec<String> {
     warnings.extend(api_programs::warning(state, service));
     warnings.extend(conditions::warnings(state, service));
     warnings.extend(unknown_addresses(state, service));
+    warnings.extend(route_status::service_warnings(state, service));
     warnings
 }
 

@@ -20,6 +20,9 @@ pub(crate) fn admits(state: &State, spec: &ServiceSpec, before: Option<&ServiceS
     if !http.is_empty() && before.is_none_or(|before| before.endpoint.http != *http) {
         has_level(state, level::HTTP_ROUTES)?;
         everywhere(state, level::HTTP_ROUTES, "answer requests over HTTP")?;
+        if http.iter().any(|route| !route.options.is_empty()) {
+            http_options(state)?;
+        }
     }
     let is_new = |port: &PortSpec| before.is_none_or(|before| !before.endpoint.ports.contains(port));
     if spec.endpoint.ports.iter().any(|port| port.host_ip.is_some() && is_new(port)) {
@@ -27,6 +30,12 @@ pub(crate) fn admits(state: &State, spec: &ServiceSpec, before: Option<&ServiceS
         everywhere(state, level::COMPOSE, "publish a port on one address")?;
     }
     stores(state, spec)
+}
+
+/// Checks that managers can store the options and settings of routes, and that all nodes apply them.
+pub fn http_options(state: &State) -> Result<(), Refused> {
+    has_level(state, level::HTTP_OPTIONS)?;
+    everywhere(state, level::HTTP_OPTIONS, "apply the options of HTTP routes")
 }
 
 /// Whether all nodes can run containers as Docker Compose does.

@@ -160,7 +160,19 @@ impl Testbed {
         let node = self.state.task(task).and_then(|task| task.node).expect("a task with a node");
         let (message, error) = (String::new(), String::new());
         let (health, ready) = (Health::Unchecked, None);
-        Report { task, node, observed, message, error, exit_code: None, pid: None, health, ready }
+        Report {
+            task,
+            node,
+            observed,
+            message,
+            error,
+            exit_code: None,
+            pid: None,
+            health,
+            ready,
+            closed_ports: Default::default(),
+            exposed_port: Default::default(),
+        }
     }
 
     pub(crate) fn all_run(&mut self) {

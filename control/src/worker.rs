@@ -673,6 +673,8 @@ impl LocalTask {
             pid: self.pid,
             health: self.health,
             ready: self.ready,
+            exposed_port: 0,
+            closed_ports: Vec::new(),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::table::Certificate;
 use anyhow::{Context as _, Result};
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use rustls::ServerConfig;
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject as _;
@@ -30,6 +30,7 @@ pub(crate) struct Certificates {
     told: Mutex<Vec<Certificate>>,
     hosts: ArcSwap<Names>,
     checks: ArcSwap<Names>,
+    default: ArcSwapOption<CertifiedKey>,
 }
 
 /// A way to put a certificate and its key together.
@@ -49,6 +50,13 @@ impl Certificates {
     /// Replaces the certificates for authorities that check a host.
     pub(crate) fn replace_checks(&self, certificates: &[Certificate]) {
         self.checks.store(Arc::new(Names::new(certificates, join_unread)));
+    }
+
+    /// Sets the certificate for clients without SNI, unless there is one already.
+    pub(crate) fn set_default(&self, certificate: Option<&Certificate>) {
+        if self.default.load().is_none() {
+            self.default.store(certificate.and_then(|it| read(&it.pem, join).ok()).map(|(_, key)| key));
+        }
     }
 
     /// Whether two hosts have the same certificate.
@@ -111,7 +119,10 @@ impl ResolvesServerCert for Certificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let is_check = hello.alpn().is_some_and(|mut protocols| protocols.any(|protocol| protocol == CHECK));
         let names = if is_check { &self.checks } else { &self.hosts };
-        names.load().find(hello.server_name()?)
+        match hello.server_name() {
+            Some(host) => names.load().find(host),
+            None => self.default.load_full().filter(|_| !is_check),
+        }
     }
 }
 
@@ -125,16 +136,21 @@ struct Subject {
 fn read(pem: &str, join: Join) -> Result<(Subject, Arc<CertifiedKey>)> {
     let chain: Result<Vec<CertificateDer<'static>>, _> =
         CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-    let chain = chain.map_err(|error| anyhow::anyhow!("it is damaged: {error}"))?;
+    let chain = chain.map_err(|error| anyhow::anyhow!("it is not valid PEM: {error}"))?;
     let key = PrivateKeyDer::from_pem_slice(pem.as_bytes())
-        .map_err(|error| anyhow::anyhow!("it has no key in PEM: {error}"))?;
+        .ok()
+        .context("it has no unencrypted private key in PEM")?;
     let subject = subject(chain.first().context("it has no certificate in PEM")?)?;
     Ok((subject, Arc::new(join(chain, key)?)))
 }
 
 fn join(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Result<CertifiedKey> {
-    CertifiedKey::from_der(chain, key, &ring::default_provider())
-        .context("the certificate and the key do not belong together")
+    CertifiedKey::from_der(chain, key, &ring::default_provider()).map_err(|error| match error {
+        rustls::Error::InconsistentKeys(_) => {
+            anyhow::anyhow!("the private key does not match the first certificate")
+        }
+        error => anyhow::anyhow!("the certificate or its key is not supported: {error}"),
+    })
 }
 
 /// Joins a certificate for authorities, which has a critical part that no other program understands.
@@ -142,6 +158,14 @@ fn join_unread(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>)
     let key =
         ring::default_provider().key_provider.load_private_key(key).context("the key cannot be used")?;
     Ok(CertifiedKey::new(chain, key))
+}
+
+/// Checks that a PEM file has a certificate for some host, and its private key.
+///
+/// # Errors
+/// If gateways could not use it.
+pub fn check_key_pair(pem: &str) -> Result<()> {
+    read(pem, join).map(drop)
 }
 
 /// The hosts and the domains, behind `*.`, of a certificate in PEM.
@@ -165,7 +189,7 @@ fn subject(certificate: &CertificateDer<'_>) -> Result<Subject> {
         _ => None,
     });
     let hosts: Vec<String> = hosts.collect();
-    anyhow::ensure!(!hosts.is_empty(), "the certificate is for no host");
+    anyhow::ensure!(!hosts.is_empty(), "the first certificate has no DNS name");
     Ok(Subject { hosts, until: parsed.validity().not_after.timestamp() })
 }
 

@@ -26,6 +26,9 @@ pub struct Count {
     pub latencies: [u64; LATENCIES_MS.len() + 1],
     /// The sum of all latencies, in microseconds.
     pub latency_us: u64,
+    /// The number of requests whose clients gave up before the response. They are in no class.
+    #[serde(default)]
+    pub aborted: u64,
 }
 
 /// The running count of a version.
@@ -36,6 +39,7 @@ pub(crate) struct Tally {
     classes: [AtomicU64; 5],
     latencies: [AtomicU64; LATENCIES_MS.len() + 1],
     latency_us: AtomicU64,
+    aborted: AtomicU64,
 }
 
 impl Tally {
@@ -55,6 +59,10 @@ impl Tally {
         self.latency_us.fetch_add(latency, Ordering::Relaxed);
     }
 
+    pub(crate) fn add_aborted(&self) {
+        self.aborted.fetch_add(1, Ordering::Relaxed);
+    }
+
     fn count(&self) -> Count {
         let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
         Count {
@@ -63,6 +71,7 @@ impl Tally {
             classes: self.classes.each_ref().map(load),
             latencies: self.latencies.each_ref().map(load),
             latency_us: load(&self.latency_us),
+            aborted: load(&self.aborted),
         }
     }
 }
@@ -95,7 +104,10 @@ impl Counts {
     /// Those with any request.
     pub(crate) fn all(&self) -> Vec<Count> {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.values().map(|tally| tally.count()).filter(|count| count.classes != [0; 5]).collect()
+        all.values()
+            .map(|tally| tally.count())
+            .filter(|count| count.classes != [0; 5] || count.aborted > 0)
+            .collect()
     }
 }
 

@@ -2,13 +2,16 @@
 
 use crate::body::Holding;
 use crate::certificates::CHECK;
-use crate::exchange::Client;
+use crate::dispatch::Client;
 use crate::gateway::Gateway;
 use crate::guests::{self, Place};
 use crate::opening::Opened;
 use crate::silence::{Activity, HEAD_BYTES_MAX, Watched};
 use anyhow::{Context as _, Result};
+use http::header::UPGRADE;
+use http::{Method, Request};
 use http_body_util::BodyExt as _;
+use hyper::body::{Body as _, Incoming};
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -36,8 +39,6 @@ const WAITING_MAX: usize = 64 << 10;
 const FIRST_REQUEST: Duration = Duration::from_secs(5);
 /// How long the end of a silent client's connection may take.
 const FAREWELL: Duration = Duration::from_secs(1);
-/// How often a client that speaks HTTP/2 is asked whether it is still there.
-const PING_EVERY: Duration = Duration::from_secs(60);
 /// The pause after a connection that could not be accepted, such as when there are too many open files.
 const ACCEPT_AGAIN: Duration = Duration::from_millis(50);
 
@@ -107,25 +108,29 @@ impl Gateway {
             return;
         }
         let mut stream = Opened::new(stream);
-        if self.view().settings.trusts(accepted.address.ip()) {
-            // A proxy may open connections before it needs them.
-            let introduced = tokio::select! {
-                () = async {
-                    accepted.closing.cancelled().await;
-                    sleep(FIRST_REQUEST).await;
-                } => return,
-                introduced = timeout(self.patience.idle, stream.introduction()) => introduced,
-            };
-            match introduced {
-                Ok(Ok(client)) => accepted.address = client.unwrap_or(accepted.address),
-                Ok(Err(error)) => {
-                    tracing::debug!(proxy = %accepted.address, %error, "a proxy does not name its client");
-                    return;
-                }
-                Err(_) => return,
+        let is_trusted = self.view().settings.trusts(accepted.address.ip());
+        let opening = async {
+            let client = if is_trusted { stream.introduction().await? } else { None };
+            std::io::Result::Ok((client, acceptor.is_none() && stream.is_http2().await?))
+        };
+        // Proxies and browsers open connections before they need them.
+        let opened = tokio::select! {
+            biased;
+            opened = timeout(self.patience.idle, opening) => opened,
+            () = async {
+                accepted.closing.cancelled().await;
+                sleep(FIRST_REQUEST).await;
+            } => return,
+        };
+        let (client, is_http2) = match opened {
+            Ok(Ok(opened)) => opened,
+            Ok(Err(error)) => {
+                return tracing::debug!(peer = %accepted.address, %error, "a connection has no request");
             }
-        }
-        let Some(acceptor) = acceptor else { return self.speak(stream, false, accepted).await };
+            Err(_) => return,
+        };
+        accepted.address = client.unwrap_or(accepted.address);
+        let Some(acceptor) = acceptor else { return self.speak(stream, is_http2, accepted).await };
         match timeout(HANDSHAKE, acceptor.accept(stream)).await {
             // The handshake was all that an authority wanted.
             Ok(Ok(stream)) if stream.get_ref().1.alpn_protocol() == Some(CHECK) => {}
@@ -149,17 +154,23 @@ impl Gateway {
         let stream = TokioIo::new(Watched::new(stream, activity.clone()));
         let client =
             Arc::new(Client { address, port, is_tls, server_name, activity: activity.clone(), place });
-        let answer = service_fn(move |request| {
+        let answer = service_fn(move |request: Request<Incoming>| {
             let (gateway, client) = (self.clone(), client.clone());
+            // This must happen before hyper reads on.
+            let busy = client.activity.begin();
+            let may_upgrade = request.headers().contains_key(UPGRADE) || request.method() == Method::CONNECT;
+            for _ in 0..usize::from(may_upgrade) + usize::from(!request.body().is_end_stream()) {
+                client.activity.begin_body();
+            }
             async move {
-                let busy = client.activity.begin();
                 let response = gateway.account(&client, request).await;
                 Ok::<_, Infallible>(response.map(|body| Holding::new(body, busy).boxed_unsync()))
             }
         });
         if is_http2 {
             let mut builder = http2::Builder::new(TokioExecutor::new());
-            builder.timer(TokioTimer::new()).keep_alive_interval(PING_EVERY);
+            // TCP keepalive finds clients that are gone. A ping would time out behind a slow download.
+            builder.timer(TokioTimer::new());
             builder.max_concurrent_streams(STREAMS_MAX).max_header_list_size(HEAD_BYTES_MAX as u32);
             builder.initial_connection_window_size(RECEIVED_MAX).initial_stream_window_size(RECEIVED_MAX);
             builder.max_send_buf_size(WAITING_MAX).enable_connect_protocol();
@@ -168,7 +179,10 @@ impl Gateway {
         } else {
             let mut builder = http1::Builder::new();
             // Silence is watched here, for a whole connection.
-            builder.timer(TokioTimer::new()).header_read_timeout(None::<Duration>);
+            builder
+                .timer(TokioTimer::new())
+                .header_read_timeout(None::<Duration>)
+                .max_header_size(HEAD_BYTES_MAX);
             let connection =
                 builder.max_buf_size(HEAD_BYTES_MAX).serve_connection(stream, answer).with_upgrades();
             go_on(connection, |connection| connection.graceful_shutdown(), &activity, &closing).await;

@@ -7,9 +7,10 @@ use crate::view::{Load, Service, Task};
 use crate::ways::{Goal, is_no_way};
 use http::header::{HOST, HeaderValue};
 use http::uri::{Authority, PathAndQuery, Scheme};
-use http::{Method, Request, Response, StatusCode, Uri, Version};
+use http::{Method, Request, Response, Uri, Version};
 use hyper::body::{Body as _, Incoming};
 use rswarm_routes::{Protocol, Target};
+use std::io;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -17,6 +18,10 @@ use tokio::time::{Instant, sleep};
 const TRIES: usize = 3;
 /// How long a request goes on looking for a way to a task, after the first attempt without one.
 const WAY_WITHIN: Duration = Duration::from_secs(5);
+/// The same while connections time out, which also happens when a machine is only overloaded. Traefik waits as long.
+const CONNECT_WITHIN: Duration = Duration::from_secs(30);
+/// The connect timeout while there are other tasks to try. It doubles with each further attempt, up to the second value.
+const CONNECT_TIMEOUT: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(8)];
 /// The pause once all tasks have been tried and there was no way to the last.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
@@ -32,17 +37,12 @@ pub(crate) struct Answered {
 pub(crate) enum Failure {
     /// The service has no task that takes connections.
     NoTask,
-    /// A task got the request, and ended without an answer.
-    NoAnswer,
-}
-
-impl Failure {
-    pub(crate) fn status(self) -> StatusCode {
-        match self {
-            Self::NoTask => StatusCode::SERVICE_UNAVAILABLE,
-            Self::NoAnswer => StatusCode::BAD_GATEWAY,
-        }
-    }
+    /// A task got the request, and closed the connection without a response.
+    NoResponse,
+    /// A task's response is not HTTP.
+    InvalidResponse,
+    /// A task took too long.
+    Timeout,
 }
 
 impl Gateway {
@@ -57,12 +57,13 @@ impl Gateway {
     ) -> Result<Answered, Failure> {
         let is_repeatable = request.body().is_end_stream() && can_be_seen_twice(request.method());
         let (mut tried, mut failures, mut no_way_since) = (Vec::new(), 0, None);
+        let (mut connect_timeout, mut last) = (CONNECT_TIMEOUT[0], Failure::NoTask);
         self.count();
         while failures < TRIES {
             // Tasks may have been replaced while the request waited.
             let newest = (!tried.is_empty()).then(|| self.view());
             let service = newest.as_ref().map_or(Some(service), |view| view.named(&service.name));
-            let service = service.ok_or(Failure::NoTask)?;
+            let service = service.filter(|_| target.port != 0).ok_or(Failure::NoTask)?;
             let number = self.number();
             let untried = usual.take().or_else(|| service.choose(number, &tried));
             // With a single task, only another connection is left to try.
@@ -74,14 +75,24 @@ impl Gateway {
                 }
             }
             let goal = Goal::new(task.place, target);
-            let connection = match self.idle.connect(&self.ways, goal, is_repeatable).await {
+            let within = if untried.is_some() { CONNECT_TIMEOUT[0] } else { connect_timeout };
+            let connection = match self.idle.connect(&self.ways, goal, is_repeatable, within).await {
                 Ok(connection) => connection,
                 Err(error) => {
                     tracing::debug!(service = service.name, address = %task.place.address, %error, "no connection");
+                    let limit;
+                    (last, limit) = match error.kind() {
+                        io::ErrorKind::TimedOut => (Failure::Timeout, CONNECT_WITHIN),
+                        io::ErrorKind::InvalidData => (Failure::InvalidResponse, WAY_WITHIN),
+                        _ => (Failure::NoTask, WAY_WITHIN),
+                    };
+                    if last == Failure::Timeout {
+                        connect_timeout = (within * 2).min(CONNECT_TIMEOUT[1]);
+                    }
                     is_no_way(&error).then(|| task.note_unreachable());
                     if !is_no_way(&error) {
                         failures += 1;
-                    } else if no_way_since.get_or_insert_with(Instant::now).elapsed() >= WAY_WITHIN {
+                    } else if no_way_since.get_or_insert_with(Instant::now).elapsed() >= limit {
                         break;
                     } else if untried.is_none() {
                         sleep(LOOK_AGAIN).await;
@@ -96,13 +107,16 @@ impl Gateway {
                 Err(error) => error,
             };
             tracing::debug!(service = service.name, address = %task.place.address, error = %error.error(), "no answer");
-            failures += 1;
+            if error.error().is_parse() {
+                return Err(Failure::InvalidResponse);
+            }
+            (failures, last) = (failures + 1, Failure::NoResponse);
             request = match error.take_message() {
                 Some(unsent) => unsent,
-                None => spare.filter(|_| self.may_repeat()).ok_or(Failure::NoAnswer)?,
+                None => spare.filter(|_| self.may_repeat()).ok_or(Failure::NoResponse)?,
             };
         }
-        Err(Failure::NoTask)
+        Err(last)
     }
 }
 
@@ -128,7 +142,7 @@ pub(crate) fn address(request: &mut Request<Body>, target: Target, host: &str, r
     parts.path_and_query = Some(rest);
     request.headers_mut().remove(HOST);
     match target.protocol {
-        Protocol::Http1 => {
+        Protocol::Http1 | Protocol::Https => {
             *request.version_mut() = Version::HTTP_11;
             if let Ok(host) = HeaderValue::from_str(host) {
                 request.headers_mut().insert(HOST, host);

@@ -4,6 +4,7 @@ use crate::certificates::Certificates;
 use crate::compress::Encoders;
 use crate::counts::Count;
 use crate::guests::{CONNECTIONS, Guests};
+use crate::limits::Limiters;
 use crate::log::Log;
 use crate::passwords::Passwords;
 use crate::silence::Patience;
@@ -22,6 +23,7 @@ use tokio::sync::Semaphore;
 pub struct Gateway {
     pub(crate) certificates: Arc<Certificates>,
     pub(crate) idle: Arc<Idle>,
+    pub(crate) limiters: Limiters,
     pub(crate) log: Log,
     pub(crate) passwords: Passwords,
     pub(crate) patience: Patience,
@@ -52,6 +54,7 @@ impl Gateway {
         Arc::new(Self {
             certificates: Arc::default(),
             idle: Arc::default(),
+            limiters: Limiters::default(),
             log: Log::new(log),
             passwords: Passwords::default(),
             patience,
@@ -70,6 +73,7 @@ impl Gateway {
     pub fn apply(&self, table: &Table) {
         self.certificates.replace(&table.certificates);
         self.certificates.replace_checks(&table.checks);
+        self.certificates.set_default(table.default_certificate.as_ref());
         self.view.store(Arc::new(View::new(table, &self.view())));
         let counts =
             |task: &crate::table::Task| table.services.iter().any(|service| service.tasks.contains(task));

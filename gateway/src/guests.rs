@@ -16,6 +16,9 @@ const OF_ONE_MAX: usize = CONNECTIONS / 2;
 const SILENCE: Duration = Duration::from_secs(180);
 const PROBE_EVERY: Duration = Duration::from_secs(30);
 const PROBES: u32 = 4;
+/// The most unsent bytes in a socket. By default, a socket becomes writable only when a third of its buffer has drained, so
+/// a slow client would look like a stalled one for minutes.
+const UNSENT_MAX: u32 = 128 << 10;
 
 /// The numbers of connections by their clients' addresses.
 #[derive(Clone, Default)]
@@ -40,11 +43,7 @@ impl Guests {
         is_trusted: bool,
         permit: OwnedSemaphorePermit,
     ) -> Option<Place> {
-        // One IPv6 client usually has a whole /64 to choose addresses from.
-        let address = match address.to_canonical() {
-            IpAddr::V6(address) => IpAddr::V6((address.to_bits() >> 64 << 64).into()),
-            address => address,
-        };
+        let address = network(address);
         let mut all = self.all();
         let count = all.entry(address).or_default();
         if *count >= OF_ONE_MAX && !is_trusted {
@@ -67,11 +66,20 @@ impl Drop for Place {
     }
 }
 
+/// The address under which a client is counted. One IPv6 client usually has a whole /64 to choose addresses from.
+pub(crate) fn network(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => IpAddr::V6((address.to_bits() >> 64 << 64).into()),
+        address => address,
+    }
+}
+
 /// Prepares a client's connection. If its machine is gone without a word, it ends: a web socket may be silent for days, and
 /// would keep its place for ever.
 pub(crate) fn prepare(stream: &TcpStream) -> io::Result<()> {
     use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepcnt, set_tcp_keepidle, set_tcp_keepintvl};
     stream.set_nodelay(true)?;
+    socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_MAX)?;
     set_tcp_keepidle(stream, SILENCE)?;
     set_tcp_keepintvl(stream, PROBE_EVERY)?;
     set_tcp_keepcnt(stream, PROBES)?;

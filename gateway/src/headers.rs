@@ -1,6 +1,8 @@
 //! The fields of heads that a gateway removes, adds and changes.
 
-use http::header::{CONNECTION, COOKIE, HOST, HeaderMap, HeaderName, HeaderValue, SET_COOKIE, TE, TRAILER};
+use http::header::{
+    CONNECTION, COOKIE, HOST, HeaderMap, HeaderName, HeaderValue, SET_COOKIE, TE, TRAILER, TRANSFER_ENCODING,
+};
 use std::collections::BTreeMap;
 
 /// Fields about one connection, which are not passed on. `Connection` names others.
@@ -39,6 +41,11 @@ pub(crate) fn strip(headers: &mut HeaderMap) {
     if wants_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
+}
+
+/// Whether `chunked` is the only transfer coding. Others would be lost with the header.
+pub(crate) fn is_only_chunked(headers: &HeaderMap) -> bool {
+    headers.get_all(TRANSFER_ENCODING).iter().all(|coding| coding.as_bytes().eq_ignore_ascii_case(b"chunked"))
 }
 
 /// Joins the cookies of HTTP/2, which may come in several fields, into the one that HTTP/1 knows.
@@ -92,7 +99,8 @@ pub(crate) fn remove(headers: &mut HeaderMap, is_meant: impl Fn(&str) -> bool) {
 /// Sets a field; an empty value removes it. What is not possible in a head is left out.
 pub(crate) fn set(headers: &mut HeaderMap, name: &str, value: &str) {
     let Ok(name) = name.parse::<HeaderName>() else { return };
-    remove(headers, |known| known == name.as_str());
+    let hyphenated = name.as_str().replace('_', "-");
+    remove(headers, |known| known == hyphenated);
     match HeaderValue::from_str(value) {
         Ok(value) if !value.is_empty() => headers.insert(name, value),
         _ => headers.remove(name),

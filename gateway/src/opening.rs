@@ -20,6 +20,9 @@ const BINARY_MIN: usize = 16;
 /// The most bytes in such a head. Proxies may add notes of their own.
 const BINARY_MAX: usize = 4 << 10;
 
+/// The size of the first read, which holds most requests whole.
+const FIRST_READ: usize = 1 << 10;
+
 /// The meaning of a connection's first bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Opening {
@@ -104,6 +107,18 @@ impl Opened {
         Self { stream, read: BytesMut::new() }
     }
 
+    /// Whether the connection begins with the preface of HTTP/2 (RFC 9113, section 3.4).
+    pub(crate) async fn is_http2(&mut self) -> io::Result<bool> {
+        const PREFACE: &[u8] = b"PRI * ";
+        while self.read.len() < PREFACE.len() && PREFACE.starts_with(&self.read) {
+            self.read.reserve(FIRST_READ);
+            if self.stream.read_buf(&mut self.read).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        Ok(self.read.starts_with(PREFACE))
+    }
+
     /// Takes a head of the PROXY protocol, if the connection begins with one, and returns the client that it names.
     pub(crate) async fn introduction(&mut self) -> io::Result<Option<SocketAddr>> {
         loop {
@@ -137,6 +152,9 @@ impl AsyncRead for Opened {
         }
         let length = self.read.len().min(buffer.remaining());
         buffer.put_slice(&self.read.split_to(length));
+        if self.read.is_empty() {
+            self.read = BytesMut::new();
+        }
         Poll::Ready(Ok(()))
     }
 }

@@ -3,7 +3,7 @@
 
 use crate::headers;
 use http::header::{FORWARDED, HeaderMap, HeaderName, HeaderValue};
-use rswarm_routes::GatewaySettings;
+use rswarm_routes::{GatewaySettings, IpStrategy};
 use std::net::{IpAddr, SocketAddr};
 
 /// The addresses on the way of a request, the client's first.
@@ -27,13 +27,15 @@ pub(crate) struct Arrival {
 }
 
 /// The address by which a request came.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Origin<'a> {
     arrival: Arrival,
     /// Whether a trusted proxy has passed the request on.
     is_passed_on: bool,
     /// The client itself.
     client: IpAddr,
+    /// The entries of `X-Forwarded-For` from a trusted proxy.
+    forwarded: Vec<Option<IpAddr>>,
     /// Whether the client uses TLS, perhaps only up to a trusted proxy.
     pub(crate) is_tls: bool,
     pub(crate) host: &'a str,
@@ -47,7 +49,16 @@ impl<'a> Origin<'a> {
         // Each proxy may have added its own; the first is the client's.
         let scheme = scheme.map(|schemes| schemes.split(',').next().unwrap_or_default().trim());
         let is_tls = scheme.map_or(arrival.is_tls, |scheme| ["https", "wss"].contains(&scheme));
-        Self { arrival, is_passed_on, client: client(arrival.peer, head, settings), is_tls, host }
+        let mut forwarded = Vec::new();
+        for list in head.get_all(FOR).iter().filter(|_| is_passed_on) {
+            forwarded.extend(list.to_str().unwrap_or_default().split(',').map(|entry| address(entry.trim())));
+        }
+        Self { arrival, is_passed_on, client: client(arrival.peer, head, settings), forwarded, is_tls, host }
+    }
+
+    /// The address that stands for the client under a strategy.
+    pub(crate) fn select(&self, strategy: &IpStrategy) -> Option<IpAddr> {
+        strategy.select(self.client, self.arrival.peer, &self.forwarded)
     }
 
     /// `http` or `https`.

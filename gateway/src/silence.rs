@@ -1,5 +1,7 @@
 //! Clients that say nothing. Only silence counts, never the duration of a request: a slow line is no attack.
 
+use crate::request_line::RequestLine;
+use bytes::Bytes;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
@@ -19,14 +21,16 @@ pub struct Patience {
     pub idle: Duration,
     /// From the first byte of a request to the end of its head.
     pub head: Duration,
-    /// While the client sends a body, or has to take an answer.
+    /// While the client sends a body.
     pub within: Duration,
+    /// While the client does not read a response.
+    pub send: Duration,
 }
 
 impl Default for Patience {
     fn default() -> Self {
         let seconds = Duration::from_secs;
-        Self { idle: seconds(180), head: seconds(10), within: seconds(60) }
+        Self { idle: seconds(180), head: seconds(10), within: seconds(60), send: seconds(600) }
     }
 }
 
@@ -50,6 +54,11 @@ struct State {
     blocked: Option<Instant>,
     /// The bytes since the head began, with HTTP/1.
     head: Vec<u8>,
+    line: RequestLine,
+    /// The request bodies and tunnels that have not ended. While there is one, bytes may not belong to a head.
+    open_bodies: usize,
+    /// The timeout for an unread response, if the last route has its own.
+    send_timeout: Option<Duration>,
 }
 
 /// The most bytes that an idle connection keeps of its last head.
@@ -68,6 +77,9 @@ impl Activity {
             since: Instant::now(),
             blocked: None,
             head: Vec::new(),
+            line: RequestLine::Done,
+            open_bodies: 0,
+            send_timeout: None,
         };
         Arc::new(Self { patience, state: Mutex::new(state) })
     }
@@ -95,20 +107,38 @@ impl Activity {
         names_length(&self.state().head)
     }
 
-    fn heard(&self, bytes: &[u8]) {
+    /// Notes that a request has a body or may become a tunnel.
+    pub(crate) fn begin_body(&self) {
+        self.state().open_bodies += 1;
+    }
+
+    /// Notes that a body has been read to its end.
+    pub(crate) fn end_body(&self) {
         let mut state = self.state();
-        // With HTTP/2, clients also answer the gateway's own questions, and would never be idle.
+        state.open_bodies = state.open_bodies.saturating_sub(1);
+    }
+
+    pub(crate) fn set_send_timeout(&self, timeout: Option<Duration>) {
+        self.state().send_timeout = timeout;
+    }
+
+    /// Notes bytes from the client. Returns their replacement if they have a request target that needs encoding.
+    fn heard(&self, bytes: &[u8]) -> Option<Vec<u8>> {
+        let mut state = self.state();
+        // With HTTP/2, clients also send frames that are no requests, and would never be idle.
         if state.requests > 0 || state.is_http2 {
-            return;
+            return None;
         }
         if !state.has_begun {
             state.since = Instant::now();
             state.has_begun = true;
             state.head.clear();
+            state.line = if state.open_bodies == 0 { RequestLine::Start } else { RequestLine::Done };
         }
         if state.head.len() < HEAD_BYTES_MAX {
             state.head.extend_from_slice(bytes);
         }
+        state.line.encode(bytes)
     }
 
     fn wrote(&self, is_blocked: bool) {
@@ -120,7 +150,7 @@ impl Activity {
     fn due(&self) -> Option<Instant> {
         let state = self.state();
         let (since, limit) = match state.blocked {
-            Some(since) => (since, self.patience.within),
+            Some(since) => (since, state.send_timeout.unwrap_or(self.patience.send)),
             None if state.requests > 0 => return None,
             None if state.has_begun => (state.since, self.patience.head),
             None => (state.since, self.patience.idle),
@@ -174,11 +204,13 @@ fn names_length(bytes: &[u8]) -> bool {
 pub(crate) struct Watched<S> {
     stream: S,
     activity: Arc<Activity>,
+    /// Encoded bytes that have not been read yet.
+    encoded: Bytes,
 }
 
 impl<S> Watched<S> {
     pub(crate) fn new(stream: S, activity: Arc<Activity>) -> Self {
-        Self { stream, activity }
+        Self { stream, activity, encoded: Bytes::new() }
     }
 
     fn note<T>(&self, wrote: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
@@ -193,12 +225,18 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
-        ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
-        let bytes = &buffer.filled()[before..];
-        if !bytes.is_empty() {
-            self.activity.heard(bytes);
+        if self.encoded.is_empty() {
+            let before = buffer.filled().len();
+            ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+            let bytes = Some(&buffer.filled()[before..]).filter(|bytes| !bytes.is_empty());
+            let Some(encoded) = bytes.and_then(|bytes| self.activity.heard(bytes)) else {
+                return Poll::Ready(Ok(()));
+            };
+            buffer.set_filled(before);
+            self.encoded = encoded.into();
         }
+        let length = self.encoded.len().min(buffer.remaining());
+        buffer.put_slice(&self.encoded.split_to(length));
         Poll::Ready(Ok(()))
     }
 }

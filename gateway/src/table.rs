@@ -16,6 +16,8 @@ pub struct Table {
     pub answers: Vec<Answer>,
     /// The certificates for authorities that check this in a TLS handshake.
     pub checks: Vec<Certificate>,
+    /// The certificate for clients that name no host, such as the health checks of load balancers.
+    pub default_certificate: Option<Certificate>,
     /// The settings of all gateways.
     #[serde(default)]
     pub settings: GatewaySettings,

@@ -2,11 +2,13 @@
 //! used for requests that cannot be repeated.
 
 use crate::body::Body;
+use crate::upstream_tls;
 use crate::ways::{Goal, Stream, Way, Ways};
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::client::conn::{TrySendError, http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use rswarm_routes::Protocol;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -24,6 +26,9 @@ const THROUGH_DAEMON: Duration = Duration::from_secs(10);
 const IDLE_MAX: usize = 256;
 /// How often a task that speaks HTTP/2 is asked whether it is still there.
 const PING_EVERY: Duration = Duration::from_secs(30);
+
+/// The most headers in a response.
+const RESPONSE_HEADERS_MAX: usize = 500;
 
 /// All idle connections.
 #[derive(Default)]
@@ -67,10 +72,11 @@ impl Idle {
         ways: &Ways,
         goal: Goal,
         is_repeatable: bool,
+        within: Duration,
     ) -> io::Result<Connection> {
         let open = match self.take(goal, if is_repeatable { KEPT } else { SAFE }) {
             Some(open) => open,
-            None => open(ways, goal).await?,
+            None => open(ways, goal, within).await?,
         };
         if let Sender::Many(shared) = &open.sender {
             self.put(goal, Open { sender: Sender::Many(shared.clone()), until: open.until });
@@ -124,15 +130,18 @@ impl Idle {
     }
 }
 
-async fn open(ways: &Ways, goal: Goal) -> io::Result<Open> {
-    let Way { stream, passes_daemon } = ways.connect(goal).await?;
+async fn open(ways: &Ways, goal: Goal, within: Duration) -> io::Result<Open> {
+    let Way { mut stream, passes_daemon } = ways.connect(goal, within).await?;
+    if goal.protocol == Protocol::Https {
+        stream = upstream_tls::connect(stream, goal.task.address).await?;
+    }
     let until = passes_daemon.then(|| Instant::now() + THROUGH_DAEMON);
     let sender = begin(TokioIo::new(stream), goal).await?;
     Ok(Open { sender, until })
 }
 
 async fn begin(stream: TokioIo<Box<dyn Stream>>, goal: Goal) -> io::Result<Sender> {
-    if goal.is_http2 {
+    if goal.protocol == Protocol::Http2 {
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder.timer(TokioTimer::new()).keep_alive_interval(PING_EVERY);
         let (sender, connection) = builder.handshake(stream).await.map_err(io::Error::other)?;
@@ -143,7 +152,12 @@ async fn begin(stream: TokioIo<Box<dyn Stream>>, goal: Goal) -> io::Result<Sende
         });
         return Ok(Sender::Many(sender));
     }
-    let (sender, connection) = http1::handshake(stream).await.map_err(io::Error::other)?;
+    let mut builder = http1::Builder::new();
+    builder
+        .allow_obsolete_multiline_headers_in_responses(true)
+        .allow_spaces_after_header_name_in_responses(true);
+    let (sender, connection) =
+        builder.max_headers(RESPONSE_HEADERS_MAX).handshake(stream).await.map_err(io::Error::other)?;
     tokio::spawn(async move {
         if let Err(error) = connection.with_upgrades().await {
             tracing::debug!(%error, "a connection to a task broke");

@@ -2,7 +2,7 @@
 
 use crate::counts::{Counts, Tally};
 use crate::table::{self, Table};
-use rswarm_routes::{GatewaySettings, Route, Router};
+use rswarm_routes::{GatewaySettings, Request, Route, Router};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -87,18 +87,16 @@ impl View {
         Some(&answer.text)
     }
 
-    /// The service and the route for a request. Host and path are in their one form.
-    pub(crate) fn find(&self, is_tls: bool, host: &str, path: &str) -> Option<(&Service, &Route)> {
-        let (at, number) = *self.router.find(is_tls, host, path)?;
+    /// The service and the route for a request.
+    pub(crate) fn find(&self, request: &Request<'_>) -> Option<(&Service, &Route)> {
+        let (at, number) = *self.router.find(request)?;
         let service = &self.services[at];
         Some((service, &service.routes[number]))
     }
 
-    /// The service that another one calls `name`: one of the same stack, or of the whole cluster.
-    pub(crate) fn near(&self, other: &Service, name: &str) -> Option<&Service> {
-        let stack = other.name.split_once('_').map_or("", |(stack, _)| stack);
-        let of_stack = format!("{stack}_{name}");
-        self.named(&of_stack).or_else(|| self.named(name))
+    /// See [`Router::is_ambiguous`].
+    pub(crate) fn is_ambiguous(&self, request: &Request<'_>) -> bool {
+        self.router.is_ambiguous(request)
     }
 
     pub(crate) fn named(&self, name: &str) -> Option<&Service> {
@@ -181,7 +179,7 @@ mod tests {
     }
 
     fn web(view: &View) -> &Service {
-        view.find(true, "a.test", "/").expect("a route").0
+        view.find(&Request::get(true, "a.test", "/")).expect("a route").0
     }
 
     #[test]
@@ -217,18 +215,6 @@ mod tests {
             assert_eq!(web(&view).choose(number, &places[..1]).map(|task| task.place), Some(places[1]));
         }
         assert!(web(&view).choose(7, &places).is_none());
-        assert!(view.find(true, "b.test", "/").is_none());
-    }
-
-    #[test]
-    fn a_service_finds_those_of_its_stack_first() {
-        let services = ["auth", "shop_auth", "shop_web", "blog_web"];
-        let service = |name: &&str| table::Service { name: (*name).to_owned(), ..table::Service::default() };
-        let table = Table { services: services.iter().map(service).collect(), ..Table::default() };
-        let view = View::new(&table, &View::default());
-        let near =
-            |at: usize, name: &str| view.near(&view.services[at], name).map(|found| found.name.as_str());
-        assert_eq!((near(2, "auth"), near(3, "auth")), (Some("shop_auth"), Some("auth")));
-        assert_eq!((near(3, "shop_auth"), near(3, "web.test")), (Some("shop_auth"), None));
+        assert!(view.find(&Request::get(true, "b.test", "/")).is_none());
     }
 }

@@ -18,8 +18,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long a task may take to accept a connection.
-const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 /// The time in which a daemon is replaced, also on a busy machine.
 const AWAY_MAX: Duration = Duration::from_secs(10);
 /// The pause between two looks for the next daemon. It grows with the absence, since thousands of requests may wait.
@@ -72,13 +70,12 @@ pub enum Ways {
 pub(crate) struct Goal {
     pub(crate) task: Task,
     pub(crate) port: u16,
-    /// Whether the task speaks HTTP/2.
-    pub(crate) is_http2: bool,
+    pub(crate) protocol: Protocol,
 }
 
 impl Goal {
     pub(crate) fn new(task: Task, target: rswarm_routes::Target) -> Self {
-        Self { task, port: target.port, is_http2: target.protocol == Protocol::Http2 }
+        Self { task, port: target.port, protocol: target.protocol }
     }
 }
 
@@ -103,14 +100,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
 impl Ways {
     /// Connects to a task.
-    pub(crate) async fn connect(&self, goal: Goal) -> io::Result<Way> {
+    pub(crate) async fn connect(&self, goal: Goal, within: Duration) -> io::Result<Way> {
         let Goal { task, port, .. } = goal;
         match self {
             Self::Direct => {
                 let address = SocketAddrV4::new(task.address, port);
-                Way::of(timeout(CONNECT_WITHIN, TcpStream::connect(address)).await??, |socket| socket)
+                Way::of(timeout(within, TcpStream::connect(address)).await??, |socket| socket)
             }
-            Self::Daemon(daemon) => daemon.connect(Call { task, port }).await,
+            Self::Daemon(daemon) => daemon.connect(Call { task, port }, within).await,
         }
     }
 
@@ -146,16 +143,16 @@ impl Daemon {
         }
     }
 
-    async fn connect(&self, call: Call) -> io::Result<Way> {
+    async fn connect(&self, call: Call, within: Duration) -> io::Result<Way> {
         loop {
-            let error = match timeout(CONNECT_WITHIN, reach(&self.socket, call, &self.listed)).await? {
+            let error = match timeout(within, reach(&self.socket, call, &self.listed)).await? {
                 Ok(reached) => return reached.map_err(io::Error::from),
                 Err(error) => error,
             };
             tracing::debug!(%error, "the daemon is away");
             if let Ok(socket) = self.stock.take(call.task.network) {
                 let address = SocketAddrV4::new(call.task.address, call.port).into();
-                let socket = timeout(CONNECT_WITHIN, socket.connect(address)).await??;
+                let socket = timeout(within, socket.connect(address)).await??;
                 return Way::of(socket, |socket| self.listed.stream(socket, call.task));
             }
             let away = self.absence.note().elapsed();
@@ -214,12 +211,12 @@ mod tests {
         let daemon = Daemon { patience: Duration::ZERO, ..Daemon::at(directory.path().join("tasks.sock")) };
         daemon.stock.follow(&Table { services: vec![service], ..Table::default() });
         let call = Call { task, port };
-        assert!(daemon.connect(call).await.is_err(), "there is no socket yet");
+        assert!(daemon.connect(call, AWAY_MAX).await.is_err(), "there is no socket yet");
         let made = socket(AddressFamily::INET, SocketType::STREAM, None).expect("a socket");
         daemon.stock.put(7, Ipv4Addr::LOCALHOST, vec![made]);
-        assert!(daemon.connect(call).await.is_ok());
+        assert!(daemon.connect(call, AWAY_MAX).await.is_ok());
         listener.accept().await.expect("it is connected");
-        assert!(daemon.connect(call).await.is_err(), "each is used once");
+        assert!(daemon.connect(call, AWAY_MAX).await.is_err(), "each is used once");
     }
 
     #[tokio::test]
@@ -229,7 +226,7 @@ mod tests {
         let task = Task { network: 7, address: Ipv4Addr::LOCALHOST };
         let waiting = tokio::spawn({
             let daemon = Daemon::at(&path);
-            async move { daemon.connect(Call { task, port: 80 }).await.is_ok() }
+            async move { daemon.connect(Call { task, port: 80 }, AWAY_MAX).await.is_ok() }
         });
         tokio::task::yield_now().await;
         let next = tokio::net::UnixListener::bind(&path).expect("a socket");
@@ -246,7 +243,10 @@ mod tests {
         let waited = async || {
             let begun = Instant::now();
             for _ in 0..3 {
-                assert!(daemon.connect(Call { task, port: 80 }).await.is_err(), "there is no daemon");
+                assert!(
+                    daemon.connect(Call { task, port: 80 }, AWAY_MAX).await.is_err(),
+                    "there is no daemon"
+                );
             }
             begun.elapsed().as_secs()
         };

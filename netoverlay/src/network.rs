@@ -212,6 +212,10 @@ impl Network {
                 tracing::debug!(%error, "cannot extend the tracking of half-closed connections");
             }
         }
+        // Gives up on a node that acknowledges nothing after about 100 s instead of 15 minutes.
+        if let Err(error) = netns.set_sysctls(&[("net/ipv4/tcp_retries2", "8")]) {
+            tracing::debug!(%error, "cannot shorten retransmissions");
+        }
         links.set_up("lo").await?;
         links.ensure_address("lo", spec.gateway.into(), 32).await?;
         if *tun {
@@ -382,9 +386,10 @@ impl Network {
             let socket =
                 Socket::new(Domain::IPV4, Type::STREAM.nonblocking().cloexec(), Some(Protocol::TCP))?;
             socket.set_ip_transparent_v4(true)?;
-            // A restart of a daemon takes less time. Without a limit, the program would wait for a node that is gone.
-            socket.set_tcp_user_timeout(Some(SILENT_MAX))?;
-            let probes = TcpKeepalive::new().with_time(SILENT_MAX / 4).with_interval(SILENT_MAX / 4);
+            // A restart of a daemon takes less time. `TCP_USER_TIMEOUT` would also end an upload that a task is slow to
+            // read, so unacknowledged data is bounded by `tcp_retries2` instead.
+            let probes =
+                TcpKeepalive::new().with_time(SILENT_MAX / 4).with_interval(SILENT_MAX / 4).with_retries(3);
             socket.set_tcp_keepalive(&probes)?;
             // Each task may get as many connections as there are ports.
             setsockopt(&socket, IpBindAddressNoPort, &true)?;

@@ -26,7 +26,8 @@ const INDEX: &str = "rswarm-stale-index";
 const UNHEARD_MS: &str = "rswarm-stale-unheard-ms";
 
 /// Calls that only read the state. Every manager answers them.
-const READS: [&str; 8] = [
+const READS: [&str; 9] = [
+    "/rswarm.v1.Control/ListRoutes",
     "/rswarm.v1.Control/GetCluster",
     "/rswarm.v1.Control/ListNodes",
     "/rswarm.v1.Control/ListServices",

@@ -46,10 +46,13 @@ fn of_message(path: &str, message: &[u8]) -> Option<u32> {
         }
         "/rswarm.v1.Control/ApplySet" => What::ApplySet(pb::DeclaredSet::decode(message).ok()?),
         "/rswarm.v1.Control/UpdateCluster" => {
-            return pb::UpdateClusterRequest::decode(message)
-                .ok()?
+            let request = pb::UpdateClusterRequest::decode(message).ok()?;
+            let has_http =
+                request.http.is_some() || request.acme.is_some_and(|acme| !acme.eab_kid.is_empty());
+            return request
                 .address_pools
-                .map(|_| level::ADDRESS_POOLS);
+                .map(|_| level::ADDRESS_POOLS)
+                .max(has_http.then_some(level::HTTP_OPTIONS));
         }
         "/rswarm.v1.Control/UpdateNetwork" => {
             let request = pb::UpdateNetworkRequest::decode(message).ok()?;

@@ -88,7 +88,12 @@ async fn certificates(site: &Site, leader: &str, trials: usize) -> Result<Sample
     for listener in site.listen(authority::PORT)? {
         tokio::spawn(authority.clone().serve(listener));
     }
-    let acme = pb::Acme { email: "bench@a.test".into(), server: authority::directory() };
+    let acme = pb::Acme {
+        email: "bench@a.test".into(),
+        server: authority::directory(),
+        eab_kid: Default::default(),
+        eab_secret: Default::default(),
+    };
     let request = pb::UpdateClusterRequest { acme: Some(acme), ..Default::default() };
     let ordering = site.client(leader).await?.control.update_cluster(request).await;
     ordering.context("the cluster orders no certificates")?;

@@ -92,7 +92,7 @@ impl Authority {
             return Ok(url);
         }
         let pause = Some(Duration::from_millis(self.closed_until - now));
-        Err(Setback { words: "too many orders".into(), pause, is_final: false })
+        Err(Setback { words: "too many orders".into(), pause, for_all: true, ..Setback::default() })
     }
 
     /// The limit that the orders for a host exceed, if they exceed one.
@@ -172,7 +172,7 @@ impl Authority {
 }
 
 fn refused(words: &str) -> Setback {
-    Setback { words: words.to_owned(), pause: None, is_final: true }
+    Setback { words: words.to_owned(), is_final: true, ..Setback::default() }
 }
 
 /// Whether these bytes are a certificate with its key, or the key for one. Nobody uses them as a file.

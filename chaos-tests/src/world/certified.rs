@@ -30,7 +30,7 @@ impl World {
             return Some("the cluster knows no authority".into());
         }
         let (now, own) = (Timestamp(self.now).max(state.clock()), brought(state));
-        let due = certificates::due(state, &own, now);
+        let due = certificates::due(state, &own, now, Duration::ZERO);
         let is_soon = due.next.is_some_and(|next| next.since(now) < REST);
         if is_soon || !due.hosts.is_empty() || !due.gone.is_empty() {
             return Some(format!("there is work on certificates: {due:?}"));

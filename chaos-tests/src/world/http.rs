@@ -62,6 +62,7 @@ impl World {
         match rng.below(100) {
             0..=39 => self.change_settings(|settings| change_gateways(&mut rng, settings)),
             40..=54 => self.import_certificate(&mut rng),
+            55..=59 => self.request(Request::RenewCertificates { hosts: vec!["front.test".into()] }, None),
             _ => self.change_routes(&mut rng),
         }
     }
@@ -79,7 +80,11 @@ impl World {
         if has_one || self.log.truth.level() < level::CERTIFICATES {
             return false;
         }
-        let acme = Acme { email: "ann@front.test".into(), server: "https://ca.test/directory".into() };
+        let acme = Acme {
+            email: "ann@front.test".into(),
+            server: "https://ca.test/directory".into(),
+            ..Acme::default()
+        };
         self.change_settings(|settings| settings.acme = Some(acme));
         true
     }
@@ -175,7 +180,7 @@ impl World {
 }
 
 fn route(address: &str) -> HttpRoute {
-    HttpRoute { address: address.to_owned(), port: HttpRoute::PORT }
+    HttpRoute { address: address.to_owned(), port: HttpRoute::PORT, options: Vec::new() }
 }
 
 fn change_gateways(rng: &mut Rng, settings: &mut Settings) {

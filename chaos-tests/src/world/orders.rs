@@ -78,7 +78,12 @@ impl World {
         let (term, state) = (leadership.term, replica.state.clone());
         let now = clock.after(&state);
         let hurries = self.options.planted == Some(Planted::IgnoresPauses);
-        let due = certificates::due(&state, &brought(&state), if hurries { now.after(DAY) } else { now });
+        let due = certificates::due(
+            &state,
+            &brought(&state),
+            if hurries { now.after(DAY) } else { now },
+            Duration::ZERO,
+        );
         let gone = due.gone.into_iter().map(|host| (host, Step::Forget));
         let begun = due.hosts.into_iter().map(|host| (host, Step::Begin));
         for (host, step) in imported(&state).into_iter().chain(gone).chain(begun) {

@@ -474,7 +474,7 @@ impl World {
 fn routes(state: &State, number: u64) -> Vec<HttpRoute> {
     let is_routed = number % 4 == 1 && state.level() >= level::HTTP_ROUTES;
     is_routed
-        .then(|| HttpRoute { address: format!("s{number}.test"), port: HttpRoute::PORT })
+        .then(|| HttpRoute { address: format!("s{number}.test"), port: HttpRoute::PORT, options: Vec::new() })
         .into_iter()
         .collect()
 }

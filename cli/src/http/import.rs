@@ -58,7 +58,7 @@ impl Import {
             };
             match client.control.create_content(request).await {
                 Ok(_) if host.starts_with("*.") => {
-                    writeln!(cx.out, "{host}: taken over; only a proof by DNS can renew it")?;
+                    writeln!(cx.out, "{host}: taken over; renewing it needs the DNS-01 challenge")?;
                 }
                 Ok(_) => writeln!(cx.out, "{host}: taken over")?,
                 Err(status) if status.code() == Code::AlreadyExists => {

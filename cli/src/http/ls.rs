@@ -2,13 +2,11 @@
 
 use crate::output::units::rfc3339;
 use crate::output::{Listing, Options, Struct, filter};
-use crate::{Context, pb};
+use crate::{Answered, Client, Context, pb};
 use anyhow::Result;
-use rswarm_control::http::{self, Routed};
-use rswarm_control::model::Service;
-use rswarm_routes::{Doors, HostRule, Route};
+use rswarm_proto::v1::route_status::Certificate;
 
-/// List the addresses at which services answer
+/// List all routes, with their certificates and their problems
 #[derive(Debug, clap::Args)]
 pub struct Ls {
     #[command(flatten)]
@@ -23,174 +21,115 @@ const LISTING: Listing = Listing {
         ("Entry", "ENTRY"),
         ("Certificate", "CERTIFICATE"),
         ("Problem", "PROBLEM"),
+        ("Access", "ACCESS"),
+        ("Rule", "RULE"),
+        ("New", "NEW"),
     ],
-    table: "{{.Address}}\t{{.Service}}\t{{.Port}}\t{{.Entry}}\t{{.Certificate}}\t{{.Problem}}",
+    table: "{{.Address}}\t{{.Service}}\t{{.Port}}\t{{.Entry}}\t{{.Access}}\t{{.Certificate}}\t{{.Problem}}",
     raw: "address: {{.Address}}\nservice: {{.Service}}\nport: {{.Port}}\nentry: {{.Entry}}\ncertificate: {{.Certificate}}\nproblem: {{.Problem}}\n",
 };
+
+/// The columns of `http enable --dry-run`.
+const PREVIEW: &str = "table {{.Address}}\t{{.Service}}\t{{.Entry}}\t{{.Access}}\t{{.New}}\t{{.Problem}}";
 
 impl Ls {
     pub async fn run(mut self, cx: &mut Context) -> Result<()> {
         filter::known(&self.options.filters, &["service"])?;
-        let (services, cluster) = super::services(&mut cx.client().await?).await?;
+        let mut client = cx.client().await?;
+        let listed = routes(&mut client, pb::ListRoutesRequest::default()).await?;
         self.options.age = cx.age();
-        let (text, mut warnings) = render(&services, &cluster, &self.options)?;
-        warnings.extend(super::taken(&services));
-        cx.print(&text)?;
+        let is_shown = |service: &str| filter::any(&self.options.filters, "service", |name| name == service);
+        let rows: Vec<Struct> =
+            listed.routes.iter().filter(|route| is_shown(&route.service)).map(row).collect();
+        cx.print(&LISTING.print(&rows, "Address", &self.options)?)?;
+        let warnings = listed.warnings.into_iter().filter(|warning| is_shown(&warning.service));
+        let mut warnings: Vec<String> = warnings.map(|warning| warning.text).collect();
+        warnings.extend(super::taken(&super::services(&mut client).await?));
+        warnings.extend(super::nodes::warning(&mut client).await?);
         cx.warn(&warnings)?;
-        let silent = super::nodes::warning(&mut cx.client().await?).await?;
-        cx.warn(silent.as_slice())?;
         Ok(())
     }
 }
 
-/// The list, and the labels that have no effect.
-fn render(
-    services: &[Service],
-    cluster: &pb::GetClusterResponse,
-    options: &Options,
-) -> Result<(String, Vec<String>)> {
-    let all = http::all(services, cluster.http_labels);
-    let shown = |routed: &&Routed<'_>| {
-        filter::any(&options.filters, "service", |name| routed.service.spec.name == name)
-    };
-    let (mut rows, mut warnings) = (Vec::new(), Vec::new());
-    for routed in all.iter().filter(shown) {
-        let name = &routed.service.spec.name;
-        let rows_of = routed.routes.iter().map(|route| {
-            let ordered = certificate(&cluster.certificates, route);
-            let problem = match (problem(&all, routed, route), ordered) {
-                (problem, Some(ordered)) if problem.is_empty() => failure(ordered),
-                (problem, _) => problem,
-            };
-            row(name, route, ordered.map(words).unwrap_or_default(), problem)
-        });
-        rows.extend(rows_of);
-        let remarks = routed.remarks.iter();
-        warnings.extend(remarks.map(|remark| format!("service {name}: {}: {}", remark.label, remark.text)));
-    }
-    Ok((LISTING.print(&rows, "Address", options)?, warnings))
+pub(super) async fn routes(
+    client: &mut Client,
+    request: pb::ListRoutesRequest,
+) -> Result<pb::ListRoutesResponse> {
+    Ok(client.control.list_routes(request).await.answered()?)
 }
 
-fn row(service: &str, route: &Route, certificate: String, problem: String) -> Struct {
-    let entry = match route.doors {
-        Doors::All => "http, https",
-        Doors::Plain => "http",
-        Doors::Tls => "https",
+/// The routes that labels would publish.
+pub(super) fn render_preview(routes: &[pb::RouteStatus]) -> Result<String> {
+    let rows: Vec<Struct> = routes.iter().filter(|route| route.from_labels).map(row).collect();
+    LISTING.print(&rows, "Address", &Options { format: Some(PREVIEW.into()), ..Options::default() })
+}
+
+fn row(route: &pb::RouteStatus) -> Struct {
+    let entry = match (route.http, route.https) {
+        (true, true) => "http, https",
+        (true, false) => "http",
+        (false, true) => "https",
+        (false, false) => "none",
     };
+    let access = if route.is_restricted { "restricted" } else { "public" };
+    let access = if route.condition.is_empty() { access.to_owned() } else { format!("{access}, by rule") };
     Struct::new("route")
-        .with("Address", route.rule.to_string())
-        .with("Certificate", certificate)
+        .with("Access", access)
+        .with("Address", route.address.as_str())
+        .with("Certificate", route.certificate.as_ref().map(certificate).unwrap_or_default())
         .with("Entry", entry)
-        .with("Port", route.target.port)
-        .with("Problem", problem)
-        .with("Service", service)
+        .with("New", if route.is_new { "yes" } else { "" })
+        .with("Port", route.port)
+        .with("Problem", problem(route))
+        .with("Rule", route.condition.as_str())
+        .with("Service", route.service.as_str())
 }
 
-/// The certificate that the cluster has ordered for a route: that of its host, or else that of the whole domain.
-fn certificate<'a>(all: &'a [pb::OrderedCertificate], route: &Route) -> Option<&'a pb::OrderedCertificate> {
-    let (host, domain) = match &route.rule.host {
-        HostRule::Name(host) => (host.clone(), host.split_once('.').map(|(_, domain)| domain)),
-        HostRule::Wildcard(domain) => (format!("*.{domain}"), None),
-        HostRule::Pattern(_) | HostRule::Any => return None,
+pub(super) fn certificate(certificate: &Certificate) -> String {
+    let day = |ms: u64| time(ms).get(..10).unwrap_or_default().to_owned();
+    let issuer = if certificate.is_internal { ", internal CA" } else { "" };
+    match (certificate.expires_at_ms, certificate.renew_at_ms) {
+        (0, _) if certificate.is_ordered => "ordered".into(),
+        (0, _) => "none".into(),
+        (until, 0) => format!("until {}", day(until)),
+        (until, renewal) => format!("until {}, renews {}{issuer}", day(until), day(renewal)),
+    }
+}
+
+/// The problem of a route, or else that of renewing its certificate.
+fn problem(route: &pb::RouteStatus) -> String {
+    let Some(failed) = route.certificate.as_ref().filter(|it| !it.failure.is_empty()) else {
+        return route.problem.clone();
     };
-    let names = [Some(host), domain.map(|domain| format!("*.{domain}"))];
-    let found = names.iter().flatten().find_map(|name| all.iter().find(|ordered| ordered.host == *name));
-    found.filter(|_| route.doors.take(true))
-}
-
-fn words(certificate: &pb::OrderedCertificate) -> String {
-    let day = |ms: u64| rfc3339(ms.saturating_mul(1_000_000)).get(..10).unwrap_or_default().to_owned();
-    match certificate.expires_at_ms {
-        0 if certificate.is_ordered => "ordered".into(),
-        0 => "none".into(),
-        until => format!("until {}, renewed {}", day(until), day(certificate.renew_at_ms)),
+    let next = format!(
+        "next attempt {} UTC",
+        time(failed.retry_at_ms).get(..16).unwrap_or_default().replace('T', " ")
+    );
+    match route.problem.as_str() {
+        "" => format!("renewal failed: {}; {next}", failed.failure),
+        problem if problem.contains(&failed.failure) => format!("{problem}; {next}"),
+        problem => problem.to_owned(),
     }
 }
 
-/// The reason why a certificate is not issued or renewed; empty if nothing is wrong.
-fn failure(certificate: &pb::OrderedCertificate) -> String {
-    if certificate.problem.is_empty() {
-        return String::new();
-    }
-    let next = rfc3339(certificate.retry_at_ms.saturating_mul(1_000_000));
-    let next = next.get(..16).unwrap_or_default().replace('T', " ");
-    format!("{}; next attempt {next} UTC", certificate.problem)
-}
-
-/// The reason why requests do not reach the service by this route; empty if they do.
-fn problem(all: &[Routed<'_>], of: &Routed<'_>, route: &Route) -> String {
-    if let Some(why) = route.missing().next() {
-        return format!("shut: {why}");
-    }
-    http::holder(all, of, route).map(|holder| format!("{} answers", holder.spec.name)).unwrap_or_default()
+fn time(ms: u64) -> String {
+    rfc3339(ms.saturating_mul(1_000_000))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::view::samples;
-    use rswarm_control::ServiceId;
-
-    fn service(id: u64, name: &str, http: &[&str], labels: &[(&str, &str)]) -> Service {
-        let mut service = samples::service(name);
-        service.id = ServiceId(id);
-        service.spec.endpoint.http = http.iter().map(|route| route.parse().expect("a route")).collect();
-        service.spec.labels =
-            labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-        service
-    }
-
-    #[test]
-    fn routes_are_listed_with_their_problems() {
-        let labels = [
-            ("traefik.http.routers.x.rule", "Host(`a.test`)"),
-            ("traefik.http.routers.y.rule", "Host(`b.test`)"),
-            ("traefik.http.routers.y.middlewares", "auth@file"),
-            ("traefik.http.services.x.loadbalancer.server.port", "81"),
-            ("traefik.tcp.routers.z.rule", "HostSNI(`*`)"),
-        ];
-        let services =
-            [service(1, "web", &["a.test", "a.test/api=8080"], &[]), service(2, "old", &[], &labels)];
-        let listed = |labels_count, format: &str| {
-            let options = Options { format: Some(format.into()), ..Options::default() };
-            let cluster = pb::GetClusterResponse { http_labels: labels_count, ..Default::default() };
-            render(&services, &cluster, &options).expect("it renders")
-        };
-        let format = "{{.Address}} {{.Service}} {{.Port}} {{.Problem}}";
-        assert_eq!(listed(false, format), ("a.test web 80 \na.test/api web 8080 \n".into(), vec![]));
-        let (text, warnings) = listed(true, format);
-        assert!(text.contains("a.test old 81 web answers\n"), "{text}");
-        assert!(text.contains("b.test old 81 shut: auth@file: no service defines it\n"), "{text}");
-        assert_eq!(warnings, ["service old: traefik.tcp.routers.z.rule: it has no effect here"]);
-    }
 
     #[test]
     fn certificates_are_listed_with_their_next_renewal_or_attempt() {
         const DAY_MS: u64 = 24 * 3_600_000;
-        let services = [service(1, "web", &["a.test", "b.test", "c.test", "*.d.test"], &[])];
-        let certificate = |host: &str, expires_at_ms: u64, problem: &str| pb::OrderedCertificate {
-            host: host.into(),
-            expires_at_ms,
-            renew_at_ms: expires_at_ms / 3 * 2,
-            problem: problem.into(),
-            retry_at_ms: DAY_MS,
-            ..Default::default()
-        };
-        let certificates =
-            vec![certificate("a.test", 90 * DAY_MS, ""), certificate("b.test", 0, "no address")];
-        let cluster = pb::GetClusterResponse { certificates, ..Default::default() };
-        let format = Some("{{.Address}}|{{.Certificate}}|{{.Problem}}".into());
-        let (text, _) =
-            render(&services, &cluster, &Options { format, ..Options::default() }).expect("a list");
-        let lines: Vec<&str> = text.lines().collect();
-        assert_eq!(
-            lines,
-            [
-                "a.test|until 1970-04-01, renewed 1970-03-02|",
-                "b.test|none|no address; next attempt 1970-01-02 00:00 UTC",
-                "c.test||",
-                "*.d.test||",
-            ]
-        );
+        let issued =
+            Certificate { expires_at_ms: 90 * DAY_MS, renew_at_ms: 60 * DAY_MS, ..Default::default() };
+        assert_eq!(certificate(&issued), "until 1970-04-01, renews 1970-03-02");
+        assert_eq!(certificate(&Certificate { renew_at_ms: 0, ..issued.clone() }), "until 1970-04-01");
+        assert_eq!(certificate(&Certificate::default()), "none");
+        let failed = Certificate { failure: "no address".into(), retry_at_ms: DAY_MS, ..issued };
+        let route = pb::RouteStatus { certificate: Some(failed), ..Default::default() };
+        assert_eq!(problem(&route), "renewal failed: no address; next attempt 1970-01-02 00:00 UTC");
     }
 }

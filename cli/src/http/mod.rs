@@ -1,9 +1,11 @@
 //! `rswarm http`: which service answers which requests.
 
+pub mod ca;
+pub mod enable;
 pub mod import;
-pub mod labels;
 pub mod ls;
 mod nodes;
+pub mod renew;
 mod settings;
 pub mod stats;
 pub mod update;
@@ -16,13 +18,15 @@ use rswarm_control::http::PORTS;
 use rswarm_control::model::{Protocol, Service};
 
 group! {
-    /// Show which service answers requests over HTTP
+    /// Manage HTTP routes and their certificates
     HttpCommand {
         #[command(visible_alias = "list")]
         Ls(ls::Ls),
         Why(why::Why),
-        Enable(labels::Enable),
-        Disable(labels::Disable),
+        Enable(enable::Enable),
+        Disable(enable::Disable),
+        Renew(renew::Renew),
+        Ca(ca::Ca),
         Import(import::Import),
         Update(update::Update),
         Stats(stats::Stats),
@@ -35,10 +39,8 @@ async fn cluster(client: &mut Client) -> Result<pb::GetClusterResponse> {
     Ok(cluster.answered()?)
 }
 
-/// All services, and the cluster's settings about routes.
-async fn services(client: &mut Client) -> Result<(Vec<Service>, pb::GetClusterResponse)> {
-    let cluster = cluster(client).await?;
-    Ok((checked(client.services(&[]).await?.services)?, cluster))
+async fn services(client: &mut Client) -> Result<Vec<Service>> {
+    Ok(checked(client.services(&[]).await?.services)?)
 }
 
 /// Warnings about services that keep a port of HTTP for themselves.

@@ -14,6 +14,12 @@ pub(super) async fn change(client: &mut Client, wanted: pb::UpdateClusterRequest
     Ok(())
 }
 
+/// The failure for a setting that some nodes would ignore.
+pub(super) fn needs_upgrade() -> Failure {
+    Failure::failed("some nodes run an earlier version, which lacks these options")
+        .help("upgrade all nodes first")
+}
+
 /// Whether a cluster has these settings.
 fn has(cluster: &pb::GetClusterResponse, wanted: &pb::UpdateClusterRequest) -> bool {
     let acme = wanted.acme.as_ref().filter(|acme| !acme.email.is_empty());

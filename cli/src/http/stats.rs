@@ -27,11 +27,12 @@ const LISTING: Listing = Listing {
         ("Requests", "REQUESTS"),
         ("Errors", "ERRORS"),
         ("ErrorRate", "ERROR RATE"),
+        ("Aborted", "ABORTED"),
         ("Median", "MEDIAN"),
         ("P95", "95 %"),
         ("P99", "99 %"),
     ],
-    table: "{{.Service}}\t{{.Revision}}\t{{.Requests}}\t{{.Errors}}\t{{.ErrorRate}}\t{{.Median}}\t{{.P95}}\t{{.P99}}",
+    table: "{{.Service}}\t{{.Revision}}\t{{.Requests}}\t{{.Errors}}\t{{.ErrorRate}}\t{{.Median}}\t{{.P95}}\t{{.P99}}\t{{.Aborted}}",
     raw: "service: {{.Service}}\nrevision: {{.Revision}}\nrequests: {{.Requests}}\nerrors: {{.Errors}}\n",
 };
 
@@ -41,6 +42,8 @@ struct Sum {
     requests: u64,
     /// Answers of the class 5xx.
     errors: u64,
+    /// Requests whose clients gave up. They are not among the others.
+    aborted: u64,
     /// The number of answers by the upper bound of their latency in milliseconds; `u32::MAX` stands for slower ones.
     latencies: BTreeMap<u32, u64>,
 }
@@ -59,7 +62,7 @@ impl Stats {
             (sums, warnings) = ask(&mut client).await?;
             subtract(&mut sums, &before);
         }
-        let (services, _) = super::services(&mut client).await?;
+        let services = super::services(&mut client).await?;
         cx.print(&render(&sums, &services, &self.options)?)?;
         cx.warn(&warnings)?;
         Ok(())
@@ -88,6 +91,7 @@ fn add(sums: &mut Sums, http: pb::HttpCounts) {
         let sum = sums.entry((count.service, count.version)).or_default();
         sum.requests += count.classes.iter().sum::<u64>();
         sum.errors += count.classes.get(4).copied().unwrap_or_default();
+        sum.aborted += count.aborted;
         let bounds = http.latencies_ms.iter().copied().chain([u32::MAX]);
         for (bound, answers) in bounds.zip(count.latencies) {
             *sum.latencies.entry(bound).or_default() += answers;
@@ -101,11 +105,12 @@ fn subtract(sums: &mut Sums, before: &Sums) {
         let Some(before) = before.get(key).filter(|before| before.requests <= sum.requests) else { continue };
         sum.requests -= before.requests;
         sum.errors = sum.errors.saturating_sub(before.errors);
+        sum.aborted = sum.aborted.saturating_sub(before.aborted);
         for (bound, answers) in &mut sum.latencies {
             *answers = answers.saturating_sub(before.latencies.get(bound).copied().unwrap_or_default());
         }
     }
-    sums.retain(|_, sum| sum.requests > 0);
+    sums.retain(|_, sum| sum.requests + sum.aborted > 0);
 }
 
 impl Sum {
@@ -141,6 +146,7 @@ fn render(sums: &Sums, services: &[Service], options: &Options) -> Result<String
         };
         let rate = sum.errors as f64 * 100.0 / sum.requests.max(1) as f64;
         Struct::new("count")
+            .with("Aborted", sum.aborted)
             .with("ErrorRate", format!("{rate:.2} %"))
             .with("Errors", sum.errors)
             .with("Median", sum.percentile(50))
@@ -166,6 +172,7 @@ mod tests {
             classes: classes.into(),
             latencies: latencies.into(),
             latency_us: 0,
+            aborted: 0,
         };
         pb::HttpCounts { latencies_ms: vec![5, 100], counts: vec![count] }
     }

@@ -2,10 +2,12 @@
 
 use crate::{Context, Failure, pb};
 use anyhow::Result;
+use rswarm_formats::short::{duration, parse_duration};
 use rswarm_routes::AddressBlock;
+use std::time::Duration;
 
 /// Change the settings of all gateways
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, PartialEq, clap::Args)]
 pub struct Update {
     /// Believe proxies at these addresses which client a request comes from: by X-Forwarded-For, -Proto and -Host,
     /// Forwarded, and the PROXY protocol
@@ -17,25 +19,62 @@ pub struct Update {
     /// Write a line of JSON about each request to the output of the node's daemon, at most 1,000 a second
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     access_log: Option<bool>,
+    /// Redirect HTTP to HTTPS on all routes
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    redirect_https: Option<bool>,
+    /// How long a task may take to begin its response; 0 for no limit, which is the default
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    response_timeout: Option<Duration>,
+    /// How long a client may pause an upload or a download; 0 for the defaults of 60s and 10m
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    idle_timeout: Option<Duration>,
 }
 
 impl Update {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        if self.trusted_add.is_empty() && self.trusted_rm.is_empty() && self.access_log.is_none() {
+        if self == Self::default() {
             let failure = Failure::failed("nothing to change");
             return Err(failure.help("`rswarm http update --help` shows what can be changed").into());
         }
         let mut client = cx.client().await?;
-        let gateways = self.change(super::cluster(&mut client).await?.gateways.unwrap_or_default())?;
+        let cluster = super::cluster(&mut client).await?;
+        let (gateways, http) =
+            (self.change(cluster.gateways.unwrap_or_default())?, self.change_routes(cluster.http)?);
         let trusted = match &gateways.trusted[..] {
             [] => "none".to_owned(),
             trusted => trusted.join(", "),
         };
         let log = if gateways.log { "on" } else { "off" };
-        let request = pb::UpdateClusterRequest { gateways: Some(gateways), ..Default::default() };
+        let request =
+            pb::UpdateClusterRequest { gateways: Some(gateways), http: http.clone(), ..Default::default() };
         super::settings::change(&mut client, request).await?;
         writeln!(cx.out, "Trusted proxies: {trusted}\nAccess log: {log}")?;
+        if let Some(http) = http {
+            let timeout =
+                |ns: Option<u64>| ns.map_or("default".to_owned(), |ns| duration(Duration::from_nanos(ns)));
+            let (response, idle) = (timeout(http.response_timeout_ns), timeout(http.idle_timeout_ns));
+            let redirect = if http.redirect_https { "on" } else { "off" };
+            writeln!(
+                cx.out,
+                "Redirect to HTTPS: {redirect}\nResponse timeout: {response}\nIdle timeout: {idle}"
+            )?;
+        }
         Ok(())
+    }
+
+    /// The new settings of routes; `None` if no option is about them.
+    fn change_routes(&self, http: Option<pb::HttpSettings>) -> Result<Option<pb::HttpSettings>> {
+        if self.redirect_https.is_none() && self.response_timeout.or(self.idle_timeout).is_none() {
+            return Ok(None);
+        }
+        let mut http = http.ok_or_else(super::settings::needs_upgrade)?;
+        let nanos = |timeout: Duration| {
+            Some(u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX)).filter(|ns| *ns > 0)
+        };
+        http.redirect_https = self.redirect_https.unwrap_or(http.redirect_https);
+        http.response_timeout_ns = self.response_timeout.map_or(http.response_timeout_ns, nanos);
+        http.idle_timeout_ns = self.idle_timeout.map_or(http.idle_timeout_ns, nanos);
+        Ok(Some(http))
     }
 
     fn change(&self, mut gateways: pb::GatewaySettings) -> Result<pb::GatewaySettings> {
@@ -64,7 +103,8 @@ mod tests {
     fn trusted_proxies_are_added_and_removed() {
         let blocks = |texts: &[&str]| texts.iter().map(|text| text.parse().expect(text)).collect();
         let change = |add: &[&str], rm: &[&str], access_log| {
-            let update = Update { trusted_add: blocks(add), trusted_rm: blocks(rm), access_log };
+            let update =
+                Update { trusted_add: blocks(add), trusted_rm: blocks(rm), access_log, ..Update::default() };
             let before = pb::GatewaySettings { trusted: vec!["10.0.0.0/8".into()], log: true };
             update.change(before).map(|after| (after.trusted, after.log)).map_err(|error| error.to_string())
         };

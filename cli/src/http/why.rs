@@ -1,114 +1,118 @@
 //! `rswarm http why https://example.com/api`
 
-use crate::{Context, Failure};
+use super::ls;
+use crate::{Context, Failure, pb};
 use anyhow::Result;
-use rswarm_control::http;
-use rswarm_control::model::Service;
-use rswarm_routes::{Middleware, address};
-use std::fmt::Write as _;
+use rswarm_proto::v1::list_routes_request::Probe;
+use rswarm_routes::address;
+use std::net::IpAddr;
 use std::str::FromStr;
 
-/// Say which service answers a request, and what happens to the request on the way
+/// Show which service gets a request, and what happens to it on the way
 ///
-/// The exit code is 0 if a service answers, and 1 if none does.
+/// The exit code is 0 if the route works, and 1 if there is none or a visitor would get an error.
 #[derive(Debug, clap::Args)]
 pub struct Why {
-    /// Address as in a browser, such as https://example.com/api
+    /// URL as in a browser, such as https://example.com/api
     url: Url,
+    /// Method of the request
+    #[arg(long, short = 'X', default_value = "GET")]
+    method: String,
+    /// Header of the request
+    #[arg(long, value_name = "NAME: VALUE")]
+    header: Vec<String>,
+    /// Address of the client, for ClientIP rules
+    #[arg(long, value_name = "ADDRESS")]
+    client_ip: Option<IpAddr>,
 }
 
-/// An address: its scheme, its host and its path.
+/// A normalized URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Url {
-    is_tls: bool,
+    /// `None` without a scheme.
+    is_tls: Option<bool>,
     host: String,
     path: String,
+    query: String,
 }
 
 impl FromStr for Url {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (scheme, rest) = text.split_once("://").unwrap_or(("https", text));
-        let is_tls = match scheme {
-            "http" => false,
-            "https" => true,
-            _ => return Err(format!("`{scheme}` is neither http nor https")),
+        let (is_tls, rest) = match text.split_once("://").filter(|(scheme, _)| !scheme.contains(['/', '?'])) {
+            None => (None, text),
+            Some(("http", rest)) => (Some(false), rest),
+            Some(("https", rest)) => (Some(true), rest),
+            Some((scheme, _)) => return Err(format!("`{scheme}` is neither http nor https")),
         };
-        let rest = rest.split(['?', '#']).next().unwrap_or_default();
+        let rest = rest.split('#').next().unwrap_or_default();
+        let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-        let path = if path.is_empty() { "/" } else { path };
         let host = address::host(host).map_err(|error| error.to_string())?;
-        Ok(Self { is_tls, host, path: address::path(path).map_err(|error| error.to_string())? })
+        let path =
+            address::path(if path.is_empty() { "/" } else { path }).map_err(|error| error.to_string())?;
+        Ok(Self { is_tls, host, path, query: query.to_owned() })
     }
 }
 
 impl Why {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let (services, cluster) = super::services(&mut cx.client().await?).await?;
-        let told = tell(&self.url, &services, cluster.http_labels);
-        cx.warn(&super::taken(&services))?;
-        match told {
-            Some(text) => cx.print(&text)?,
-            None => {
-                let failure = Failure::failed(format!("no service answers at {}", self.url.host));
-                return Err(failure.help("`rswarm http ls` shows all routes").into());
-            }
+        let Url { is_tls, host, path, query } = self.url;
+        let client_ip = self.client_ip.map(|ip| ip.to_string()).unwrap_or_default();
+        let (method, headers) = (self.method.to_ascii_uppercase(), self.header);
+        let probe = Probe {
+            is_tls: is_tls.unwrap_or(true),
+            host: host.clone(),
+            path,
+            query,
+            method,
+            headers,
+            client_ip,
+        };
+        let request = |probe| pb::ListRoutesRequest { preview: None, probe: Some(probe) };
+        let mut client = cx.client().await?;
+        let mut found = ls::routes(&mut client, request(probe.clone())).await?;
+        // Without a scheme, browsers fall back to HTTP.
+        if is_tls.is_none() && !works(&found) {
+            let plain = ls::routes(&mut client, request(Probe { is_tls: false, ..probe })).await?;
+            found = if works(&plain) || found.routes.is_empty() { plain } else { found };
         }
-        Ok(())
+        let Some(route) = found.routes.first() else {
+            let failure = Failure::failed(format!("no service answers at {host}"));
+            return Err(failure.help("`rswarm http ls` shows all routes").into());
+        };
+        cx.print(&render(route, found.is_redirected))?;
+        if route.problem.is_empty() { Ok(()) } else { Err(Failure::failed(route.problem.clone()).into()) }
     }
 }
 
-/// The way of a request; `None` if no service answers.
-fn tell(url: &Url, services: &[Service], labels_count: bool) -> Option<String> {
-    let all = http::all(services, labels_count);
-    let router = http::router(&all);
-    let (at, number) = *router.find(url.is_tls, &url.host, &url.path)?;
-    let (service, route) = (all[at].service, &all[at].routes[number]);
-    let name = &service.spec.name;
-    let mut text = format!("{} leads to service {name}, port {}.\n", route.rule, route.target.port);
-    for middleware in &route.middlewares {
-        let _ = writeln!(text, "  {}", words(middleware));
-    }
-    Some(text)
+fn works(found: &pb::ListRoutesResponse) -> bool {
+    found.routes.first().is_some_and(|route| route.problem.is_empty())
 }
 
-/// A middleware for people.
-fn words(middleware: &Middleware) -> String {
-    match middleware {
-        Middleware::BasicAuth(auth) => format!("asks for the password of one of {} users", auth.users.len()),
-        Middleware::ForwardAuth(auth) => format!("asks {} whether the client may", auth.address),
-        Middleware::Redirect(_) => "sends the client to another address, unless it is there already".into(),
-        Middleware::Headers(changes) => {
-            let names: Vec<&str> =
-                changes.request.keys().chain(changes.response.keys()).map(String::as_str).collect();
-            format!("sets {}", names.join(", "))
-        }
-        Middleware::Address(_) => "changes the path".into(),
-        Middleware::Compress => "compresses the answer".into(),
-        Middleware::Missing(why) => format!("answers 503, because something is missing: {why}"),
-    }
+fn render(route: &pb::RouteStatus, is_redirected: bool) -> String {
+    let rule = if route.condition.is_empty() { &route.address } else { &route.condition };
+    let port = if route.port == 0 { String::new() } else { format!(", port {}", route.port) };
+    let redirect = is_redirected.then(|| "redirects to https".to_owned());
+    let served = route.certificate.as_ref().filter(|certificate| certificate.expires_at_ms != 0);
+    let certificate = served.map(|served| format!("has a certificate {}", ls::certificate(served)));
+    let steps = redirect.iter().chain(&certificate).chain(&route.steps).map(|step| format!("  {step}\n"));
+    format!("{rule} leads to service {}{port}.\n{}", route.service, steps.collect::<String>())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::view::samples;
 
     #[test]
-    fn an_address_is_read_as_a_browser_does() {
-        let url = |text: &str| text.parse::<Url>().map(|url| (url.is_tls, url.host, url.path));
-        assert_eq!(url("A.test"), Ok((true, "a.test".into(), "/".into())));
-        assert_eq!(url("http://a.test:80/x/../y?z=/"), Ok((false, "a.test".into(), "/y".into())));
+    fn a_url_is_read_as_a_browser_does() {
+        let url = |text: &str| text.parse::<Url>().map(|url| (url.is_tls, url.host + &url.path, url.query));
+        assert_eq!(url("A.test?to=http://b"), Ok((None, "a.test/".into(), "to=http://b".into())));
+        assert_eq!(
+            url("http://a.test:80/x/../y?z=/#top"),
+            Ok((Some(false), "a.test/y".into(), "z=/".into()))
+        );
         assert!(url("ftp://a.test").is_err() && url("https://").is_err());
-    }
-
-    #[test]
-    fn the_way_of_a_request_is_told() {
-        let mut service = samples::service("web");
-        service.spec.endpoint.http = vec!["a.test/api=8080".parse().expect("a route")];
-        let tell = |url: &str| tell(&url.parse().expect("an address"), std::slice::from_ref(&service), false);
-        assert_eq!(tell("a.test/api/x").as_deref(), Some("a.test/api leads to service web, port 8080.\n"));
-        assert_eq!(tell("a.test"), None);
     }
 }

@@ -1,26 +1,37 @@
 //! The options of `service create` and `service update` for routes over HTTP.
 
 use super::removals::absent;
+use crate::Failure;
 use rswarm_control::model::{HttpRoute, ServiceSpec};
+use rswarm_routes::options::{REPEATABLE, split};
 
 /// The option of a new service.
 #[derive(Debug, clap::Args)]
 pub struct HttpOptions {
-    /// Answer requests to this host on ports 80 and 443 of every node; PORT is that in the containers [default: 80]. With
-    /// https:// before the host, clients of port 80 are sent to port 443; with grpc://, tasks speak HTTP/2
-    #[arg(long, value_name = "HOST[/PATH][=PORT]")]
+    /// Route requests for this host from ports 80 and 443 of every node to PORT in the containers [default: 80]. https://
+    /// before the host redirects HTTP to HTTPS, and grpc:// speaks HTTP/2 to tasks. Options: allow=CIDR, basic-auth=SECRET,
+    /// forward-auth=URL, forward-auth-header=NAME, rate-limit=10/s, burst=N, max-body=SIZE, timeout=DURATION,
+    /// idle-timeout=DURATION, redirect=URL, redirect-temporary=URL, header=NAME:VALUE, request-header=NAME:VALUE,
+    /// maintenance[=CONFIG], strip-prefix, compress, protocol=http|https|h2c
+    #[arg(long, value_name = "HOST[/PATH][=PORT][,OPTION...]")]
     http: Vec<HttpRoute>,
 }
 
 /// The options of a service that exists.
 #[derive(Debug, clap::Args)]
 pub struct HttpChanges {
-    /// Answer requests to another host, too, or change the port of a route
-    #[arg(long, visible_alias = "http", value_name = "HOST[/PATH][=PORT]")]
+    /// Add a route, or replace the one with this host and path, including its options
+    #[arg(long, visible_alias = "http", value_name = "HOST[/PATH][=PORT][,OPTION...]")]
     http_add: Vec<HttpRoute>,
-    /// No longer answer requests to a host
+    /// Remove a route
     #[arg(long, value_name = "HOST[/PATH]")]
     http_rm: Vec<HttpRoute>,
+    /// Set an option on all routes of the service, such as maintenance
+    #[arg(long, value_name = "OPTION")]
+    http_option_add: Vec<String>,
+    /// Remove an option from all routes of the service
+    #[arg(long, value_name = "NAME[=VALUE]")]
+    http_option_rm: Vec<String>,
 }
 
 impl HttpOptions {
@@ -30,11 +41,33 @@ impl HttpOptions {
 }
 
 impl HttpChanges {
-    /// Warnings about routes that the service does not have.
+    /// Warnings about routes and options that the service does not have, and about options that a replaced route loses.
     pub fn absent(&self, spec: &ServiceSpec) -> Vec<String> {
-        absent("--http-rm", &self.http_rm, |gone| {
-            spec.endpoint.http.iter().any(|route| route.place() == gone.place())
-        })
+        let routes = &spec.endpoint.http;
+        let mut warnings =
+            absent("--http-rm", &self.http_rm, |gone| routes.iter().any(|it| it.place() == gone.place()));
+        warnings.extend(absent("--http-option-rm", &self.http_option_rm, |gone| {
+            routes.iter().flat_map(|route| &route.options).any(|option| is_meant(gone, option))
+        }));
+        for added in &self.http_add {
+            let former =
+                routes.iter().filter(|route| route.place() == added.place()).flat_map(|route| &route.options);
+            let lost = former.filter(|option| !added.options.iter().any(|it| is_meant(split(option).0, it)));
+            warnings.extend(
+                lost.map(|option| format!("route {} no longer has the option {option}", added.place())),
+            );
+        }
+        warnings
+    }
+
+    /// Fails if options are set on a service that will have no route.
+    pub fn check(&self, spec: &ServiceSpec) -> Result<(), Failure> {
+        if self.http_option_add.is_empty() || !self.http_add.is_empty() || !spec.endpoint.http.is_empty() {
+            return Ok(());
+        }
+        let failure =
+            Failure::failed(format!("--http-option-add: service {} has no native route", spec.name));
+        Err(failure.help("add one with --http-add; routes from Traefik labels take middlewares instead"))
     }
 
     pub fn apply(self, spec: &mut ServiceSpec) {
@@ -46,6 +79,28 @@ impl HttpChanges {
                 None => routes.push(added),
             }
         }
+        for options in routes.iter_mut().map(|route| &mut route.options) {
+            options.retain(|option| !self.http_option_rm.iter().any(|gone| is_meant(gone, option)));
+            for added in &self.http_option_add {
+                options.retain(|option| !replaces(added, option));
+                options.push(added.clone());
+            }
+        }
+    }
+}
+
+/// Whether a name, or a name with a value, refers to an option.
+fn is_meant(given: &str, option: &str) -> bool {
+    given == option || given == split(option).0
+}
+
+/// Whether a new option takes the place of another. Lists grow, and a header replaces its own value.
+fn replaces(new: &str, old: &str) -> bool {
+    let header = |option: &str| option.split(':').next().unwrap_or_default().to_ascii_lowercase();
+    match split(new).0 {
+        "header" | "request-header" => header(new) == header(old),
+        name if REPEATABLE.contains(&name) => new == old,
+        name => name == split(old).0,
     }
 }
 
@@ -82,6 +137,14 @@ mod tests {
             ("a.test=82 https://b.test/x=81".into(), 0)
         );
         assert_eq!(change(&["--http-rm", "b.test/x", "--http-rm", "c.test"]), ("a.test=82".into(), 1));
+        let options = ["--http-option-add", "allow=::1", "--http-option-add", "maintenance"];
+        assert_eq!(change(&options), ("a.test=82,allow=::1,maintenance".into(), 0));
+        assert_eq!(change(&["--http-option-rm", "maintenance"]), ("a.test=82,allow=::1".into(), 0));
+        assert_eq!(
+            change(&["--http-add", "a.test"]),
+            ("a.test".into(), 1),
+            "it warns of the lost allow list"
+        );
         assert!(Args::try_parse_from(["x", "--http-add", "http://a.test"]).is_err());
     }
 }

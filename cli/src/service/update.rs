@@ -174,6 +174,7 @@ impl Update {
         }
         spec.labels.extend(self.label_add);
         self.dependencies.apply(spec);
+        self.http.check(spec)?;
         self.http.apply(spec);
 
         let ports = &mut spec.endpoint.ports;

@@ -171,10 +171,12 @@ pub(super) fn update_settings(
             "gateways have settings when all managers run this version: upgrade the others first".into(),
         ));
     }
+    super::http::check_settings(state, settings, &cluster.settings)?;
     if *settings == cluster.settings {
         return Ok((Vec::new(), Answer::Done));
     }
     let mut changes = vec![Change::SetSettings { version: cluster.meta.version, settings: settings.clone() }];
+    changes.extend(certificates::follow_settings(state, &cluster.settings, settings));
     if settings.address_pools != cluster.settings.address_pools {
         check_routes(settings, &Occupied::of(state).routes)?;
         changes.extend(network::follow_pools(state, settings, now)?);

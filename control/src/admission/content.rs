@@ -1,11 +1,11 @@
 //! Requests about secrets, configs and credentials.
 
-use super::{Admitted, Answer, Refused, out_of_sequence, pending, service, validate};
+use super::{Admitted, Answer, Refused, http, out_of_sequence, pending, service, validate};
 use crate::ids::{ContentId, PayloadId};
 use crate::lookup::find_content;
 use crate::model::{
-    Content, ContentFile, ContentKind, ContentSpec, ContentVersion, Labels, Meta, Opaque, Payload,
-    ServiceSpec,
+    Content, ContentFile, ContentKind, ContentSpec, ContentVersion, HttpReference, Labels, Meta, Opaque,
+    Payload, ServiceSpec,
 };
 use crate::spelling::shown;
 use crate::state::{Change, State, UNNAMED_FOR};
@@ -90,6 +90,9 @@ pub(super) fn update(
     let payload = payload.filter(|payload| bytes(*payload) != bytes(current.payload));
     if let Some(payload) = payload {
         check_payload(state, kind, &content.name, payload)?;
+        if state.has_http_reference(&HttpReference::File(kind, content.name.clone())) {
+            http::check_file(state, kind, &content.name, payload)?;
+        }
     }
     let answer = Answer::Content(content.id);
     if payload.is_none() && *labels == content.labels {

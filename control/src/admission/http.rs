@@ -1,39 +1,43 @@
-//! Checks routes over HTTP. A route belongs to one service: with two, nobody could say which of them answers. Routes
-//! that a service has already stay.
+//! Checks HTTP routes and their settings. A route belongs to one service: with two, nobody could say which of them gets a
+//! request. Routes that a service already has stay.
 
 use super::Refused;
 use super::validate::invalid;
-use crate::http::{self, Shared};
-use crate::model::ServiceSpec;
+use crate::ids::PayloadId;
+use crate::model::{ContentKind, HttpReference, ServiceSpec, Settings};
 use crate::state::State;
-use rswarm_routes::{Route, labels};
-use std::collections::{BTreeMap, BTreeSet};
+use crate::{http, support};
+use rswarm_routes::labels::{self, Context, Definitions};
+use rswarm_routes::{LabelSettings, Route, htpasswd};
+use std::collections::BTreeSet;
 
 /// Maximum number of routes of a service.
 const ROUTES_MAX: usize = 128;
+/// Maximum number of options of a route, and of names in the settings for labels.
+const OPTIONS_MAX: usize = 256;
+/// Maximum length of one of them, in bytes.
+const OPTION_BYTES_MAX: usize = 4_096;
+/// Maximum size of a maintenance page, in bytes.
+const PAGE_BYTES_MAX: usize = 256 << 10;
 
 /// Checks the routes that a service takes with `spec`, which replaces `before`.
 pub(super) fn check(state: &State, spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Refused> {
     if before.is_none_or(|before| before.endpoint.http != spec.endpoint.http) {
-        valid(spec)?;
+        valid(state, spec)?;
     }
-    let labels_count = state.cluster().is_some_and(|cluster| cluster.settings.http_labels);
-    if spec.endpoint.http.is_empty() && !(labels_count && labels::has_any(&spec.labels)) {
-        return Ok(());
-    }
-    // Conflicts are about rules, which need no middlewares.
-    let shared: Shared = labels_count.then(BTreeMap::new);
-    let routes = |spec: &ServiceSpec| http::of(spec, &shared).routes;
-    let held = before.map(routes).unwrap_or_default();
-    let is_new =
-        |route: &Route| !held.iter().any(|held| held.rule == route.rule && held.doors == route.doors);
-    let taken: Vec<Route> = routes(spec).into_iter().filter(is_new).collect();
+    let Some(settings) = state.cluster().map(|cluster| &cluster.settings) else { return Ok(()) };
+    let mut taken = exclusive_routes(settings, spec);
+    let held =
+        before.filter(|_| !taken.is_empty()).map(|it| exclusive_routes(settings, it)).unwrap_or_default();
+    taken.retain(|route| {
+        !held.iter().any(|held| held.rule == route.rule && held.entry_points == route.entry_points)
+    });
     if taken.is_empty() {
         return Ok(());
     }
     let others = state.services().filter(|other| other.spec.name != spec.name);
     let holders = others.filter_map(|other| {
-        let held = routes(&other.spec);
+        let held = exclusive_routes(settings, &other.spec);
         let route = taken.iter().find(|route| held.iter().any(|held| held.collides(route)))?;
         Some((other, route))
     });
@@ -46,13 +50,83 @@ pub(super) fn check(state: &State, spec: &ServiceSpec, before: Option<&ServiceSp
     }
 }
 
-fn valid(spec: &ServiceSpec) -> Result<(), Refused> {
+/// Checks the bytes of a secret or config that routes use.
+pub(super) fn check_file(
+    state: &State,
+    kind: ContentKind,
+    name: &str,
+    payload: PayloadId,
+) -> Result<(), Refused> {
+    let Some(payload) = state.payload(payload) else { return Ok(()) };
+    let problem = match (kind, str::from_utf8(&payload.bytes.0)) {
+        (_, Err(_)) => Some("it is not UTF-8 text".to_owned()),
+        (ContentKind::Secret, Ok(text)) => htpasswd::parse(text).err(),
+        (_, Ok(text)) => (text.len() > PAGE_BYTES_MAX).then(|| format!("it is over {PAGE_BYTES_MAX} bytes")),
+    };
+    let role = if kind == ContentKind::Secret { "an htpasswd file" } else { "a maintenance page" };
+    problem.map_or(Ok(()), |problem| invalid(format!("a route uses {kind} {name} as {role}, but {problem}")))
+}
+
+/// Checks new settings for routes.
+pub(super) fn check_settings(state: &State, settings: &Settings, before: &Settings) -> Result<(), Refused> {
+    if settings.http == before.http {
+        return Ok(());
+    }
+    support::http_options(state)?;
+    if [settings.http.response_timeout, settings.http.idle_timeout].into_iter().flatten().any(is_out_of_range)
+    {
+        return invalid("a timeout must be between 1ms and 8760h");
+    }
+    settings.http.labels.as_ref().map_or(Ok(()), check_label_settings)
+}
+
+fn is_out_of_range(timeout: std::time::Duration) -> bool {
+    timeout.as_millis() == 0 || timeout.as_secs() > 8_760 * 3_600
+}
+
+fn check_label_settings(settings: &LabelSettings) -> Result<(), Refused> {
+    let entry_points =
+        [&settings.http_entry_points, &settings.https_entry_points, &settings.unserved_entry_points];
+    let lists =
+        entry_points.into_iter().chain([&settings.default_middlewares, &settings.ignored_tls_options]);
+    let names: Vec<&String> = lists.flatten().collect();
+    if names.len() > OPTIONS_MAX || settings.constraints.len() > OPTION_BYTES_MAX {
+        return invalid(format!(
+            "at most {OPTIONS_MAX} names and {OPTION_BYTES_MAX} bytes of constraints are allowed"
+        ));
+    }
+    let is_name = |name: &str| (1..=128).contains(&name.len()) && name.bytes().all(|c| c.is_ascii_graphic());
+    if let Some(name) = names.into_iter().find(|name| !is_name(name)) {
+        return invalid(format!("{name:?} is not a name"));
+    }
+    let evaluated = labels::satisfies(&Default::default(), &settings.constraints);
+    evaluated.map(drop).or_else(|error| invalid(format!("the constraints are invalid: {error}")))
+}
+
+/// The routes that no other service may take. Of Traefik's labels, these are the routers that release b9d63a4a served, so
+/// that no deployment that it accepted is rejected now; `status` reports conflicts between the others.
+fn exclusive_routes(settings: &Settings, spec: &ServiceSpec) -> Vec<Route> {
+    let mut routes: Vec<Route> = spec.endpoint.http.iter().filter_map(|route| route.route().ok()).collect();
+    if !http::labels_of(settings, spec).is_empty() {
+        let labeled = labels::read(&spec.labels, &Context::default(), &Definitions::new()).routes;
+        routes
+            .extend(labeled.into_iter().filter(|route| route.router.as_ref().is_some_and(|it| !it.is_held)));
+    }
+    routes
+}
+
+fn valid(state: &State, spec: &ServiceSpec) -> Result<(), Refused> {
     let routes = &spec.endpoint.http;
     if routes.len() > ROUTES_MAX {
         return invalid(format!("http: more than {ROUTES_MAX} routes are not possible"));
     }
     let mut seen = BTreeSet::new();
     for route in routes {
+        if route.options.len() > OPTIONS_MAX || route.options.iter().any(|it| it.len() > OPTION_BYTES_MAX) {
+            return invalid(format!(
+                "http: a route has at most {OPTIONS_MAX} options of {OPTION_BYTES_MAX} bytes"
+            ));
+        }
         if let Err(why) = route.route() {
             return invalid(format!("http: {why}"));
         }
@@ -62,6 +136,18 @@ fn valid(spec: &ServiceSpec) -> Result<(), Refused> {
         if !seen.insert(route.place()) {
             return invalid(format!("http: {} is given twice", route.place()));
         }
+    }
+    for reference in spec.http_references() {
+        let HttpReference::File(kind, name) = reference else { continue };
+        let missing = || {
+            Refused::NotFound(format!("http: no such {kind}: {name}; create it with `rswarm {kind} create`"))
+        };
+        check_file(
+            state,
+            kind,
+            &name,
+            state.content_named(kind, &name).ok_or_else(missing)?.current().1.payload,
+        )?;
     }
     Ok(())
 }

@@ -129,6 +129,8 @@ pub enum Request {
     RotateRoot(NextRoot),
     /// End a root rotation without waiting for nodes that have not moved to the next root.
     EndRotation,
+    /// Order new certificates for these hosts now.
+    RenewCertificates { hosts: Vec<String> },
     /// Change the cluster's settings.
     UpdateSettings { version: Option<u64>, settings: Settings },
     /// Make a machine a node.
@@ -207,6 +209,10 @@ fn decide(state: &State, request: &Request, policy: DataPolicy, now: Timestamp) 
         Request::RemoveNode { node, force } => node::remove(state, node, *force),
         Request::RotateToken { role, secret } => cluster::rotate_token(state, *role, secret),
         Request::RotateRoot(next) => authority::rotate(state, next, now),
+        Request::RenewCertificates { hosts } => {
+            let changes = hosts.iter().map(|host| crate::certificates::request_renewal(state, host, now));
+            Ok((changes.collect::<Result<_, _>>()?, Answer::Done))
+        }
         Request::EndRotation => authority::give_up(state),
         Request::UpdateSettings { version, settings } => {
             cluster::update_settings(state, *version, settings, now)

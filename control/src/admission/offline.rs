@@ -59,7 +59,8 @@ impl EmptyCluster {
     /// # Errors
     /// If no cluster can have one of this name.
     pub fn add_content(&mut self, kind: ContentKind, name: &str) -> Result<(), Refused> {
-        let payload = self.add_payload(Opaque(b"external".as_slice().into()))?;
+        // The bytes are unknown. These are also valid where a route needs an htpasswd file.
+        let payload = self.add_payload(Opaque(b"external:{SHA}".as_slice().into()))?;
         self.ask(&Request::CreateContent(ContentSpec {
             kind,
             name: name.into(),

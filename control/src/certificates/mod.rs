@@ -4,19 +4,26 @@
 //! leader goes on with the same order, and never asks more often than the authority allows.
 
 pub mod dns;
+mod issuer;
 mod progress;
+mod renew;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use issuer::follow_settings;
+pub use issuer::{INTERNAL_CA_SECRET, Issuer, NoIssuer, PRIVATE_DOMAINS, internal_ca, issuer};
 pub use progress::{Setback, renewal};
+pub use renew::{request_renewal, to_renew};
 
 use crate::http;
 use crate::level;
-use crate::model::{Acme, HostCertificate, OrderFailure, Protocol, Service};
+use crate::model::{
+    Acme, CERTIFICATE_LABEL, ContentKind, HostCertificate, ORDERED_LABEL, OrderFailure, Protocol, Service,
+};
 use crate::refused::Refused;
-use crate::state::State;
+use crate::state::{Change, State};
 use crate::time::Timestamp;
-use rswarm_routes::HostRule;
+use rswarm_routes::{HostRule, Route, Rule};
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -25,6 +32,8 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Maximum number of orders for one host in a day.
 pub const HOST_ORDERS_MAX: usize = 10;
+/// The same when an administrator asks for them.
+const REQUESTED_ORDERS_MAX: usize = 30;
 /// Maximum number of orders in three hours. Let's Encrypt allows 300.
 pub const ORDERS_MAX: usize = 250;
 /// The time for which [`ORDERS_MAX`] holds.
@@ -49,15 +58,17 @@ pub struct Due {
 }
 
 /// The work that is due now. `covered` has the names in certificates that users have brought, such as `a.test` and
-/// `*.a.test`.
-pub fn due(state: &State, covered: &BTreeSet<String>, now: Timestamp) -> Due {
+/// `*.a.test`. `lag` is how far the cluster's time is behind the wall clock, by which certificates expire.
+pub fn due(state: &State, covered: &BTreeSet<String>, now: Timestamp, lag: Duration) -> Due {
     let wanted = hosts(state, covered);
     let open_at = open_at(state);
     let mut due = Due::default();
     let mut ready = Vec::new();
     for host in &wanted {
         let known: Option<&HostCertificate> = state.certificate(host).map(AsRef::as_ref);
-        let at = known.map_or(open_at, |known| ready_at(state, known, open_at));
+        let open_at =
+            if issuer_of(state, host) == Some(Issuer::Internal) { Timestamp::default() } else { open_at };
+        let at = known.map_or(open_at, |known| ready_at(state, known, open_at, lag));
         if at <= now {
             let failures = known.and_then(|known| known.failure.as_ref()).map_or(0, |failure| failure.count);
             let expires_at = known.filter(|known| is_there(state, known)).map(|known| known.expires_at);
@@ -87,30 +98,36 @@ impl Due {
 
 /// The hosts for which the cluster orders certificates: those that routes with TLS name.
 fn hosts(state: &State, covered: &BTreeSet<String>) -> BTreeSet<String> {
-    let Some(cluster) = state.cluster().filter(|cluster| cluster.settings.acme.is_some()) else {
+    if !state.cluster().is_some_and(|it| it.settings.acme.is_some() || it.settings.http.internal_ca.is_some())
+    {
         return BTreeSet::new();
-    };
+    }
     let is_covered = |host: &str| {
         let domain = host.split_once('.').map(|(_, domain)| format!("*.{domain}"));
         covered.contains(host) || domain.is_some_and(|domain| covered.contains(&domain))
     };
-    let all = http::all(state.services().map(AsRef::as_ref), cluster.settings.http_labels);
-    let routes = all.iter().flat_map(|routed| &routed.routes).filter(|route| route.doors.take(true));
-    let hosts = routes.filter_map(|route| match &route.rule.host {
-        // Authorities certify no single labels, and addresses only by other means.
-        HostRule::Name(host) if host.contains('.') && host.parse::<Ipv4Addr>().is_err() => Some(host.clone()),
-        HostRule::Wildcard(domain) if domain.contains('.') => {
-            dns::writer(state, domain).map(|_| format!("{WILDCARD}{domain}"))
-        }
-        _ => None,
+    let all = http::all(state);
+    let routes = all.iter().flat_map(|routed| &routed.routes).filter(|route| is_published_with_tls(route));
+    let hosts = routes.flat_map(|route| {
+        let name = name_of(route);
+        // `tls.domains` asks for wildcards, and names the hosts of a rule that has only a pattern.
+        let domains = route.router.iter().flat_map(|router| &router.domains);
+        let is_wanted = |domain: &&String| {
+            let is_valid = domain
+                .parse::<Rule>()
+                .is_ok_and(|rule| rule.to_string() == **domain && !domain.contains('/'));
+            is_valid && cluster_reads_domains(state) && (name.is_none() || domain.starts_with(WILDCARD))
+        };
+        domains.filter(is_wanted).cloned().chain(name.clone()).collect::<Vec<_>>()
     });
-    let mut hosts: BTreeSet<String> = hosts.filter(|host| !is_covered(host)).collect();
+    let mut hosts: BTreeSet<String> =
+        hosts.filter(|host| !is_covered(host) && issuer_of(state, host).is_some()).collect();
     // A domain's certificate is renewed for its hosts, too.
     let domains = hosts.iter().filter_map(|host| host.split_once('.')).map(|(_, domain)| domain);
     let domains: BTreeSet<String> = domains.map(|domain| format!("{WILDCARD}{domain}")).collect();
     let is_kept = |domain: &String| {
         state.certificate(domain).is_some_and(|known| is_there(state, known))
-            && dns::writer(state, domain).is_some()
+            && issuer_of(state, domain).is_some()
     };
     hosts.extend(domains.into_iter().filter(is_kept));
     let enough: BTreeSet<String> =
@@ -120,6 +137,73 @@ fn hosts(state: &State, covered: &BTreeSet<String>) -> BTreeSet<String> {
         host.starts_with(WILDCARD) || domain.is_none_or(|domain| !enough.contains(&domain))
     });
     hosts
+}
+
+/// The host of a route with TLS, or `*.` and its domain.
+pub fn name_of(route: &Route) -> Option<String> {
+    match &route.rule.host {
+        _ if !is_published_with_tls(route) => None,
+        HostRule::Name(host) => Some(host.clone()),
+        HostRule::Wildcard(domain) => Some(format!("{WILDCARD}{domain}")),
+        HostRule::Pattern(_) | HostRule::Any => None,
+    }
+}
+
+/// A certificate makes a hostname public, so a router that an upgrade holds back gets none.
+fn is_published_with_tls(route: &Route) -> bool {
+    route.entry_points.accept(true) && route.router.as_ref().is_none_or(|router| !router.is_held)
+}
+
+fn cluster_reads_domains(state: &State) -> bool {
+    state.cluster().is_some_and(|cluster| cluster.settings.http.labels.is_some())
+}
+
+/// The CA for a host under the cluster's settings.
+pub fn issuer_of<'a>(state: &'a State, host: &str) -> Option<Issuer<'a>> {
+    issuer(state, &state.cluster()?.settings, host).ok()
+}
+
+/// Whether the certificate exists, is from the host's present CA, and nobody has asked for another.
+fn is_current(state: &State, known: &HostCertificate) -> bool {
+    let is_from = |issuer: Issuer<'_>| known.issuer.is_empty() || known.issuer == issuer.id(state);
+    is_there(state, known) && !known.is_requested && issuer_of(state, &known.host).is_none_or(is_from)
+}
+
+/// The rate limit for which the order of a host without a failure waits.
+pub fn waits_for(state: &State, host: &str, now: Timestamp) -> Option<String> {
+    let failures = state.certificates().filter_map(|known| known.failure.as_ref());
+    let closing = failures.filter(|it| it.for_all && it.retry_at > now).max_by_key(|it| it.retry_at);
+    let own = state.certificate(host).map(|known| free_at(&known.ordered, HOST_ORDERS_MAX, DAY));
+    match closing {
+        _ if issuer_of(state, host) == Some(Issuer::Internal) => None,
+        Some(failure) => Some(format!("the CA has paused all orders: {}", failure.words)),
+        None if open_at(state) > now => {
+            Some(format!("the cluster has placed {ORDERS_MAX} orders in 3 hours"))
+        }
+        None if own.is_some_and(|at| at > now) => {
+            Some(format!("it was ordered {HOST_ORDERS_MAX} times in a day"))
+        }
+        None => None,
+    }
+}
+
+/// The certificates that these changes would store, each with the name of its secret and whether the cluster renews it.
+pub fn stored_by<'a>(state: &'a State, changes: &'a [Change]) -> Vec<(&'a str, &'a [u8], bool)> {
+    let stored = changes.iter().filter_map(|change| {
+        let (content, labels, payload) = match change {
+            Change::CreateContent(content) => (&**content, &content.labels, content.current().1.payload),
+            Change::UpdateContent { content, labels, payload, .. } => {
+                let content = &**state.content(*content)?;
+                let unchanged = (!content.is_certificate()).then(|| content.current().1.payload);
+                (content, labels, payload.or(unchanged)?)
+            }
+            _ => return None,
+        };
+        let is_certificate = content.kind == ContentKind::Secret && labels.contains_key(CERTIFICATE_LABEL);
+        let bytes = &state.payload(payload).filter(|_| is_certificate)?.bytes.0;
+        Some((content.name.as_str(), &**bytes, labels.contains_key(ORDERED_LABEL)))
+    });
+    stored.collect()
 }
 
 /// Whether a domain's certificate will do for all its hosts: it is there, or its order has not failed yet.
@@ -137,7 +221,7 @@ pub fn secret_name(host: &str) -> String {
 }
 
 /// Whether the certificate exists. An administrator may have removed its secret.
-fn is_there(state: &State, known: &HostCertificate) -> bool {
+pub(crate) fn is_there(state: &State, known: &HostCertificate) -> bool {
     known.secret.is_some_and(|secret| state.content(secret).is_some())
 }
 
@@ -196,14 +280,20 @@ fn free_at(ordered: &[Timestamp], most: usize, within: Duration) -> Timestamp {
 }
 
 /// When the order for a host goes on, or the next one begins.
-fn ready_at(state: &State, known: &HostCertificate, open_at: Timestamp) -> Timestamp {
+fn ready_at(state: &State, known: &HostCertificate, open_at: Timestamp, lag: Duration) -> Timestamp {
     let retry_at = known.failure.as_ref().map_or(Timestamp::default(), OrderFailure::next_at);
     if known.order.as_ref().is_some_and(|order| !order.url.is_empty()) {
         return retry_at.max(closed_until(state));
     }
-    let renew_at = if is_there(state, known) { known.renew_at } else { Timestamp::default() };
-    let free_at = free_at(&known.ordered, HOST_ORDERS_MAX, DAY);
-    [retry_at, open_at, renew_at, free_at, known.rests_until()].into_iter().max().unwrap_or_default()
+    let by_wall_clock = Timestamp(known.renew_at.0.saturating_sub(lag.as_millis() as u64));
+    let renew_at = if is_current(state, known) {
+        by_wall_clock.max(known.cooldown_until())
+    } else {
+        Timestamp::default()
+    };
+    let free_at =
+        free_at(&known.ordered, if known.is_requested { REQUESTED_ORDERS_MAX } else { HOST_ORDERS_MAX }, DAY);
+    [retry_at, open_at, renew_at, free_at].into_iter().max().unwrap_or_default()
 }
 
 /// When the record of a host without a route is no longer needed: its certificate has expired, and its last order no
@@ -233,9 +323,17 @@ pub(crate) fn check(state: &State, acme: &Acme) -> Result<(), Refused> {
     }
     if !is_url(&acme.server) || !is_plain(&acme.server) {
         return Err(Refused::Invalid(format!(
-            "`{}` cannot be an authority's directory: give a URL that begins with https://",
+            "`{}` is not an ACME directory: give a URL that begins with https://",
             acme.server
         )));
+    }
+    if acme.eab_kid.is_empty() != acme.eab_secret.is_empty() || !is_plain(&acme.eab_kid) {
+        return Err(Refused::Invalid("external account binding needs a key id and a secret".into()));
+    }
+    if !acme.eab_kid.is_empty() {
+        crate::support::has_level(state, level::HTTP_OPTIONS)?;
+        let missing = || Refused::NotFound(format!("no such secret: {}", acme.eab_secret));
+        state.content_named(ContentKind::Secret, &acme.eab_secret).ok_or_else(missing)?;
     }
     Ok(())
 }

@@ -1,8 +1,9 @@
 //! The progress of an order, each step as a new record of its host.
 
-use super::{DAY, ORDERS_WITHIN};
+use super::DAY;
 use crate::ids::{ContentId, PayloadId};
-use crate::model::{CertificateOrder, ChallengeAnswer, HostCertificate, OrderFailure, Transition};
+use crate::level;
+use crate::model::{CertificateOrder, ChallengeAnswer, HostCertificate, OrderFailure};
 use crate::state::Change;
 use crate::time::Timestamp;
 use std::ops::Range;
@@ -14,9 +15,17 @@ const PAUSE_MIN: Duration = Duration::from_secs(120);
 const PAUSE_MAX: Duration = Duration::from_secs(6 * 3600);
 /// The longest pause that an authority can ask for.
 const ASKED_MAX: Duration = Duration::from_secs(8 * 24 * 3600);
-/// The least time from a certificate to the next order of its host, if the certificate lives for long enough. So an
-/// authority that issues five equal certificates in a week is never asked for a sixth.
-const REST: Duration = Duration::from_secs(34 * 3600);
+/// The bounds of the pause after a failure that is not the CA's decision.
+const TRANSIENT_PAUSE: Range<Duration> = Duration::from_secs(5)..Duration::from_secs(300);
+/// The cooldown after the second order of a day. Each further order makes it four times as long, so that a CA that always
+/// advises to renew at once gets few orders.
+const COOLDOWN_MIN: Duration = Duration::from_secs(600);
+/// The longest cooldown. Let's Encrypt allows another equal certificate every 34 hours.
+const COOLDOWN_MAX: Duration = Duration::from_secs(34 * 3600);
+/// The longest reason for a failure, in characters.
+const REASON_MAX: usize = 1_000;
+/// Certificates with a shorter lifetime are renewed at half of it, as Let's Encrypt recommends.
+const SHORT_LIVED: Duration = Duration::from_secs(10 * 24 * 3600);
 
 /// A failure of an order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,6 +36,10 @@ pub struct Setback {
     pub pause: Option<Duration>,
     /// Whether the authority has given up the order, so that the next attempt needs another.
     pub is_final: bool,
+    /// Whether the pause applies to the whole account, and not only to this host or its domain.
+    pub for_all: bool,
+    /// Whether the CA has not decided anything, such as when it cannot be reached.
+    pub is_transient: bool,
 }
 
 impl HostCertificate {
@@ -64,18 +77,27 @@ impl HostCertificate {
     /// The order has failed.
     pub fn fail(mut self, setback: &Setback, now: Timestamp) -> Self {
         let (since, count) = self.failure.as_ref().map_or((now, 0), |last| (last.since, last.count));
-        let count = count.saturating_add(1);
+        let count = count.saturating_add(u32::from(!setback.is_transient));
         let asked = setback.pause.unwrap_or_default().min(ASKED_MAX);
-        // A longer pause is about this host, such as after too many equal certificates.
-        let for_all = setback.pause.is_some_and(|pause| pause <= ORDERS_WITHIN);
+        let backoff = match setback.is_transient {
+            true => (now.since(since) / 2).clamp(TRANSIENT_PAUSE.start, TRANSIENT_PAUSE.end),
+            false => pause_after(count),
+        };
+        let for_all = setback.for_all && setback.pause.is_some();
         self.failure = Some(OrderFailure {
             since,
             at: now,
             count,
-            words: setback.words.chars().take(Transition::WHY_MAX).collect(),
+            words: setback
+                .words
+                .chars()
+                .map(|c| if c.is_control() { ' ' } else { c })
+                .take(REASON_MAX)
+                .collect(),
             // Other hosts do not wait because this one has failed often.
-            retry_at: now.after(if for_all { asked } else { asked.max(pause_after(count)) }),
+            retry_at: now.after(if for_all { asked.max(TRANSIENT_PAUSE.start) } else { asked.max(backoff) }),
             for_all,
+            is_rate_limit: setback.pause.is_some(),
         });
         if setback.is_final {
             self.order = None;
@@ -91,15 +113,27 @@ impl HostCertificate {
         renew_at: Timestamp,
         now: Timestamp,
     ) -> Self {
-        (self.order, self.failure) = (None, None);
+        (self.order, self.failure, self.is_requested) = (None, None, false);
         (self.secret, self.issued_at) = (Some(secret), now);
         (self.expires_at, self.renew_at) = (expires_at, renew_at);
         self
     }
 
-    /// Until when no certificate is ordered after the last one, whatever happens to that.
-    pub(super) fn rests_until(&self) -> Timestamp {
-        self.issued_at.after(REST.min(self.expires_at.since(self.issued_at) / 2))
+    /// The record without what managers of a lower level cannot store.
+    pub fn at_level(mut self, level: u32) -> Self {
+        if level < level::HTTP_OPTIONS {
+            self.issuer.clear();
+            self.order.iter_mut().for_each(|order| order.issuer.clear());
+            self.failure.iter_mut().for_each(|failure| failure.is_rate_limit = false);
+        }
+        self
+    }
+
+    /// Until when the certificate is not renewed, even if that is due.
+    pub(super) fn cooldown_until(&self) -> Timestamp {
+        let repeats = self.ordered.iter().filter(|at| **at <= self.issued_at).count().checked_sub(2);
+        let cooldown = repeats.map_or(Duration::ZERO, |repeats| COOLDOWN_MIN * (1 << (2 * repeats.min(4))));
+        self.issued_at.after(cooldown.min(COOLDOWN_MAX).min(self.expires_at.since(self.issued_at) / 2))
     }
 }
 
@@ -111,7 +145,7 @@ fn pause_after(failures: u32) -> Duration {
 impl OrderFailure {
     /// When the next attempt is made for this host.
     pub fn next_at(&self) -> Timestamp {
-        match self.for_all {
+        match self.for_all && self.count > 0 {
             true => self.retry_at.max(self.at.after(pause_after(self.count))),
             false => self.retry_at,
         }
@@ -119,13 +153,14 @@ impl OrderFailure {
 }
 
 /// When a certificate that is valid in these seconds since the epoch is renewed: within the time that the authority
-/// advises, or else after two thirds of its life. The host chooses the moment in that time, so that the certificates of
+/// advises, or else after two thirds of its life, or half of a short one. The host chooses the moment in that time, so that the certificates of
 /// a cluster are not all renewed at once.
 pub fn renewal(host: &str, valid: &Range<u64>, advised: Option<&Range<u64>>) -> Timestamp {
     let life = valid.end.saturating_sub(valid.start);
     let share = host.bytes().fold(7, |sum, byte| (sum * 31 + u64::from(byte)) % 1000);
     let at = match advised.filter(|advised| advised.start <= advised.end) {
         Some(advised) => advised.start + (advised.end - advised.start) / 1000 * share,
+        None if life < SHORT_LIVED.as_secs() => valid.start + life / 2,
         None => valid.start + life / 3 * 2,
     };
     // Some time is left for attempts that fail, also against the advice.

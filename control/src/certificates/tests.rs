@@ -6,10 +6,11 @@ use crate::model::{ChallengeAnswer, NodeStatus, Opaque, PortMode, Settings};
 use crate::problems::problems;
 use crate::testing::{Testbed, port, spec};
 
+const STAGING: &str = "https://staging.test/directory";
 const MINUTE: Duration = Duration::from_secs(60);
 
 fn acme(server: &str) -> Request {
-    let acme = Acme { email: "ann@a.test".into(), server: server.into() };
+    let acme = Acme { email: "ann@a.test".into(), server: server.into(), ..Acme::default() };
     let settings = Settings { acme: Some(acme), ..Settings::default() };
     Request::UpdateSettings { version: None, settings }
 }
@@ -17,7 +18,7 @@ fn acme(server: &str) -> Request {
 /// A cluster that orders certificates, with a service that has these routes.
 fn cluster(routes: &[&str]) -> Testbed {
     let mut testbed = crate::testing::testbed();
-    testbed.ask(&acme(Acme::LETS_ENCRYPT)).expect("an authority");
+    testbed.ask(&acme(STAGING)).expect("a CA");
     let mut web = spec("web", 1);
     web.endpoint.http = routes.iter().map(|route| route.parse().expect("a route")).collect();
     testbed.service(web);
@@ -25,7 +26,7 @@ fn cluster(routes: &[&str]) -> Testbed {
 }
 
 fn look(testbed: &Testbed) -> Due {
-    due(&testbed.state, &BTreeSet::new(), testbed.now)
+    due(&testbed.state, &BTreeSet::new(), testbed.now, Duration::ZERO)
 }
 
 /// Records the next step of a host's order.
@@ -55,7 +56,7 @@ fn hosts_of_routes_need_certificates_unless_users_have_brought_them() {
     let mut testbed = cluster(&routes);
     assert_eq!(look(&testbed).hosts, ["a.test", "b.test", "d.e.test"]);
     let covered = ["b.test", "*.e.test", "x.a.test", "*.a.test"].map(str::to_owned).into();
-    assert_eq!(due(&testbed.state, &covered, testbed.now).hosts, ["a.test"]);
+    assert_eq!(due(&testbed.state, &covered, testbed.now, Duration::ZERO).hosts, ["a.test"]);
     let none = Request::UpdateSettings { version: None, settings: Settings::default() };
     testbed.ask(&none).expect("a setting");
     assert_eq!(look(&testbed), Due::default());
@@ -89,7 +90,12 @@ fn orders_that_always_fail_stay_below_the_limits_of_authorities() {
 fn an_authority_that_wants_a_pause_gets_it_from_every_leader() {
     let mut testbed = cluster(&["a.test", "b.test"]);
     let now = testbed.now;
-    let busy = |minutes: u32| Setback { pause: Some(minutes * MINUTE), is_final: true, ..Setback::default() };
+    let busy = |minutes: u32| Setback {
+        pause: Some(minutes * MINUTE),
+        is_final: true,
+        for_all: true,
+        ..Setback::default()
+    };
     record(&mut testbed, "a.test", |known| known.begin(PayloadId(1), now).fail(&busy(10), now));
     assert_eq!(look(&testbed), Due { next: Some(now.after(10 * MINUTE)), ..Due::default() });
     assert!(is_closed(&testbed.state, testbed.now), "advice about renewals has to wait, too");
@@ -97,8 +103,10 @@ fn an_authority_that_wants_a_pause_gets_it_from_every_leader() {
     assert!(!is_closed(&testbed.state, testbed.now));
     assert_eq!(look(&testbed).hosts, ["b.test", "a.test"], "those that fail do not hold others up");
     let now = testbed.now;
-    record(&mut testbed, "a.test", |known| known.fail(&busy(5 * 24 * 60), now));
-    assert_eq!(look(&testbed).hosts, ["b.test"], "a pause of days is about the host");
+    record(&mut testbed, "a.test", |known| known.fail(&Setback { for_all: false, ..busy(10) }, now));
+    assert_eq!(look(&testbed).hosts, ["b.test"], "the limit of one domain holds up no other");
+    let renew = Request::RenewCertificates { hosts: vec!["a.test".into()] };
+    assert!(testbed.words(&renew).contains("allows the next order in 10 min"));
 }
 
 #[test]
@@ -108,7 +116,7 @@ fn a_host_that_has_often_failed_holds_up_no_other_when_the_authority_is_busy() {
     for _ in 0..8 {
         record(&mut testbed, "a.test", |known| known.fail(&Setback::default(), now));
     }
-    let busy = Setback { pause: Some(MINUTE), ..Setback::default() };
+    let busy = Setback { pause: Some(MINUTE), for_all: true, ..Setback::default() };
     record(&mut testbed, "a.test", |known| known.fail(&busy, now));
     assert_eq!(look(&testbed), Due { next: Some(now.after(MINUTE)), ..Due::default() });
     testbed.pass(MINUTE);
@@ -165,7 +173,8 @@ fn another_leader_goes_on_with_an_order() {
 fn a_certificate_is_renewed_when_the_authority_advises_or_after_two_thirds_of_its_life() {
     let day = DAY.as_secs();
     let at = |days: u64| Timestamp(days * day * 1000);
-    assert_eq!(renewal("a.test", &(10 * day..16 * day), None), at(14));
+    assert_eq!(renewal("a.test", &(10 * day..16 * day), None), at(13), "it is short-lived");
+    assert_eq!(renewal("a.test", &(0..90 * day), None), at(60));
     let advised = renewal("a.test", &(0..90 * day), Some(&(50 * day..52 * day)));
     assert!((at(50)..at(52)).contains(&advised), "{advised:?}");
     assert_ne!(advised, renewal("b.test", &(0..90 * day), Some(&(50 * day..52 * day))));
@@ -176,17 +185,92 @@ fn a_certificate_is_renewed_when_the_authority_advises_or_after_two_thirds_of_it
     );
 }
 
+/// A cluster whose host `a.test` has a certificate from an unrecorded CA, which is renewed after 60 days.
+fn certified() -> (Testbed, ContentId) {
+    let mut testbed = cluster(&["a.test"]);
+    let ((id, _), now) = (secret(&mut testbed, Default::default()), testbed.now);
+    record(&mut testbed, "a.test", |it| {
+        it.begin(PayloadId(1), now).issue(id, now.after(90 * DAY), now.after(60 * DAY), now)
+    });
+    assert_eq!(look(&testbed).hosts, [""; 0]);
+    (testbed, id)
+}
+
 #[test]
-fn a_removed_certificate_is_ordered_again_but_not_at_once() {
+fn a_certificate_is_ordered_at_once_when_it_is_removed_or_requested_or_the_ca_changes() {
+    let remove = Request::RemoveContent { kind: ContentKind::Secret, content: "x".into() };
+    let renew = Request::RenewCertificates { hosts: vec!["a.test".into()] };
+    for request in [remove, renew, acme("https://production.test/directory")] {
+        let (mut testbed, _) = certified();
+        let now = testbed.now;
+        for _ in 0..5 {
+            record(&mut testbed, "a.test", |known| known.fail(&Setback::default(), now));
+        }
+        if matches!(request, Request::RemoveContent { .. }) {
+            record(&mut testbed, "a.test", |known| HostCertificate { failure: None, ..known });
+        }
+        testbed.ask(&request).expect("a valid request");
+        assert_eq!(look(&testbed).hosts, ["a.test"], "{request:?}");
+    }
+}
+
+#[test]
+fn renewal_follows_the_wall_clock_and_the_cas_advice_without_a_loop() {
+    let (mut testbed, id) = certified();
+    assert_eq!(due(&testbed.state, &BTreeSet::new(), testbed.now, 62 * DAY).hosts, ["a.test"]);
+    record(&mut testbed, "a.test", |known| HostCertificate { renew_at: Timestamp(1), ..known });
+    let (began, mut orders) = (testbed.now, 0);
+    assert_eq!(look(&testbed).hosts, ["a.test"], "the window is in the past");
+    while testbed.now.since(began) < DAY / 2 {
+        let now = testbed.now;
+        record(&mut testbed, "a.test", |it| {
+            it.begin(PayloadId(1), now).issue(id, now.after(90 * DAY), Timestamp(1), now)
+        });
+        orders += 1;
+        testbed.now = look(&testbed).next.expect("a cooldown");
+    }
+    assert_eq!(orders, 4);
+}
+
+#[test]
+fn a_ca_that_cannot_be_reached_is_tried_again_within_seconds_in_the_same_way() {
     let mut testbed = cluster(&["a.test"]);
     let now = testbed.now;
-    let (expires_at, renew_at) = (now.after(90 * DAY), now.after(60 * DAY));
-    record(&mut testbed, "a.test", |known| known.issue(ContentId(1), expires_at, renew_at, now));
-    let next = look(&testbed).next.expect("another order").since(now);
-    assert!((DAY..2 * DAY).contains(&next), "its secret does not exist, and {next:?} pass");
-    let short = now.after(10 * MINUTE);
-    record(&mut testbed, "a.test", |known| known.issue(ContentId(1), short, short, now));
-    assert_eq!(look(&testbed).next, Some(now.after(5 * MINUTE)));
+    record(&mut testbed, "a.test", |known| {
+        known.fail(&Setback { is_transient: true, ..Setback::default() }, now)
+    });
+    assert_eq!(look(&testbed).next, Some(now.after(Duration::from_secs(5))));
+    assert_eq!(proof(&testbed.state, "a.test"), Some(Proof::Http));
+}
+
+#[test]
+fn private_names_get_certificates_from_the_clusters_own_ca() {
+    use crate::model::{
+        HttpSettings,
+        InternalCa::{Always, Fallback},
+    };
+    let testbed = cluster(&[]);
+    for (server, internal_ca, host, expected) in [
+        (None, None, "a.internal", Err(NoIssuer::Private)),
+        (None, Some(Fallback), "*.a.test", Ok(true)),
+        (None, Some(Fallback), "example.com", Err(NoIssuer::Disabled)),
+        (Some(Acme::LETS_ENCRYPT), None, "a.test", Err(NoIssuer::Private)),
+        (Some(Acme::LETS_ENCRYPT), Some(Fallback), "a.test", Ok(true)),
+        (Some(Acme::LETS_ENCRYPT), Some(Always), "example.com", Ok(false)),
+        (Some(Acme::LETS_ENCRYPT), None, "a_b.example.com", Err(NoIssuer::InvalidName)),
+        (Some(STAGING), Some(Fallback), "a.test", Ok(false)),
+        (Some(STAGING), Some(Fallback), "localhost", Ok(true)),
+        (Some(STAGING), Some(Always), "a.test", Ok(true)),
+    ] {
+        let acme = server.map(|server| Acme { server: server.into(), ..Acme::default() });
+        let settings = Settings {
+            acme,
+            http: HttpSettings { internal_ca, ..HttpSettings::default() },
+            ..Settings::default()
+        };
+        let is_internal = issuer(&testbed.state, &settings, host).map(|it| it == Issuer::Internal);
+        assert_eq!(is_internal, expected, "{server:?} {internal_ca:?} {host}");
+    }
 }
 
 #[test]
@@ -211,8 +295,9 @@ fn failures_are_shown_at_once_without_a_certificate_and_after_days_with_one() {
     let now = testbed.now;
     record(&mut testbed, "a.test", |known| known.fail(&setback, now));
     assert_eq!(told(&testbed), ["a.test has no certificate: no address; the next attempt is in 2 min"]);
-    let (expires_at, renew_at) = (now.after(9 * DAY), now.after(6 * DAY));
-    record(&mut testbed, "a.test", |known| known.issue(ContentId(1), expires_at, renew_at, now));
+    let (expires_at, renew_at) = (now.after(9 * DAY), now);
+    let (id, _) = secret(&mut testbed, Default::default());
+    record(&mut testbed, "a.test", |known| known.issue(id, expires_at, renew_at, now));
     record(&mut testbed, "a.test", |known| known.fail(&setback, now));
     assert_eq!(told(&testbed), [""; 0]);
     let events = testbed.state.events().count();

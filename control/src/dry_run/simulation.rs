@@ -181,6 +181,8 @@ impl Simulation {
                     pid: None,
                     health,
                     ready,
+                    closed_ports: Default::default(),
+                    exposed_port: Default::default(),
                 }));
             }
         }

@@ -4,6 +4,7 @@
 
 use super::names::{self, Discovery};
 use super::{Backend, NetworkTable, PublishedPort, Route, RoutedService, ServiceEntry, Table};
+use crate::http::HttpSource;
 use crate::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use crate::model::{self, Allow, ChallengeAnswer, HttpRoute, Labels, Network, NodeStatus, PortMode, Slot};
 use std::collections::{BTreeMap, BTreeSet};
@@ -83,17 +84,23 @@ pub struct ServiceAccess {
     pub discovery: Discovery,
     /// The allow list: services whose tasks may connect to it; only in a network's part.
     pub allow: Vec<Allow>,
-    /// Its routes over HTTP; only in the part for published ports.
+    /// Its HTTP routes, as far as nodes before level 7 may see them; only in the part for published ports.
     pub http: Vec<HttpRoute>,
-    /// Its labels about such routes, if they count; only in the part for published ports.
+    /// The same for its labels about routes.
     pub http_labels: Labels,
+    /// The source of its routes, which replaces both; leaders before level 7 send none.
+    pub http_source: Option<HttpSource>,
 }
 
 impl ServiceAccess {
     /// Whether every node takes connections for the service.
     fn is_on_every_node(&self) -> bool {
         let has_port = self.ports.iter().chain(&self.bound_ports).any(|port| port.mode == PortMode::Ingress);
-        has_port || !self.http.is_empty() || !self.http_labels.is_empty()
+        has_port || self.is_routed()
+    }
+
+    fn is_routed(&self) -> bool {
+        self.http_source.is_some() || !self.http.is_empty() || !self.http_labels.is_empty()
     }
 }
 
@@ -104,6 +111,8 @@ struct Reached<'a> {
     /// The network of all backends; 0 if there are none.
     vni: u32,
     backends: Vec<Backend>,
+    /// The port that the image of each backend exposes, where that is needed.
+    exposed_ports: BTreeMap<Ipv4Addr, u16>,
 }
 
 /// A network's number (VNI), and an address on it.
@@ -126,6 +135,8 @@ pub struct TaskEntry {
     pub is_ailing: bool,
     /// The task's id, which gives its default host name; only in a network's part, and [not for all](names::id).
     pub task: TaskId,
+    /// The lowest port that its image exposes; only in the part for published ports, and for services with labels.
+    pub exposed_port: u16,
 }
 
 /// The traffic that a task may get, judged by the task's own state.
@@ -262,11 +273,14 @@ impl Directory {
         let Some(section) = self.sections.get(&Part::Published) else { return Vec::new() };
         let mut rows = by_service(section);
         let reached = |(service, access): (&ServiceId, &'a ServiceAccess)| {
-            let usable = self.usable(&rows.remove(service).unwrap_or_default(), access.fails_open, me);
+            let rows = rows.remove(service).unwrap_or_default();
+            let usable = self.usable(&rows, access.fails_open, me);
+            let exposing = rows.iter().filter(|(_, row)| row.exposed_port != 0);
+            let exposed_ports = exposing.map(|((_, address), row)| (*address, row.exposed_port)).collect();
             // All backends are on one network.
             let vni = usable.first().map_or(0, |(vni, _)| *vni);
             let backends = usable.into_iter().filter(|(on, _)| *on == vni).map(|(_, backend)| backend);
-            Reached { service: *service, access, vni, backends: backends.collect() }
+            Reached { service: *service, access, vni, backends: backends.collect(), exposed_ports }
         };
         section.services.iter().map(reached).collect()
     }
@@ -285,7 +299,7 @@ impl Directory {
 
 fn ports(reached: &[Reached<'_>], me: NodeId) -> Vec<PublishedPort> {
     let mut ports = Vec::new();
-    for Reached { service, access, vni, backends } in reached {
+    for Reached { service, access, vni, backends, .. } in reached {
         for port in access.ports.iter().chain(&access.bound_ports) {
             let mut backends = backends.clone();
             if port.mode == PortMode::Host {
@@ -314,16 +328,28 @@ fn ports(reached: &[Reached<'_>], me: NodeId) -> Vec<PublishedPort> {
 }
 
 fn routed(reached: &[Reached<'_>]) -> Vec<RoutedService> {
-    let routed = reached.iter().filter(|of| !of.access.http.is_empty() || !of.access.http_labels.is_empty());
-    let service = |of: &Reached<'_>| RoutedService {
-        service: of.service,
-        name: of.access.name.clone(),
-        http: of.access.http.clone(),
-        labels: of.access.http_labels.clone(),
-        vni: of.vni,
-        backends: of.backends.clone(),
+    let service = |of: &Reached<'_>| {
+        let port_of = |backend: &Backend| of.exposed_ports.get(&backend.address).copied().unwrap_or_default();
+        let newest = of.backends.iter().map(|backend| (backend.spec_version, port_of(backend))).max();
+        let exposed_port = newest.map_or(0, |(_, port)| port);
+        let source = of.access.http_source.clone();
+        let names_port = |label: &String| label.to_ascii_lowercase().ends_with(".server.port");
+        // While an update changes the image's port, requests for that port go to the new tasks.
+        let is_explicit = source.as_ref().is_none_or(|source| source.labels.keys().any(names_port));
+        let backends =
+            of.backends.iter().filter(|it| is_explicit || [0, exposed_port].contains(&port_of(it)));
+        RoutedService {
+            service: of.service,
+            name: of.access.name.clone(),
+            http: of.access.http.clone(),
+            labels: of.access.http_labels.clone(),
+            source,
+            exposed_port,
+            vni: of.vni,
+            backends: backends.copied().collect(),
+        }
     };
-    routed.map(service).collect()
+    reached.iter().filter(|of| of.access.is_routed()).map(service).collect()
 }
 
 fn by_service(section: &Section) -> BTreeMap<ServiceId, Vec<(NetworkAddress, TaskEntry)>> {

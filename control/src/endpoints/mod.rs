@@ -17,11 +17,13 @@ pub(crate) use news::is_routed;
 pub use news::{NodesNews, Piece, SectionNews, between, is_published, parts, takes_out, whole};
 
 use crate::assignment;
+use crate::http::{self, Candidate, HttpSource};
 use crate::ids::{NetworkId, NodeId, ServiceId};
 use crate::model::{
     Allow, ChallengeAnswer, HttpRoute, Labels, Network, NodeStatus, PortMode, Protocol, Service, Slot, Task,
 };
 use crate::state::State;
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -135,14 +137,31 @@ pub struct RoutedService {
     pub service: ServiceId,
     /// Its name.
     pub name: String,
-    /// The routes that its spec names.
+    /// Its routes in the form of release b9d63a4a.
     pub http: Vec<HttpRoute>,
-    /// Its labels about routes.
+    /// Its labels in that form.
     pub labels: Labels,
+    /// The source of its routes, which replaces both.
+    pub source: Option<HttpSource>,
+    /// The lowest port that the image of its newest backend exposes; 0 without one.
+    pub exposed_port: u16,
     /// The number (VNI) of the network on which the tasks are reached; 0 if there is none.
     pub vni: u32,
     /// Tasks that may be given new connections, by address.
     pub backends: Vec<Backend>,
+}
+
+/// The routes of each of these services, in the same order.
+pub fn routes_of(services: &[RoutedService]) -> Vec<Vec<rswarm_routes::Route>> {
+    let released = |it: &RoutedService| HttpSource::from_released(&it.http, &it.labels);
+    let sources: Vec<Cow<'_, HttpSource>> = services
+        .iter()
+        .map(|it| it.source.as_ref().map_or_else(|| Cow::Owned(released(it)), Cow::Borrowed))
+        .collect();
+    let candidates = services.iter().zip(&sources);
+    let candidates =
+        candidates.map(|(it, source)| Candidate { name: &it.name, source, exposed_port: it.exposed_port });
+    http::compile(&candidates.collect::<Vec<_>>()).into_iter().map(|reading| reading.routes).collect()
 }
 
 /// The table of `node`.

@@ -7,13 +7,13 @@ use super::directory::{
 };
 use super::names::{self, Discovery};
 use crate::diff::sides;
+use crate::http::{self, HttpSource};
 use crate::ids::{NetworkId, ServiceId, TaskId};
 use crate::model::{
     ChallengeAnswer, Health, Labels, Network, Node, NodeStatus, Observed, Service, Slot, Task,
 };
 use crate::state::{Owner, State};
 use imbl::ordmap::DiffItem;
-use rswarm_routes::labels;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -137,9 +137,18 @@ pub fn is_published(state: &State) -> bool {
     state.services().any(|service| has_clients(state, service))
 }
 
-/// Whether labels about routes count.
-fn labels_count(state: &State) -> bool {
-    state.cluster().is_some_and(|cluster| cluster.settings.http_labels)
+/// Whether two states give the same services the same meaning for routes.
+fn routes_alike(before: &State, after: &State) -> bool {
+    let same_settings = before.cluster().zip(after.cluster()).is_some_and(|(before, after)| {
+        let (before, after) = (&before.settings, &after.settings);
+        (before.http_labels, &before.http) == (after.http_labels, &after.http)
+    });
+    same_settings && before.http_references().eq(after.http_references())
+}
+
+/// Whether nodes need the exposed ports of a service's tasks.
+fn reads_labels(state: &State, service: &Service) -> bool {
+    state.cluster().is_some_and(|cluster| http::reads_labels(&cluster.settings, &service.spec))
 }
 
 /// Whether clients outside of the cluster's networks reach a service, or its labels are about routes.
@@ -147,9 +156,9 @@ fn has_clients(state: &State, service: &Service) -> bool {
     !service.endpoint.ports.is_empty() || is_routed(state, service)
 }
 
-/// Whether a service has routes, or labels about them.
+/// Whether gateways need to know a service.
 pub(crate) fn is_routed(state: &State, service: &Service) -> bool {
-    !service.spec.endpoint.http.is_empty() || labels_count(state) && labels::has_any(&service.spec.labels)
+    state.cluster().is_some_and(|cluster| http::is_routed(state, &cluster.settings, service))
 }
 
 /// A whole part.
@@ -211,14 +220,13 @@ pub fn between(before: &State, after: &State) -> BTreeMap<Part, Piece> {
         }
     }
     let mut services: Vec<_> = before.service_map().diff(after.service_map()).map(sides).collect();
-    if labels_count(before) != labels_count(after) {
-        // Labels of unchanged services have another meaning now.
+    if !routes_alike(before, after) {
         let unchanged = after.services().filter(|service| before.service(service.id) == Some(*service));
         services.extend(unchanged.map(|service| (Some(service), Some(service))));
     }
     for (old, new) in services {
         let publishes = |state, service: Option<&Arc<Service>>| {
-            service.is_some_and(|service| has_clients(state, service))
+            service.map_or((false, false), |it| (has_clients(state, it), reads_labels(state, it)))
         };
         let Some(id) = old.or(new).map(|service| service.id) else { continue };
         if publishes(before, old) != publishes(after, new) {
@@ -351,11 +359,15 @@ struct Found {
     /// Whether the service's published ports lead to this address: only the address on the task's first
     /// network is used.
     published: bool,
+    exposed_port: u16,
 }
 
 impl Found {
     fn of(self, part: Part) -> TaskEntry {
-        if part == Part::Published { TaskEntry { task: TaskId(0), ..self.row } } else { self.row }
+        match part {
+            Part::Published => TaskEntry { task: TaskId(0), exposed_port: self.exposed_port, ..self.row },
+            _ => self.row,
+        }
     }
 }
 
@@ -373,8 +385,9 @@ fn row(state: &State, network: NetworkId, address: Ipv4Addr) -> Option<Found> {
                 spec_version: 0,
                 is_ailing: false,
                 task: TaskId(0),
+                exposed_port: 0,
             };
-            return Some(Found { row, published: false });
+            return Some(Found { row, published: false, exposed_port: 0 });
         }
         Owner::Service(_) => return None,
     };
@@ -387,10 +400,17 @@ fn row(state: &State, network: NetworkId, address: Ipv4Addr) -> Option<Found> {
         spec_version: task.spec_version,
         is_ailing: is_ailing(task),
         task: names::id(task),
+        exposed_port: 0,
     };
     let service = state.service(task.service);
     let publishes = service.is_some_and(|service| has_clients(state, service));
-    Some(Found { row, published: publishes && task.addresses.first() == Some(&(network, address)) })
+    let exposed_port =
+        if service.is_some_and(|it| reads_labels(state, it)) { task.status.exposed_port } else { 0 };
+    Some(Found {
+        row,
+        published: publishes && task.addresses.first() == Some(&(network, address)),
+        exposed_port,
+    })
 }
 
 fn standing(task: &Task) -> TrafficState {
@@ -408,7 +428,15 @@ fn is_ailing(task: &Task) -> bool {
 
 /// The properties of a task that appear in its row, or decide whether it has one.
 fn shows(task: &Task) -> impl PartialEq {
-    (task.node, standing(task), is_ailing(task), task.is_live(), task.addresses.clone(), task.spec_version)
+    (
+        task.node,
+        standing(task),
+        is_ailing(task),
+        task.is_live(),
+        task.addresses.clone(),
+        task.spec_version,
+        task.status.exposed_port,
+    )
 }
 
 fn place(node: &Node) -> NodeEntry {
@@ -441,15 +469,21 @@ fn reached(state: &State, service: &Service, part: Part) -> Option<ServiceAccess
         allow: Vec::new(),
         http: Vec::new(),
         http_labels: Labels::new(),
+        http_source: None,
     };
     match part {
         Part::Nodes => None,
-        Part::Published => has_clients(state, service).then(|| ServiceAccess {
-            ports: endpoint.ports.iter().filter(|port| port.host_ip.is_none()).copied().collect(),
-            bound_ports: endpoint.ports.iter().filter(|port| port.host_ip.is_some()).copied().collect(),
-            http: spec.http.clone(),
-            http_labels: if labels_count(state) { labels::only(&service.spec.labels) } else { Labels::new() },
-            ..reached
+        Part::Published => has_clients(state, service).then(|| {
+            let http_source = state.cluster().and_then(|it| HttpSource::of(state, &it.settings, service));
+            let (http, http_labels) = http_source.as_ref().map(HttpSource::for_released).unwrap_or_default();
+            ServiceAccess {
+                ports: endpoint.ports.iter().filter(|port| port.host_ip.is_none()).copied().collect(),
+                bound_ports: endpoint.ports.iter().filter(|port| port.host_ip.is_some()).copied().collect(),
+                http,
+                http_labels,
+                http_source,
+                ..reached
+            }
         }),
         Part::Network(network) => service.named_on().contains(&network).then(|| ServiceAccess {
             aliases: spec.aliases.get(&network).cloned().unwrap_or_default(),

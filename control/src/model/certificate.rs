@@ -9,12 +9,16 @@ pub const ORDERED_LABEL: &str = "rswarm.acme";
 
 declare! {
     /// The authority from which the cluster orders certificates.
-    #[derive(Clone, Debug, PartialEq, Eq)]
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct Acme [level 6] [wire Acme] {
         /// The address to which the authority writes.
         pub email: String,
         /// The URL of the authority's directory.
         pub server: String,
+        /// The key id for external account binding (RFC 8555, section 7.3.4); empty without one.
+        pub eab_kid: String [level 7],
+        /// The name of the secret with its HMAC key.
+        pub eab_secret: String [level 7],
     }
 }
 
@@ -45,6 +49,10 @@ declare! {
         pub order: Option<CertificateOrder>,
         /// The last failure, if no certificate has been issued since.
         pub failure: Option<OrderFailure>,
+        /// The [CA](crate::certificates::Issuer::id) of the certificate; empty if that is not known.
+        pub issuer: String [level 7],
+        /// Whether an administrator has asked for a new certificate.
+        pub is_requested: bool [level 7],
     }
 }
 
@@ -58,6 +66,8 @@ declare! {
         pub key: PayloadId,
         /// The answers that the authority looks for.
         pub answers: Vec<ChallengeAnswer>,
+        /// The CA of the order; empty if that is not known.
+        pub issuer: String [level 7],
     }
 }
 
@@ -92,6 +102,8 @@ declare! {
         pub retry_at: Timestamp [wire retry_at_ms],
         /// Whether the authority wants no orders for any host before that time.
         pub for_all: bool,
+        /// Whether the CA has asked for the wait, so that not even an administrator may skip it.
+        pub is_rate_limit: bool [level 7],
     }
 }
 

@@ -1,5 +1,6 @@
 //! The cluster itself: its root certificate, join tokens and settings.
 
+use super::HttpSettings;
 use super::{Acme, Filling, Meta, Subnet};
 use crate::ids::{ClusterId, NetworkId, NodeId};
 use crate::time::Timestamp;
@@ -104,6 +105,8 @@ declare! {
         pub acme: Option<Acme> [level 6],
         /// The settings of all gateways.
         pub gateways: GatewaySettings [level 6],
+        /// The settings of all routes.
+        pub http: HttpSettings [level 7],
     }
 }
 
@@ -119,6 +122,7 @@ impl Default for Settings {
             http_labels: false,
             acme: None,
             gateways: GatewaySettings::default(),
+            http: HttpSettings::default(),
         }
     }
 }

@@ -1,30 +1,83 @@
-//! Routes over HTTP, as users ask for them.
+//! Native HTTP routes, and the cluster's settings for all routes.
 
-use rswarm_routes::{Middleware, Protocol, Redirect, Route, Rule};
+use super::{ContentKind, ServiceSpec};
+use crate::csv;
+use rswarm_routes::{
+    ForwardAuth, LabelSettings, Middleware, Protocol, Route, Rule, address, labels, options,
+};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
+use std::time::Duration;
+
+/// The label of a service with the lowest port under Compose's `expose`, for Traefik labels that name no port.
+pub const EXPOSE_LABEL: &str = "rswarm.expose";
+
+/// The scheme of addresses that require TLS. Other clients are redirected.
+const HTTPS: &str = "https://";
+/// The scheme of addresses at which tasks speak HTTP/2 without TLS.
+const GRPC: &str = "grpc://";
 
 declare! {
-    /// Requests that a service answers: `example.com`, `example.com/api=8080`, `https://example.com`,
-    /// `grpc://example.com=50051`.
+    /// Requests that a service handles: `example.com`, `example.com/api=8080`, `grpc://example.com=50051`,
+    /// `https://example.com/admin,basic-auth=users`.
     #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
     pub struct HttpRoute [level 6] [wire HttpRoute] {
         /// The host, and the beginning of the paths unless all belong to the service. A scheme may stand before it.
         pub address: String,
         /// The port in the containers.
         pub port: u16,
+        /// The [options](rswarm_routes::options), each as `name` or `name=value`.
+        pub options: Vec<String> [level 7],
     }
 }
 
-/// The error for a text that is no route.
+declare! {
+    /// The cluster's settings for all routes.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct HttpSettings [level 7] [wire HttpSettings, unless default] {
+        /// How Traefik's labels are read. `None` until `rswarm http enable` has run at this level.
+        pub labels: Option<LabelSettings>,
+        /// Whether every route redirects HTTP to HTTPS.
+        pub redirect_https: bool,
+        /// How long a task may take to begin its response, unless its route says otherwise.
+        pub response_timeout: Option<Duration> [wire response_timeout_ns],
+        /// How long a client may pause a transfer, unless its route says otherwise.
+        pub idle_timeout: Option<Duration> [wire idle_timeout_ns],
+        /// When private hostnames get certificates from the cluster's own CA.
+        pub internal_ca: Option<InternalCa>,
+    }
+}
+
+declare! {
+    /// When private hostnames, such as `app.internal`, get certificates from the cluster's own CA.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub enum InternalCa [level 7] [wire InternalCa] {
+        /// Unless the ACME server may be a private one.
+        Fallback,
+        /// Whatever the ACME server is.
+        Always,
+    }
+}
+
+/// Something outside a service that its routes refer to by name.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum HttpReference {
+    /// The host of a forward auth URL.
+    AuthHost {
+        /// The host.
+        name: String,
+        /// Whether the URL is in Traefik's labels, which may not be enabled.
+        in_labels: bool,
+    },
+    /// A secret with passwords, or a config with a maintenance page.
+    File(ContentKind, String),
+}
+
+/// The error for a text that is not a route.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct NotAnHttpRoute(String);
-
-/// The scheme of addresses that need TLS. Other clients are sent there.
-const HTTPS: &str = "https://";
-/// The scheme of addresses at which tasks speak HTTP/2 without TLS.
-const GRPC: &str = "grpc://";
 
 impl HttpRoute {
     /// The port of a route that names none.
@@ -35,19 +88,47 @@ impl HttpRoute {
         self.address.strip_prefix(self.scheme()).unwrap_or(&self.address)
     }
 
+    /// The route for gateways.
+    pub fn route(&self) -> Result<Route, NotAnHttpRoute> {
+        let mut route = self.without_options()?;
+        let invalid = |reason| NotAnHttpRoute(format!("route {}: {reason}", self.place()));
+        options::apply(&self.options, &mut route).map_err(invalid)?;
+        Ok(route)
+    }
+
+    /// The route for gateways. Options that only a later version understands block it.
+    pub fn route_or_blocked(&self) -> Option<Route> {
+        self.route().map_or_else(
+            |error| {
+                Some(Route {
+                    middlewares: vec![Middleware::Blocked(error.0)],
+                    ..self.without_options().ok()?
+                })
+            },
+            Some,
+        )
+    }
+
+    /// The secret or config that an option names.
+    pub fn file_of(option: &str) -> Option<(ContentKind, &str)> {
+        match options::split(option) {
+            ("basic-auth", secret) => Some((ContentKind::Secret, secret)),
+            ("maintenance", config) if !["", "true", "false"].contains(&config) => {
+                Some((ContentKind::Config, config))
+            }
+            _ => None,
+        }
+    }
+
     fn scheme(&self) -> &'static str {
         [HTTPS, GRPC].into_iter().find(|scheme| self.address.starts_with(scheme)).unwrap_or_default()
     }
 
-    /// The route for gateways.
-    pub fn route(&self) -> Result<Route, NotAnHttpRoute> {
+    fn without_options(&self) -> Result<Route, NotAnHttpRoute> {
         let rule = self.place().parse::<Rule>().map_err(|error| NotAnHttpRoute(error.to_string()))?;
         let mut route = Route::new(rule, self.port);
         match self.scheme() {
-            HTTPS => {
-                let redirect = Redirect::Scheme { scheme: "https".into(), port: None, is_permanent: true };
-                route.middlewares.push(Middleware::Redirect(redirect));
-            }
+            HTTPS => route.middlewares.push(Middleware::https_redirect()),
             GRPC => route.target.protocol = Protocol::Http2,
             _ => {}
         }
@@ -55,31 +136,76 @@ impl HttpRoute {
     }
 }
 
+impl ServiceSpec {
+    /// Everything that its routes refer to.
+    pub fn http_references(&self) -> BTreeSet<HttpReference> {
+        let options = self.endpoint.http.iter().flat_map(|route| &route.options);
+        let native = options.filter_map(|option| match options::split(option) {
+            ("forward-auth", url) => {
+                Some(HttpReference::AuthHost { name: auth_host(url)?, in_labels: false })
+            }
+            _ => HttpRoute::file_of(option).map(|(kind, name)| HttpReference::File(kind, name.to_owned())),
+        });
+        let all_labels = self.task.containers.iter().map(|it| &it.labels).chain([&self.labels]);
+        let hosts = all_labels.flat_map(labels::forward_auth_urls).filter_map(auth_host);
+        native.chain(hosts.map(|name| HttpReference::AuthHost { name, in_labels: true })).collect()
+    }
+}
+
+/// The name that a forward auth URL refers to. `tasks.NAME` is the same service as `NAME`.
+pub fn auth_host(url: &str) -> Option<String> {
+    let auth = ForwardAuth { address: url.to_owned(), ..ForwardAuth::default() };
+    let host = address::host(auth.split()?.0).ok()?;
+    Some(host.strip_prefix("tasks.").filter(|name| !name.contains('.')).unwrap_or(&host).to_owned())
+}
+
 impl FromStr for HttpRoute {
     type Err = NotAnHttpRoute;
 
     fn from_str(text: &str) -> Result<Self, NotAnHttpRoute> {
+        let (target, options) = match text.match_indices(',').find(|(at, _)| begins_options(&text[at + 1..]))
+        {
+            Some((at, _)) => (&text[..at], csv::fields(&text[at + 1..]).map_err(NotAnHttpRoute)?),
+            None => (text, Vec::new()),
+        };
         // A path may contain a `=` of its own.
-        let is_port = |port: &str| !port.is_empty() && port.bytes().all(|c| c.is_ascii_digit());
-        let (address, port) = match text.rsplit_once('=').filter(|(_, port)| is_port(port)) {
-            None => (text, Self::PORT),
+        let (address, port) = match target.rsplit_once('=').filter(|(_, port)| is_number(port)) {
+            None => (target, Self::PORT),
             Some((address, port)) => match port.parse() {
                 Ok(port) if port != 0 => (address, port),
                 _ => return Err(NotAnHttpRoute(format!("`{text}` is no route: {port} is not a port"))),
             },
         };
-        let route = Self { address: address.to_owned(), port };
+        let options = options.iter().map(|option| option.trim().to_owned()).collect();
+        let route = Self { address: address.to_owned(), port, options };
         let rule = route.route()?.rule;
-        Ok(Self { address: format!("{}{rule}", route.scheme()), port })
+        Ok(Self { address: format!("{}{rule}", route.scheme()), ..route })
     }
+}
+
+/// Whether the text after a comma is a list of options, and not the rest of a path such as `/a,b=8080`. A misspelled option
+/// must count as one, or the route would lose its protection unnoticed.
+fn begins_options(text: &str) -> bool {
+    let first = text.trim_start().trim_start_matches('"').split(',').next().unwrap_or_default();
+    let (name, value) = options::split(first);
+    let is_name = !name.is_empty() && name.bytes().all(|c| c.is_ascii_alphabetic() || b"-_".contains(&c));
+    let is_known =
+        options::NAMES.iter().any(|known| name.len() > 3 && crate::spelling::edits(known, name) <= 2);
+    is_name && (is_known || !value.is_empty() && !is_number(value))
+}
+
+fn is_number(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|c| c.is_ascii_digit())
 }
 
 impl fmt::Display for HttpRoute {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.address)?;
         // Without a port, the end of a path such as `/x=1` would be read as one.
-        let is_clear = self.port == Self::PORT && !self.address.contains('=');
-        if is_clear { Ok(()) } else { write!(f, "={}", self.port) }
+        if self.port != Self::PORT || self.address.contains('=') {
+            write!(f, "={}", self.port)?;
+        }
+        self.options.iter().try_for_each(|option| write!(f, ",{}", csv::quote(option)))
     }
 }
 
@@ -94,13 +220,16 @@ mod tests {
             ("A.test/api=8080", "a.test/api", 8080, "a.test/api=8080"),
             ("a.test/x=y", "a.test/x=y", 80, "a.test/x=y=80"),
             ("a.test/x=1=80", "a.test/x=1", 80, "a.test/x=1=80"),
+            ("a.test/a,b=81", "a.test/a,b", 81, "a.test/a,b=81"),
             ("*.a.test=80", "*.a.test", 80, "*.a.test"),
             ("https://A.test/api=81", "https://a.test/api", 81, "https://a.test/api=81"),
             ("grpc://a.test", "grpc://a.test", 80, "grpc://a.test"),
+            ("a.test/x=81, allow=::1,compress", "a.test/x", 81, "a.test/x=81,allow=::1,compress"),
+            ("a.test,\"header=Vary: a, b\"", "a.test", 80, "a.test,\"header=Vary: a, b\""),
         ] {
             let route: HttpRoute = text.parse().expect(text);
-            assert_eq!(route, HttpRoute { address: address.into(), port });
-            assert_eq!(route.to_string(), shown);
+            assert_eq!((&*route.address, route.port, &*route.to_string()), (address, port, shown));
+            assert_eq!(shown.parse(), Ok(route));
         }
         for text in ["", "=80", "a.test=0", "a.test=70000", "http://a.test", "https://", "a.test:80"] {
             let error = text.parse::<HttpRoute>().expect_err(text);
@@ -109,16 +238,25 @@ mod tests {
     }
 
     #[test]
+    fn a_misspelled_option_does_not_become_part_of_the_path() {
+        for text in
+            ["a.test/x,auth=users", "a.test/x,maintenace", "a.test/x,ratelimit=5", "a.test/x,Allow=::1"]
+        {
+            let error = text.parse::<HttpRoute>().expect_err(text);
+            assert!(error.to_string().contains("unknown option"), "{error}");
+        }
+    }
+
+    #[test]
     fn a_scheme_says_how_clients_come_and_what_tasks_speak() {
         let route = |text: &str| text.parse::<HttpRoute>().and_then(|route| route.route()).expect(text);
-        let plain = route("a.test/x");
-        let mut grpc = plain.clone();
-        grpc.target.protocol = Protocol::Http2;
-        assert_eq!(route("grpc://a.test/x"), grpc);
-        let secure = route("https://a.test/x");
-        assert_eq!((&secure.rule, secure.target), (&plain.rule, plain.target));
-        let [Middleware::Redirect(redirect)] = &secure.middlewares[..] else { panic!("{secure:?}") };
-        assert_eq!(redirect.target("http", "a.test", "/x/y").as_deref(), Some("https://a.test/x/y"));
-        assert_eq!(redirect.target("https", "a.test", "/x/y"), None);
+        assert_eq!(route("grpc://a.test/x").target.protocol, Protocol::Http2);
+        assert!(route("https://a.test/x").requires_tls() && !route("a.test/x").requires_tls());
+    }
+
+    #[test]
+    fn an_option_of_a_later_version_blocks_the_route() {
+        let route = HttpRoute { address: "a.test".into(), port: 80, options: vec!["oidc=x".into()] };
+        assert!(route.route_or_blocked().is_some_and(|route| route.blocked().is_some()));
     }
 }

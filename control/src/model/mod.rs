@@ -55,7 +55,7 @@ pub use dependency::{Condition, Dependencies, circle_through, dependency_order};
 pub use endpoint::{Endpoint, EndpointMode, EndpointSpec, PortMode, PortSpec, Protocol, PublishedPort};
 pub use generic::{Claims, Need, NotGeneric, Stock, Stocks, stock_texts, stocks};
 pub use health::{Health, HealthCheck, HealthSpec, HealthTest, HttpProbe, Probe, Readiness};
-pub use http::{HttpRoute, NotAnHttpRoute};
+pub use http::{EXPOSE_LABEL, HttpReference, HttpRoute, HttpSettings, InternalCa, NotAnHttpRoute, auth_host};
 pub use network::{HOST_NETWORK, Network};
 pub use node::{Availability, Description, HTTP_LABEL, Node, NodeCondition, NodeStatus, Role};
 pub(crate) use placement::one_arch;
@@ -66,7 +66,7 @@ pub use profile::{
     is_namespaced,
 };
 pub use rollout::{PendingSpec, ReleaseOutcome, Rollout};
-pub use rswarm_routes::{AddressBlock, GatewaySettings};
+pub use rswarm_routes::{AddressBlock, GatewaySettings, LabelSettings};
 pub use service::{Mode, Rebalance, Revision, Service, ServiceSpec};
 pub use set::{ContentSpec, DeclaredService, DeclaredSet, Joined, NetworkSpec, Release};
 pub use signal::signal_number;
@@ -95,7 +95,7 @@ macro_rules! each_declared {
             Rebalance Release Report Resources RestartCondition RestartPolicy Revision Role Rollback Rotation
             Seccomp Service ServiceSpec Settings Slot Step Swap Task TaskResources TaskSpec TaskStatus
             Transition Ulimit UpdateConfig UpdateOrder UpdateState UpdateStatus Userns VolumeSpec
-            OnConflict Upload PendingSpec ReleaseOutcome Rollout
+            OnConflict Upload PendingSpec ReleaseOutcome Rollout HttpSettings InternalCa
             ComposeProject CopyLocation MoveStage StaleCopy Volume VolumeCopy VolumeKind VolumeMove VolumeOrigin
             VolumeReport VolumeScope VolumeState
         }
@@ -106,6 +106,7 @@ macro_rules! each_declared {
 // Messages hold most of these as one text, which a daemon refuses if it does not know all of it.
 values!(Affinity, Constraint, Opaque, Preference, Secret, Stock, Subnet, Taint, Toleration);
 values!(with default: GatewaySettings);
+values!(LabelSettings);
 
 /// Labels, as users write them.
 pub type Labels = BTreeMap<String, String>;

@@ -35,6 +35,8 @@ words! {
         RolledBack = "rolled-back",
         /// A certificate expires soon, or has expired.
         Certificate = "certificate",
+        /// Visitors of an HTTP route get an error.
+        Route = "route",
         /// The rotation of the root certificate waits for absent nodes.
         Rotation = "rotation",
         /// A node is silent, but not lost yet.

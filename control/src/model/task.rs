@@ -209,5 +209,9 @@ declare! {
         pub health: Health,
         /// Whether the readiness probe keeps connections away.
         pub unready: bool,
+        /// The lowest TCP port that the image exposes; 0 without one.
+        pub exposed_port: u16 [level 7],
+        /// The ports to which routes lead, and on which the task does not listen.
+        pub closed_ports: Vec<u16> [level 7],
     }
 }

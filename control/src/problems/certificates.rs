@@ -3,6 +3,7 @@
 
 use super::{Kind, Problem, Severity, Subject};
 use crate::model::HostCertificate;
+use crate::route_status::HostsCertificate;
 use crate::state::State;
 use crate::time::Timestamp;
 use std::ops::Range;
@@ -40,19 +41,6 @@ pub fn certificate(subject: Subject, valid: &Range<u64>, now: Timestamp) -> Opti
     Some(Problem { severity, kind: Kind::Certificate, subject, since, words, command: command.into() })
 }
 
-/// A certificate for hosts, as a node has read it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HostsCertificate {
-    /// The name of its secret.
-    pub secret: String,
-    /// Its hosts, and its domains behind `*.`.
-    pub hosts: Vec<String>,
-    /// When it is valid, in seconds since the epoch.
-    pub valid: Range<u64>,
-    /// Whether the cluster renews it.
-    pub is_renewed: bool,
-}
-
 /// Maximum time before the end at which a certificate for hosts is reported, in seconds.
 const OWN_LEFT_MAX: u64 = 30 * 24 * 3600;
 
@@ -83,24 +71,45 @@ pub fn own_certificates(all: &[HostsCertificate], now: Timestamp) -> Vec<Problem
     all.iter().filter_map(problem).collect()
 }
 
+/// The problem of a certificate that gateways cannot use. Earlier versions stored these.
+pub fn unusable_certificate(secret: &str, reason: &str) -> Problem {
+    Problem {
+        severity: Severity::Degraded,
+        kind: Kind::Certificate,
+        subject: Subject::Cluster,
+        since: None,
+        words: format!("secret {secret} is not a usable certificate: {reason}"),
+        command: format!("rswarm secret inspect {secret}"),
+    }
+}
+
 /// How long after the time of the next attempt a failure is shown. A host whose route was removed has no next attempt.
 const ATTEMPTED_WITHIN: Duration = Duration::from_secs(3600);
 
 /// The problems of certificates for hosts of routes.
 pub(super) fn ordered(state: &State, now: Timestamp) -> impl Iterator<Item = Problem> {
     let is_ordering = state.cluster().is_some_and(|cluster| cluster.settings.acme.is_some());
-    state.certificates().filter(move |_| is_ordering).filter_map(move |certificate| failed(certificate, now))
+    state
+        .certificates()
+        .filter(move |_| is_ordering)
+        .filter_map(move |certificate| failed(state, certificate, now))
 }
 
-fn failed(certificate: &HostCertificate, now: Timestamp) -> Option<Problem> {
+fn failed(state: &State, certificate: &HostCertificate, now: Timestamp) -> Option<Problem> {
     let failure = certificate.failure.as_ref()?;
     if failure.next_at().after(ATTEMPTED_WITHIN) < now {
         return None;
     }
     let (host, left) = (&certificate.host, certificate.expires_at.since(now).as_secs());
     let (severity, state) = match left {
-        0 => (Severity::Degraded, format!("{host} has no certificate")),
-        _ if !failure.lasts() => return None,
+        _ if left == 0 || !crate::certificates::is_there(state, certificate) => {
+            (Severity::Degraded, format!("{host} has no certificate"))
+        }
+        _ if certificate.is_requested || certificate.renew_at > now => {
+            (Severity::Warning, format!("the certificate of {host} cannot be replaced"))
+        }
+        // A short-lived certificate would expire before its failures last for days.
+        _ if !failure.lasts() && left > 3 * 86_400 => return None,
         _ => {
             let words = format!("the certificate of {host} ends in {}, and cannot be renewed", rough(left));
             (Severity::Warning, words)

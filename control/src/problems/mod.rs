@@ -6,6 +6,7 @@
 mod certificates;
 mod hosts;
 mod nodes;
+mod routes;
 mod services;
 mod slots;
 mod updates;
@@ -14,10 +15,12 @@ mod volumes;
 use crate::ids::{NodeId, ServiceId};
 use crate::model::Observed;
 pub use crate::model::problem_kind::Kind;
+pub use crate::route_status::HostsCertificate;
 use crate::state::State;
 use crate::time::Timestamp;
-pub use certificates::{HostsCertificate, certificate, own_certificates};
+pub use certificates::{certificate, own_certificates, unusable_certificate};
 pub use hosts::{of_condition, subnet_overlaps};
+pub use routes::routes;
 use std::collections::BTreeMap;
 
 /// Maximum number of listed problems; the worst come first, and the others are only counted.

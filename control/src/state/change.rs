@@ -300,10 +300,17 @@ declare! {
         pub health: Health,
         /// The result of the readiness probe; `None` leaves the last one unchanged.
         pub ready: Option<bool>,
+        pub exposed_port: u16 [level 7],
+        pub closed_ports: Vec<u16> [level 7],
     }
 }
 
 impl Report {
+    /// The report without what managers of a lower level cannot store.
+    pub fn at_level(self, level: u32) -> Self {
+        if level >= 7 { self } else { Self { exposed_port: 0, closed_ports: Vec::new(), ..self } }
+    }
+
     /// Whether the report contains anything new about the task, and comes from the task's own node.
     pub fn is_news(&self, task: &Task) -> bool {
         let status = &task.status;
@@ -312,6 +319,7 @@ impl Report {
             || self.exit_code != status.exit_code
             || self.pid != status.pid
             || self.health != status.health
+            || (self.exposed_port, &self.closed_ports) != (status.exposed_port, &status.closed_ports)
             || self.ready.is_some_and(|ready| ready == status.unready);
         task.node == Some(self.node)
             && !task.observed.is_terminal()

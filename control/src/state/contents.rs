@@ -2,7 +2,7 @@
 
 use super::State;
 use crate::ids::{ContentId, PayloadId};
-use crate::model::{Content, ContentKind, Payload};
+use crate::model::{Content, ContentKind, HttpReference, Payload, Service, ServiceSpec};
 use crate::time::Timestamp;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -58,7 +58,14 @@ impl State {
 
     /// The name of a service that uses a content, if there is one.
     pub fn content_user(&self, id: ContentId) -> Option<&str> {
-        let users = self.services().find(|service| service.desired().uses(id));
+        let file = self.content(id).map(|content| HttpReference::File(content.kind, content.name.clone()));
+        let routes_use =
+            |spec: &ServiceSpec| file.as_ref().is_some_and(|file| spec.http_references().contains(file));
+        let is_routed = |service: &Service| {
+            let specs = [&service.spec, service.desired()];
+            specs.into_iter().any(|spec| !spec.endpoint.http.is_empty() && routes_use(spec))
+        };
+        let users = self.services().find(|service| service.desired().uses(id) || is_routed(service));
         users.map(|service| service.spec.name.as_str())
     }
 

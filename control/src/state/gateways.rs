@@ -2,10 +2,21 @@
 
 use super::{Owner, State};
 use crate::ids::{NetworkId, NodeId};
+use crate::model::HttpReference;
 use imbl::OrdMap;
 use std::net::Ipv4Addr;
 
 impl State {
+    /// Everything that the routes of services refer to.
+    pub fn http_references(&self) -> impl Iterator<Item = &HttpReference> {
+        self.http_references.keys()
+    }
+
+    /// Whether the routes of any service refer to this.
+    pub fn has_http_reference(&self, reference: &HttpReference) -> bool {
+        self.http_references.contains_key(reference)
+    }
+
     /// The addresses of all gateways, by node and network.
     pub fn gateways(&self) -> impl Iterator<Item = (NodeId, NetworkId, Ipv4Addr)> {
         self.gateways.iter().map(|((node, network), address)| (*node, *network, *address))

@@ -27,6 +27,9 @@ impl State {
 
     pub(super) fn index_service(&mut self, service: &Service) {
         self.service_names.insert(service.spec.name.clone(), service.id);
+        for reference in service.spec.http_references() {
+            *self.http_references.entry(reference).or_default() += 1;
+        }
         for (network, vip) in &service.endpoint.vips {
             self.take_address(*network, *vip, Owner::Service(service.id));
         }
@@ -34,6 +37,11 @@ impl State {
 
     pub(super) fn unindex_service(&mut self, service: &Service) {
         self.service_names.remove(&service.spec.name);
+        for reference in service.spec.http_references() {
+            if let Some(others @ 1..) = self.http_references.remove(&reference).map(|count| count - 1) {
+                self.http_references.insert(reference, others);
+            }
+        }
         for (network, vip) in &service.endpoint.vips {
             self.addresses.remove(&(*network, *vip));
         }

@@ -63,6 +63,8 @@ macro_rules! define {
             network_names: OrdMap<String, NetworkId>,
             content_names: OrdMap<(ContentKind, String), ContentId>,
             addresses: OrdMap<(NetworkId, Ipv4Addr), Owner>,
+            /// The number of services whose routes refer to each object.
+            http_references: OrdMap<crate::model::HttpReference, u32>,
         }
 
         impl State {$(

@@ -16,6 +16,14 @@ pub(super) fn add(text: &mut Text, http: &pb::HttpCounts) {
     });
     let help = "Requests by service, version and class of the answer.";
     text.add(Kind::Counter, "rswarm_http_requests_total", help, requests);
+    let aborted = http.counts.iter().filter(|count| count.aborted > 0);
+    let aborted = aborted.map(|count| (Labels::one("service", &count.service), count.aborted as f64));
+    text.add(
+        Kind::Counter,
+        "rswarm_http_aborted_requests_total",
+        "Requests that their clients gave up.",
+        aborted,
+    );
     let latencies = http.counts.iter().map(|count| {
         let bounds = http.latencies_ms.iter().map(|bound| f64::from(*bound) / 1e3);
         Series {

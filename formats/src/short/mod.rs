@@ -20,4 +20,5 @@ pub(crate) use mounts::{ShortMount, scope};
 pub use mounts::{mount, tmpfs, volume};
 pub(crate) use ports::{host_ip, port_pairs, protocol};
 pub use ports::{port, port_range};
-pub use splitting::{fields, split};
+pub use rswarm_control::csv::fields;
+pub use splitting::split;

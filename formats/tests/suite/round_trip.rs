@@ -192,6 +192,8 @@ fn possible(mut spec: ServiceSpec) -> ServiceSpec {
     }
     for route in &mut endpoint.http {
         (route.address, route.port) = (word(&route.address).to_ascii_lowercase(), route.port.max(1));
+        route.options =
+            route.options.iter().map(|it| format!("request-header={}:a,b", word(it))).take(1).collect();
     }
     for allow in &mut endpoint.allow {
         allow.from = word(&allow.from);

@@ -1,10 +1,13 @@
 //! The address of a request in the one form in which rules and tasks see it. Two spellings of an address that a task
 //! would treat alike must take the same route, or the second would go around a password.
 
-use std::fmt;
+use std::borrow::Cow;
+use std::fmt::{self, Write as _};
 
 /// The longest path that is looked at, in bytes.
-const PATH_MAX: usize = 16 << 10;
+const PATH_MAX: usize = 64 << 10;
+/// The characters whose escapes mean something else than they do themselves (RFC 3986, section 2.2).
+const RESERVED: &[u8] = b":/?#[]@!$&'()*+,;=%";
 
 /// The reason why no route is looked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,8 +21,8 @@ pub enum Malformed {
 impl fmt::Display for Malformed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Host => "the request names no valid host",
-            Self::Path => "the request's path is not valid",
+            Self::Host => "the host is not valid",
+            Self::Path => "the path is not valid",
         })
     }
 }
@@ -104,9 +107,61 @@ fn unescape(raw: &str) -> Result<String, Malformed> {
         rest = &escape[3..];
     }
     plain.push_str(rest);
+    if plain.contains(char::is_control) {
+        return Err(Malformed::Path);
+    }
     // Some programs take a backslash for a slash, and would see other segments than the rules.
-    let is_odd = |c: char| c.is_control() || c == '\\';
-    if plain.contains(is_odd) { Err(Malformed::Path) } else { Ok(plain) }
+    Ok(if plain.contains('\\') { plain.replace('\\', "%5C") } else { plain })
+}
+
+/// A normalized path as rules see it, and as Traefik's do: only reserved characters stay encoded.
+pub(crate) fn for_matching(path: &str) -> Cow<'_, str> {
+    decode(path, RESERVED)
+}
+
+/// A normalized path as a lenient server reads it, if that differs: encoded slashes and backslashes separate segments,
+/// and path parameters are dropped.
+pub(crate) fn lenient_path(normalized: &str) -> Option<String> {
+    if !normalized.contains(['%', ';']) {
+        return None;
+    }
+    let decoded = normalized.replace("%2F", "/").replace("%5C", "/").replace("%3B", ";");
+    let segments: Vec<&str> = decoded.split('/').map(|it| it.split(';').next().unwrap_or(it)).collect();
+    path(&segments.join("/")).ok().filter(|lenient| lenient != normalized)
+}
+
+/// Decodes percent escapes, except those of the `kept` characters. Invalid escapes stay.
+pub(crate) fn decode<'a>(text: &'a str, kept: &[u8]) -> Cow<'a, str> {
+    if !text.contains('%') {
+        return text.into();
+    }
+    let mut parts = text.split('%');
+    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
+    for part in parts {
+        let digits = part.get(..2).filter(|digits| digits.bytes().all(|c| c.is_ascii_hexdigit()));
+        match digits.and_then(|it| u8::from_str_radix(it, 16).ok()).filter(|byte| !kept.contains(byte)) {
+            Some(byte) => bytes.extend([byte].iter().chain(&part.as_bytes()[2..])),
+            None => bytes.extend(b"%".iter().chain(part.as_bytes())),
+        }
+    }
+    String::from_utf8_lossy(&bytes).into_owned().into()
+}
+
+/// Encodes the characters that cannot be part of a path. Existing escapes stay.
+pub(crate) fn escape(path: &str) -> Cow<'_, str> {
+    let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"\"#<>?\\`".contains(&byte);
+    if path.bytes().all(is_plain) {
+        return path.into();
+    }
+    let mut escaped = String::new();
+    for byte in path.bytes() {
+        if is_plain(byte) {
+            escaped.push(byte.into());
+        } else {
+            let _ = write!(escaped, "%{byte:02X}");
+        }
+    }
+    escaped.into()
 }
 
 #[cfg(test)]
@@ -148,10 +203,11 @@ mod tests {
             ("/a%2fb", "/a%2Fb"),
             ("/a%20b", "/a%20b"),
             ("/ü", "/ü"),
+            ("/a\\b", "/a%5Cb"),
         ] {
             assert_eq!(path(raw).as_deref(), Ok(expected), "{raw}");
         }
-        for raw in ["", "a", "*", "/%", "/%4", "/%zz", "/%+1", "/%00", "/a\\..\\b", "/a\nb", "/%ü"] {
+        for raw in ["", "a", "*", "/%", "/%4", "/%zz", "/%+1", "/%00", "/a\nb", "/%ü"] {
             assert_eq!(path(raw), Err(Malformed::Path), "{raw}");
         }
         assert_eq!(path(&"/a".repeat(PATH_MAX)), Err(Malformed::Path));

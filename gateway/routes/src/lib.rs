@@ -1,25 +1,37 @@
-//! Which service answers a request over HTTP, and on which terms.
+//! Which service handles an HTTP request, and on which terms.
 //!
-//! A service has [routes](Route): a [rule](Rule) that chooses requests, and [middlewares](Middleware) that change or
-//! refuse them. A [`Router`] finds the route of a request. The managers use the same code to refuse routes that
-//! another service has, as the gateways do to answer.
+//! A service has [routes](Route): a [rule](Rule) that selects requests, and [middlewares](Middleware) that change or
+//! reject them. Routes come from [Traefik's labels](labels), or from a native address with [options]. A [`Router`] finds
+//! the route of a request. Managers use the same code to explain routes as gateways do to serve them.
 //!
 //! Nothing here does I/O: connections, passwords and certificates are the gateway's.
 
 #![forbid(unsafe_code)]
 
 pub mod address;
+pub mod htpasswd;
 pub mod labels;
+mod matcher;
 mod middleware;
+pub mod options;
 mod pattern;
+mod redirect;
+mod rewrite;
 mod route;
 mod router;
 mod rule;
 mod settings;
+mod units;
 
-pub use middleware::{AddressChange, BasicAuth, ForwardAuth, HeaderChanges, Middleware, Redirect};
+pub use matcher::{Matcher, Request};
+pub use middleware::{
+    BasicAuth, ClientKey, Cors, ForwardAuth, HeaderChanges, IpAllowList, IpStrategy, Limit, Maintenance,
+    Middleware,
+};
 pub use pattern::Pattern;
-pub use route::{Doors, Protocol, Route, Target};
+pub use redirect::Redirect;
+pub use rewrite::{PathRewrite, Rewritten};
+pub use route::{EntryPoints, LabelRouter, Protocol, Route, Target, Timeouts};
 pub use router::Router;
-pub use rule::{HostRule, NotARule, PathRule, Rule};
-pub use settings::{AddressBlock, GatewaySettings, NotAnAddressBlock};
+pub use rule::{HostRule, NotARule, PathMatch, PathRule, Rule};
+pub use settings::{AddressBlock, GatewaySettings, LabelSettings, NotAnAddressBlock};

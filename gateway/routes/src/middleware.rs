@@ -1,183 +1,265 @@
-//! Middlewares: what happens to a request and its answer on the way, in the order in which a route names them. Those
-//! that only compute are carried out here; the gateway checks passwords, asks other servers and compresses.
+//! Middlewares: the steps that a request and its response pass, in the order in which a route lists them. The gateway
+//! runs them.
 
-use crate::pattern::Pattern;
-use crate::rule::PathRule;
+use crate::{AddressBlock, PathRewrite, Pattern, Redirect, Target};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::fmt;
+use std::net::IpAddr;
+use std::time::Duration;
 
-/// A change or a condition.
+/// A step that changes or rejects a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Middleware {
-    /// Only clients with a password get through.
+    /// Requires a password.
     BasicAuth(BasicAuth),
-    /// Another server decides who gets through.
+    /// Lets another service authorize the request.
     ForwardAuth(ForwardAuth),
-    /// The client is sent to another address, unless the request is there already.
-    Redirect(Redirect),
-    /// Fields of the heads are set or removed.
+    /// Rejects clients with other addresses.
+    IpAllowList(IpAllowList),
+    /// Rejects requests for other hosts.
+    AllowedHosts(Vec<String>),
+    /// Limits the rate of requests.
+    RateLimit {
+        /// The burst, and the clients that share it.
+        limit: Limit,
+        /// The average time between two requests.
+        interval: Duration,
+    },
+    /// Limits the number of concurrent requests.
+    InFlightLimit(Limit),
+    /// Limits the size of request bodies, in bytes.
+    BodyLimit(u64),
+    /// Redirects the client, unless it is already at the target.
+    Redirect {
+        /// The target.
+        to: Redirect,
+        /// Whether clients may cache it.
+        is_permanent: bool,
+    },
+    /// Sets or removes headers.
     Headers(HeaderChanges),
-    /// The task sees another path than the client.
-    Address(AddressChange),
-    /// Answers are compressed for clients that understand it.
+    /// Responds to preflight requests, and adds CORS headers to other responses.
+    Cors(Cors),
+    /// Changes the path that the task sees.
+    Rewrite(PathRewrite),
+    /// Compresses responses.
     Compress,
-    /// A middleware that cannot be carried out. Leaving it out might open a door that it keeps shut, so nothing gets
-    /// through. The text names it with the reason.
-    Missing(String),
+    /// Responds with a maintenance page.
+    Maintenance(Maintenance),
+    /// Responds with this status, without a task.
+    Respond(u16),
+    /// Rejects every request, because something that may protect the route cannot be applied. Has the reason.
+    Blocked(String),
 }
 
-/// The users with a password.
+/// The settings of HTTP basic authentication.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BasicAuth {
-    /// The hashes of the passwords by user, as `htpasswd` writes them.
+    /// The password hashes by user.
     pub users: BTreeMap<String, String>,
+    /// The secret from which the node loads the users.
+    pub secret: Option<String>,
     /// The name that browsers show.
     pub realm: String,
-    /// Whether the task does not see the password.
-    pub is_removed: bool,
+    /// Whether the `Authorization` header is removed.
+    pub removes_header: bool,
     /// The header in which the task gets the user's name; empty for none.
     pub user_header: String,
 }
 
-/// The server that decides about requests.
+/// The service that authorizes requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForwardAuth {
-    /// Its address, `http://HOST[:PORT]/PATH`.
+    /// Its URL.
     pub address: String,
-    /// The fields of its answer that the task gets.
+    /// The service and the port that the URL resolves to.
+    pub upstream: Option<(String, Target)>,
+    /// The headers of its response that the task gets.
     pub response_headers: Vec<String>,
-    /// The fields of the request that it gets; all if there are none.
+    /// Matches more of them.
+    pub response_headers_regex: Option<Pattern>,
+    /// The headers of the request that it gets; all if this is empty.
     pub request_headers: Vec<String>,
+    /// The cookies of its response that the client gets.
+    pub cookies: Vec<String>,
+    /// Whether it gets the request's method instead of GET.
+    pub keeps_method: bool,
 }
 
-/// Another address for the client.
+/// The clients that may use a route.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IpAllowList {
+    /// Their addresses.
+    pub ranges: Vec<AddressBlock>,
+    /// The address of a request that is checked.
+    pub strategy: IpStrategy,
+    /// The status for other clients.
+    pub reject_status: u16,
+}
+
+/// Which address stands for the client of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Redirect {
-    /// The same with another scheme.
-    Scheme {
-        /// `http` or `https`.
-        scheme: String,
-        /// The port, unless it is the scheme's own.
-        port: Option<u16>,
-        /// Whether clients may remember it.
-        is_permanent: bool,
-    },
-    /// A replacement for addresses that a regular expression finds.
-    Pattern {
-        /// The expression, which sees the whole address.
-        pattern: Pattern,
-        /// The replacement, with `${1}` for the first group.
-        replacement: String,
-        /// Whether clients may remember it.
-        is_permanent: bool,
-    },
+pub enum IpStrategy {
+    /// The last address before the trusted proxies.
+    Client,
+    /// The connection's peer, which is Traefik's default.
+    Peer,
+    /// The entry of `X-Forwarded-For` at this position from the right, counted from 1.
+    Depth(usize),
+    /// The last entry of `X-Forwarded-For` outside these ranges.
+    Excluding(Vec<AddressBlock>),
 }
 
-/// Changed fields of the heads. An empty value removes the field.
+/// A number of requests that each client gets on each node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Limit {
+    /// The number.
+    pub amount: u32,
+    /// The property by which clients are told apart.
+    pub key: ClientKey,
+    /// Routes with the same scope share their counters.
+    pub scope: String,
+}
+
+/// The property of requests by which a limit groups them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ClientKey {
+    /// An address.
+    Ip(IpStrategy),
+    /// The value of this header.
+    Header(String),
+    /// The host.
+    Host,
+}
+
+/// Headers to set. An empty value removes the header.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeaderChanges {
     /// Those of the request.
     pub request: BTreeMap<String, String>,
-    /// Those of the answer.
+    /// Those of the response.
     pub response: BTreeMap<String, String>,
 }
 
-/// Another path for the task.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum AddressChange {
-    /// The first of these that the path begins with is removed.
-    StripPrefix(Vec<String>),
-    /// This is put before the path.
-    AddPrefix(String),
-    /// This is the path.
-    ReplacePath(String),
+/// A policy for cross-origin requests. Lists for headers are already joined.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "the fields are named after the headers of the Fetch standard")]
+pub struct Cors {
+    pub origins: Vec<String>,
+    pub origin_patterns: Vec<Pattern>,
+    pub allow_credentials: bool,
+    pub allow_headers: String,
+    pub allow_methods: String,
+    pub expose_headers: String,
+    pub max_age: i64,
+    pub adds_vary: bool,
 }
 
-impl Redirect {
-    /// Whether clients may remember the other address.
-    pub fn is_permanent(&self) -> bool {
-        let (Self::Scheme { is_permanent, .. } | Self::Pattern { is_permanent, .. }) = self;
-        *is_permanent
+/// The page of a route that is down for maintenance.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Maintenance {
+    /// The config from which the node loads the page.
+    pub config: Option<String>,
+    /// The page in HTML; empty for the built-in one.
+    pub html: String,
+}
+
+impl Middleware {
+    /// The permanent redirect from HTTP to HTTPS.
+    pub fn https_redirect() -> Self {
+        Self::Redirect { to: Redirect::https(), is_permanent: true }
     }
 
-    /// The other address for a request to `scheme://host` and `rest`, its path with the query. `None` if the request is
-    /// right where it is.
-    pub fn target(&self, scheme: &str, host: &str, rest: &str) -> Option<String> {
+    /// Whether it keeps some clients away from the task altogether.
+    pub fn restricts_access(&self) -> bool {
+        matches!(
+            self,
+            Self::BasicAuth(_)
+                | Self::ForwardAuth(_)
+                | Self::IpAllowList(_)
+                | Self::Maintenance(_)
+                | Self::Respond(_)
+                | Self::Blocked(_)
+        )
+    }
+
+    /// Whether leaving it out could let through a request that it rejects or redirects.
+    pub fn may_protect(&self) -> bool {
+        !matches!(self, Self::Headers(_) | Self::Cors(_) | Self::Compress | Self::Rewrite(_))
+    }
+}
+
+impl ForwardAuth {
+    /// The authority of the URL, and its path with the query. `None` if it is not an HTTP URL.
+    pub fn split(&self) -> Option<(&str, &str)> {
+        let rest = self.address.strip_prefix("http://").or_else(|| self.address.strip_prefix("https://"))?;
+        let (authority, target) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+        crate::address::host(authority).ok()?;
+        Some((authority, if target.is_empty() { "/" } else { target }))
+    }
+}
+
+impl IpStrategy {
+    /// Selects an address. `forwarded` has the entries of `X-Forwarded-For` that a trusted proxy sent.
+    pub fn select(&self, client: IpAddr, peer: IpAddr, forwarded: &[Option<IpAddr>]) -> Option<IpAddr> {
+        let mut from_right = forwarded.iter().rev().copied();
         match self {
-            Self::Scheme { scheme: same, .. } if same == scheme => None,
-            Self::Scheme { scheme: other, port, .. } => {
-                let usual = if other == "https" { 443 } else { 80 };
-                let port = port.filter(|port| *port != usual).map(|port| format!(":{port}"));
-                Some(format!("{other}://{host}{}{rest}", port.unwrap_or_default()))
-            }
-            Self::Pattern { pattern, replacement, .. } => {
-                let address = format!("{scheme}://{host}{rest}");
-                let other = pattern.replace(&address, replacement)?;
-                (other != address).then_some(other)
+            Self::Client => Some(client),
+            Self::Peer => Some(peer),
+            Self::Depth(depth) => from_right.nth(depth.checked_sub(1)?)?,
+            Self::Excluding(ranges) => {
+                from_right.find(|it| it.is_none_or(|it| !ranges.iter().any(|range| range.contains(it))))?
             }
         }
     }
 }
 
-impl AddressChange {
-    /// The path for the task, and the removed prefix if there is one.
-    pub fn apply(&self, path: &str) -> (String, Option<String>) {
+impl Cors {
+    /// The value of `Access-Control-Allow-Origin` for an origin, if it is allowed.
+    pub fn allowed<'a>(&'a self, origin: &'a str) -> Option<&'a str> {
+        let listed = self.origins.iter().find(|known| *known == "*" || *known == origin).map(String::as_str);
+        listed.or_else(|| self.origin_patterns.iter().any(|it| it.is_match(origin)).then_some(origin))
+    }
+}
+
+/// The effect on a request, for `rswarm http why`.
+impl fmt::Display for Middleware {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::StripPrefix(prefixes) => {
-                let found = prefixes.iter().find(|prefix| PathRule::below(prefix.as_str()).fits(path));
-                let Some(prefix) = found.map(|prefix| prefix.trim_end_matches('/')) else {
-                    return (path.to_owned(), None);
-                };
-                let rest = path.strip_prefix(prefix).unwrap_or(path);
-                let rest = if rest.is_empty() { "/" } else { rest };
-                (rest.to_owned(), Some(prefix.to_owned()))
+            Self::BasicAuth(BasicAuth { secret: Some(secret), .. }) => {
+                write!(f, "requires a password from the secret {secret}")
             }
-            Self::AddPrefix(prefix) => (format!("{}{path}", prefix.trim_end_matches('/')), None),
-            Self::ReplacePath(path) => (path.clone(), None),
+            Self::BasicAuth(auth) => write!(f, "requires the password of one of {} users", auth.users.len()),
+            Self::ForwardAuth(auth) => write!(f, "asks {} to authorize the request", auth.address),
+            Self::IpAllowList(list) => {
+                let ranges: Vec<String> = list.ranges.iter().map(ToString::to_string).collect();
+                write!(f, "allows only clients in {}", ranges.join(", "))
+            }
+            Self::AllowedHosts(hosts) => write!(f, "allows only the hosts {}", hosts.join(", ")),
+            Self::RateLimit { limit, interval } => {
+                write!(f, "allows a request every {interval:?}, in bursts of {}", limit.amount)
+            }
+            Self::InFlightLimit(limit) => write!(f, "allows {} concurrent requests", limit.amount),
+            Self::BodyLimit(bytes) => write!(f, "rejects bodies over {bytes} bytes"),
+            Self::Redirect { to: Redirect::Scheme { scheme, .. }, .. } => write!(f, "redirects to {scheme}"),
+            Self::Redirect { to: Redirect::Regex { pattern, replacement }, .. } => {
+                write!(f, "redirects {} to {replacement}", pattern.as_str())
+            }
+            Self::Redirect { to: Redirect::Url { url, .. }, .. } => write!(f, "redirects to {url}"),
+            Self::Headers(changes) => {
+                let names = changes.request.keys().chain(changes.response.keys());
+                write!(f, "sets {}", names.map(String::as_str).collect::<Vec<_>>().join(", "))
+            }
+            Self::Cors(_) => f.write_str("handles cross-origin requests"),
+            Self::Rewrite(_) => f.write_str("rewrites the path"),
+            Self::Compress => f.write_str("compresses the response"),
+            Self::Maintenance(_) => f.write_str("responds with the maintenance page"),
+            Self::Respond(status) => write!(f, "responds with {status}"),
+            Self::Blocked(reason) => write!(f, "blocked: {reason}"),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_client_is_sent_to_https_once() {
-        let redirect = |port| Redirect::Scheme { scheme: "https".into(), port, is_permanent: true };
-        let to = |port, scheme| redirect(port).target(scheme, "a.test", "/x?y=1");
-        assert_eq!(to(None, "http").as_deref(), Some("https://a.test/x?y=1"));
-        assert_eq!(to(Some(443), "http").as_deref(), Some("https://a.test/x?y=1"));
-        assert_eq!(to(Some(8443), "http").as_deref(), Some("https://a.test:8443/x?y=1"));
-        assert_eq!(to(None, "https"), None);
-    }
-
-    #[test]
-    fn an_expression_moves_clients_to_another_host() {
-        let redirect = Redirect::Pattern {
-            pattern: "^https?://www\\.(.+)".into(),
-            replacement: "https://${1}".into(),
-            is_permanent: true,
-        };
-        assert_eq!(redirect.target("http", "www.a.test", "/x").as_deref(), Some("https://a.test/x"));
-        assert_eq!(redirect.target("https", "a.test", "/x"), None);
-    }
-
-    #[test]
-    fn tasks_see_another_path() {
-        let strip = AddressChange::StripPrefix(vec!["/api".into(), "/old/".into()]);
-        for (path, seen, prefix) in [
-            ("/api/x", "/x", Some("/api")),
-            ("/api", "/", Some("/api")),
-            ("/apix", "/apix", None),
-            ("/old/x", "/x", Some("/old")),
-        ] {
-            assert_eq!(strip.apply(path), (seen.to_owned(), prefix.map(str::to_owned)));
-        }
-        assert_eq!(AddressChange::AddPrefix("/v1".into()).apply("/x").0, "/v1/x");
-        assert_eq!(AddressChange::ReplacePath("/y".into()).apply("/x").0, "/y");
     }
 }

@@ -1,8 +1,11 @@
 //! Regular expressions for requests, which are compiled once and not for each request.
 
-use regex::Regex;
+use regex::{Regex, RegexBuilder};
 use serde::{Deserialize, Serialize};
 use std::sync::OnceLock;
+
+/// The size limit of a compiled expression.
+const COMPILED_BYTES_MAX: usize = 4 << 20;
 
 /// A regular expression. It is compiled when it is first used.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -13,11 +16,42 @@ pub struct Pattern {
 }
 
 impl Pattern {
-    /// The text with the first match replaced, in which `${1}` stands for the first group. `None` if the expression is not
-    /// valid.
+    /// Compiles an expression now.
+    ///
+    /// # Errors
+    /// If it is not valid.
+    pub fn new(text: &str) -> Result<Self, String> {
+        let pattern = Self::from(text);
+        match pattern.regex() {
+            Some(_) => Ok(pattern),
+            None => Err(format!("`{text}` is not a valid regular expression")),
+        }
+    }
+
+    /// Whether the expression matches anywhere in the text.
+    pub fn is_match(&self, text: &str) -> bool {
+        self.regex().is_some_and(|regex| regex.is_match(text))
+    }
+
+    /// The first match.
+    pub fn find<'a>(&self, text: &'a str) -> Option<&'a str> {
+        Some(self.regex()?.find(text)?.as_str())
+    }
+
+    /// Replaces all matches; `${1}` stands for the first group. Returns `None` if there is no match.
     pub fn replace(&self, text: &str, replacement: &str) -> Option<String> {
-        let compiled = self.compiled.get_or_init(|| Regex::new(&self.text).ok());
-        Some(compiled.as_ref()?.replace(text, replacement).into_owned())
+        let regex = self.regex().filter(|regex| regex.is_match(text))?;
+        Some(regex.replace_all(text, replacement).into_owned())
+    }
+
+    /// The expression as it was written.
+    pub fn as_str(&self) -> &str {
+        &self.text
+    }
+
+    fn regex(&self) -> Option<&Regex> {
+        let compile = || RegexBuilder::new(&self.text).size_limit(COMPILED_BYTES_MAX).build().ok();
+        self.compiled.get_or_init(compile).as_ref()
     }
 }
 
@@ -56,8 +90,8 @@ mod tests {
         let pattern = Pattern::from("^a(.)");
         let used = pattern.clone();
         assert_eq!(used.replace("abc", "${1}-").as_deref(), Some("b-c"));
-        assert_eq!(used.replace("xyz", "${1}-").as_deref(), Some("xyz"));
+        assert_eq!(used.replace("xyz", "${1}-"), None);
         assert_eq!((used.clone(), String::from(used)), (pattern, "^a(.)".to_owned()));
-        assert_eq!(Pattern::from("(").replace("abc", ""), None);
+        assert!(Pattern::new("(").is_err());
     }
 }

@@ -1,91 +1,75 @@
-//! Routes: how requests that fit a rule reach a service.
+//! Routes: how the requests that match a rule reach a service.
 
-use crate::{Middleware, Rule};
+use crate::{Matcher, Middleware, PathMatch, Redirect, Rule};
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
-/// A way for requests to a service.
+/// A route to a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Route {
-    /// The requests.
+    /// The hosts and paths of its requests.
     pub rule: Rule,
-    /// Where they arrive.
-    pub doors: Doors,
-    /// Of routes whose rules fit equally well, that with the highest priority wins.
-    pub priority: u64,
+    /// The ports on which they arrive.
+    pub entry_points: EntryPoints,
+    /// The router in Traefik's labels that it comes from; `None` for a native route.
+    pub router: Option<LabelRouter>,
     /// The middlewares, in their order.
     pub middlewares: Vec<Middleware>,
-    /// Where in the service they go.
+    /// The port and protocol of the tasks.
     pub target: Target,
-    /// The cookie by which a client stays with its task, as long as that takes requests.
+    /// The name of the cookie for sticky sessions.
     pub cookie: Option<String>,
+    /// Timeouts that differ from the defaults.
+    pub timeouts: Timeouts,
 }
 
-impl Default for Target {
-    fn default() -> Self {
-        Self { port: 80, protocol: Protocol::Http1, keeps_host: true }
-    }
+/// A router in Traefik's labels. It becomes one route for each alternative of its rule.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LabelRouter {
+    /// Its name.
+    pub name: String,
+    /// Its whole rule, if hosts and paths alone do not express it.
+    pub condition: Option<Matcher>,
+    /// The text of that rule.
+    pub condition_text: String,
+    /// The priority in its labels; 0 for the default.
+    pub priority: i64,
+    /// The length of its rule, which is the default priority.
+    pub rule_length: i64,
+    /// The names in `tls.domains`.
+    pub domains: Vec<String>,
+    /// Whether it waits for `rswarm http enable`, because earlier versions did not serve it.
+    pub is_held: bool,
 }
 
-impl Route {
-    /// A route without middlewares for HTTP with and without TLS.
-    pub fn new(rule: Rule, port: u16) -> Self {
-        let target = Target { port, ..Target::default() };
-        Self { rule, doors: Doors::All, priority: 0, middlewares: Vec::new(), target, cookie: None }
-    }
-
-    /// Whether some requests fit both, and nothing in the routes says which of the two they take.
-    pub fn collides(&self, other: &Self) -> bool {
-        self.rule == other.rule
-            && self.priority == other.priority
-            && [false, true].into_iter().any(|tls| self.doors.take(tls) && other.doors.take(tls))
-    }
-
-    /// The middlewares that cannot be carried out, with the reasons.
-    pub fn missing(&self) -> impl Iterator<Item = &str> {
-        self.middlewares.iter().filter_map(|middleware| match middleware {
-            Middleware::Missing(why) => Some(why.as_str()),
-            _ => None,
-        })
-    }
-}
-
-/// The ports of a gateway at which a route counts.
+/// The ports of a gateway on which a route applies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Doors {
+pub enum EntryPoints {
     /// Both ports.
     #[default]
     All,
-    /// Port 80, without TLS.
-    Plain,
-    /// Port 443, with TLS.
-    Tls,
+    /// Port 80.
+    Http,
+    /// Port 443.
+    Https,
+    /// Neither: the route is only listed.
+    None,
 }
 
-impl Doors {
-    /// Whether requests with or without TLS take the route.
-    pub fn take(self, tls: bool) -> bool {
-        match self {
-            Self::All => true,
-            Self::Plain => !tls,
-            Self::Tls => tls,
-        }
-    }
-}
-
-/// The place in a service's tasks where requests go.
+/// Where a service's tasks accept requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Target {
-    /// The port in the containers.
+    /// The port in the containers; 0 if it is not known.
     pub port: u16,
     /// The protocol there.
     pub protocol: Protocol,
-    /// Whether the task sees the host that the client has asked for, and not its own address.
+    /// Whether the task sees the host that the client has requested.
     pub keeps_host: bool,
 }
 
 /// The protocol that a task speaks.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Protocol {
     /// HTTP/1.1.
@@ -93,4 +77,111 @@ pub enum Protocol {
     Http1,
     /// HTTP/2 without TLS, as gRPC needs it.
     Http2,
+    /// HTTP/1.1 over TLS.
+    Https,
+}
+
+/// The timeouts of a route.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Timeouts {
+    /// How long a task may take to begin its response, once it has the whole request.
+    pub response: Option<Duration>,
+    /// How long a client may pause an upload or a download.
+    pub idle: Option<Duration>,
+}
+
+impl Route {
+    /// A native route without middlewares, on both ports.
+    pub fn new(rule: Rule, port: u16) -> Self {
+        Self {
+            rule,
+            entry_points: EntryPoints::All,
+            router: None,
+            middlewares: Vec::new(),
+            target: Target { port, ..Target::default() },
+            cookie: None,
+            timeouts: Timeouts::default(),
+        }
+    }
+
+    /// Whether both are for the same requests, and their owners have not said which takes precedence.
+    pub fn collides(&self, other: &Self) -> bool {
+        let key = |route: &Self| {
+            (route.rule.path.kind == PathMatch::Exact, route.router.as_ref().map_or(0, |it| it.priority))
+        };
+        let overlaps = |tls| self.entry_points.accept(tls) && other.entry_points.accept(tls);
+        (&self.rule.host, &self.rule.path.path) == (&other.rule.host, &other.rule.path.path)
+            && key(self) == key(other)
+            && self.condition() == other.condition()
+            && (overlaps(false) || overlaps(true))
+    }
+
+    /// The condition beyond host and path, if there is one.
+    pub fn condition(&self) -> Option<&Matcher> {
+        self.router.as_ref()?.condition.as_ref()
+    }
+
+    /// The reason why the route serves no request.
+    pub fn blocked(&self) -> Option<&str> {
+        self.middlewares.iter().find_map(|middleware| match middleware {
+            Middleware::Blocked(reason) => Some(reason.as_str()),
+            _ => None,
+        })
+    }
+
+    /// Whether some clients are kept away from the task.
+    pub fn restricts_access(&self) -> bool {
+        self.middlewares.iter().any(Middleware::restricts_access)
+    }
+
+    /// Whether any request can get as far as a task.
+    pub fn reaches_tasks(&self) -> bool {
+        !self.middlewares.iter().any(|middleware| {
+            matches!(
+                middleware,
+                Middleware::Blocked(_)
+                    | Middleware::Respond(_)
+                    | Middleware::Maintenance(_)
+                    | Middleware::Redirect { to: Redirect::Url { .. }, .. }
+            )
+        })
+    }
+
+    /// Whether clients can use the route only with TLS.
+    pub fn requires_tls(&self) -> bool {
+        self.entry_points == EntryPoints::Https
+            || self.entry_points == EntryPoints::All && self.redirects_to_https()
+    }
+
+    /// Whether it redirects requests without TLS to HTTPS.
+    pub fn redirects_to_https(&self) -> bool {
+        self.middlewares.iter().any(|middleware| {
+            matches!(middleware, Middleware::Redirect { to: Redirect::Scheme { scheme, .. }, .. } if scheme == "https")
+        })
+    }
+}
+
+impl LabelRouter {
+    /// The priority that applies.
+    pub fn effective_priority(&self) -> i64 {
+        if self.priority == 0 { self.rule_length } else { self.priority }
+    }
+}
+
+impl EntryPoints {
+    /// Whether they include the port for requests with or without TLS.
+    pub fn accept(self, tls: bool) -> bool {
+        match self {
+            Self::All => true,
+            Self::Http => !tls,
+            Self::Https => tls,
+            Self::None => false,
+        }
+    }
+}
+
+impl Default for Target {
+    fn default() -> Self {
+        Self { port: 80, protocol: Protocol::Http1, keeps_host: true }
+    }
 }

@@ -1,74 +1,150 @@
-//! The search for the route of a request. Of all routes that fit, the one with the most specific host wins, then the
-//! longest path, then the highest priority, then the first in the list.
+//! Finds the route of a request.
+//!
+//! Among native routes, the most specific host wins, and then the longest path. Among routes from labels, the highest
+//! priority wins, as in Traefik. If both kinds match, the more specific of the two winners applies. Ties go to the route
+//! that restricts access, and then to the first in the list.
 
-use crate::rule::HostRule;
-use crate::{Doors, PathRule, Route};
-use regex::Regex;
+use crate::{EntryPoints, HostRule, Matcher, PathMatch, PathRule, Pattern, Request, Route, address};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 /// Routes, each with something that belongs to it, such as its service.
 #[derive(Clone, Debug)]
 pub struct Router<T> {
-    names: BTreeMap<String, Vec<Entry<T>>>,
-    wildcards: BTreeMap<String, Vec<Entry<T>>>,
-    /// The longest expressions first.
-    patterns: Vec<(Regex, Vec<Entry<T>>)>,
-    any: Vec<Entry<T>>,
+    native: HostIndex,
+    labeled: HostIndex,
+    owners: Vec<T>,
+}
+
+/// Entries by their hosts, each list in the order of precedence.
+#[derive(Clone, Debug, Default)]
+struct HostIndex {
+    names: BTreeMap<String, Vec<Entry>>,
+    wildcards: BTreeMap<String, Vec<Entry>>,
+    patterns: BTreeMap<String, (Pattern, Vec<Entry>)>,
+    any: Vec<Entry>,
 }
 
 #[derive(Clone, Debug)]
-struct Entry<T> {
+struct Entry {
+    /// Its precedence within the index; the lowest wins.
+    rank: usize,
+    specificity: Specificity,
     path: PathRule,
-    doors: Doors,
-    owner: T,
+    condition: Option<Matcher>,
+    entry_points: EntryPoints,
+    restricts_access: bool,
+    owner: usize,
 }
+
+/// The kind of host, whether the path is a prefix, and its length. The lowest is the most specific.
+type Specificity = (u8, bool, Reverse<usize>);
 
 impl<T> Default for Router<T> {
     fn default() -> Self {
-        Self { names: BTreeMap::new(), wildcards: BTreeMap::new(), patterns: Vec::new(), any: Vec::new() }
+        Self { native: HostIndex::default(), labeled: HostIndex::default(), owners: Vec::new() }
     }
 }
 
 impl<T> Router<T> {
-    /// A router of these routes. Those with an invalid expression are never found.
+    /// A router of these routes.
     pub fn new<'a>(routes: impl IntoIterator<Item = (&'a Route, T)>) -> Self {
-        let mut routes: Vec<(&Route, T)> = routes.into_iter().collect();
-        // The sort is stable, so the first of equal routes stays the first.
-        routes.sort_by_key(|(route, _)| {
-            let path = &route.rule.path;
-            (!path.is_whole, Reverse(path.path.len()), Reverse(route.priority))
+        let (routes, owners): (Vec<&Route>, Vec<T>) = routes.into_iter().unzip();
+        let mut order: Vec<usize> = (0..routes.len()).collect();
+        order.sort_by_key(|at| {
+            let route = routes[*at];
+            let priority =
+                route.router.as_ref().map(|it| (Reverse(it.effective_priority()), !route.restricts_access()));
+            (priority, specificity(route))
         });
-        let mut router = Self::default();
-        let mut patterns: BTreeMap<(Reverse<usize>, &str), Vec<Entry<T>>> = BTreeMap::new();
-        for (route, owner) in routes {
-            let entry = Entry { path: route.rule.path.clone(), doors: route.doors, owner };
-            match &route.rule.host {
-                HostRule::Name(name) => router.names.entry(name.clone()).or_default().push(entry),
-                HostRule::Wildcard(domain) => {
-                    router.wildcards.entry(domain.clone()).or_default().push(entry);
-                }
-                HostRule::Pattern(pattern) => {
-                    patterns.entry((Reverse(pattern.len()), pattern.as_str())).or_default().push(entry);
-                }
-                HostRule::Any => router.any.push(entry),
-            }
+        let mut router = Self { owners, ..Self::default() };
+        for (rank, owner) in order.into_iter().enumerate() {
+            let route = routes[owner];
+            let index = if route.router.is_some() { &mut router.labeled } else { &mut router.native };
+            index.entries(&route.rule.host).push(Entry {
+                rank,
+                specificity: specificity(route),
+                path: route.rule.path.for_matching(),
+                condition: route.condition().cloned(),
+                entry_points: route.entry_points,
+                restricts_access: route.restricts_access(),
+                owner,
+            });
         }
-        let compiled =
-            patterns.into_iter().map(|((_, pattern), entries)| Some((Regex::new(pattern).ok()?, entries)));
-        router.patterns = compiled.flatten().collect();
         router
     }
 
-    /// The owner of the route that a request takes. Host and path are in their [one form](crate::address).
-    pub fn find(&self, tls: bool, host: &str, path: &str) -> Option<&T> {
-        let of_name = self.names.get(host);
-        let of_wildcard = host.split_once('.').and_then(|(_, domain)| self.wildcards.get(domain));
-        let of_patterns = self.patterns.iter().filter(|(pattern, _)| pattern.is_match(host));
-        let groups = of_name.into_iter().chain(of_wildcard).chain(of_patterns.map(|(_, entries)| entries));
-        let mut entries = groups.chain([&self.any]).flatten();
-        let entry = entries.find(|entry| entry.doors.take(tls) && entry.path.fits(path))?;
-        Some(&entry.owner)
+    /// The owner of the route that a request takes.
+    pub fn find(&self, request: &Request<'_>) -> Option<&T> {
+        Some(&self.owners[self.entry(request)?.owner])
+    }
+
+    /// Whether a task could read the request's path as one that another route protects, such as `/admin%2Fusers` or
+    /// `/x/..;/admin`. Such a request must be rejected.
+    pub fn is_ambiguous(&self, request: &Request<'_>) -> bool {
+        let Some(path) = address::lenient_path(request.path) else { return false };
+        let (Some(strict), Some(lenient)) =
+            (self.entry(request), self.entry(&Request { path: &path, ..*request }))
+        else {
+            return false;
+        };
+        lenient.restricts_access && lenient.owner != strict.owner
+    }
+
+    fn entry(&self, request: &Request<'_>) -> Option<&Entry> {
+        let path = address::for_matching(request.path);
+        let request = Request { path: &path, ..*request };
+        match (self.native.find(&request), self.labeled.find(&request)) {
+            (Some(native), Some(labeled)) => Some(more_specific(native, labeled)),
+            (native, labeled) => native.or(labeled),
+        }
+    }
+}
+
+fn specificity(route: &Route) -> Specificity {
+    let host = match route.rule.host {
+        HostRule::Name(_) => 0,
+        HostRule::Wildcard(_) => 1,
+        HostRule::Pattern(_) => 2,
+        HostRule::Any => 3,
+    };
+    (host, route.rule.path.kind != PathMatch::Exact, Reverse(route.rule.path.path.len()))
+}
+
+fn more_specific<'a>(native: &'a Entry, labeled: &'a Entry) -> &'a Entry {
+    // A condition such as `PathRegexp` may be narrower than any path.
+    let protects_part = labeled.condition.is_some() && labeled.restricts_access && !native.restricts_access;
+    if protects_part && labeled.specificity.0 == native.specificity.0 {
+        return labeled;
+    }
+    std::cmp::min_by_key(native, labeled, |it| {
+        (it.specificity, !it.restricts_access, it.condition.is_none(), it.owner)
+    })
+}
+
+impl HostIndex {
+    fn entries(&mut self, host: &HostRule) -> &mut Vec<Entry> {
+        match host {
+            HostRule::Name(name) => self.names.entry(name.clone()).or_default(),
+            HostRule::Wildcard(domain) => self.wildcards.entry(domain.clone()).or_default(),
+            HostRule::Pattern(text) => {
+                &mut self.patterns.entry(text.clone()).or_insert_with(|| (text.as_str().into(), Vec::new())).1
+            }
+            HostRule::Any => &mut self.any,
+        }
+    }
+
+    fn find(&self, request: &Request<'_>) -> Option<&Entry> {
+        let host = request.host;
+        let wildcard = host.split_once('.').and_then(|(_, domain)| self.wildcards.get(domain));
+        let patterns = self.patterns.values().filter(|(pattern, _)| pattern.is_match(host));
+        let lists = self.names.get(host).into_iter().chain(wildcard).chain(patterns.map(|(_, list)| list));
+        let matches = |entry: &&Entry| {
+            entry.entry_points.accept(request.is_tls)
+                && entry.path.matches(request.path)
+                && entry.condition.as_ref().is_none_or(|condition| condition.matches(request))
+        };
+        lists.chain([&self.any]).filter_map(|list| list.iter().find(matches)).min_by_key(|entry| entry.rank)
     }
 }
 
@@ -85,7 +161,7 @@ mod tests {
 
     fn found<'a>(routes: &'a [Route], host: &str, path: &str) -> Option<&'a Route> {
         let router = Router::new(routes.iter().map(|route| (route, route)));
-        router.find(false, host, path).copied()
+        router.find(&Request::get(false, host, path)).copied()
     }
 
     #[test]
@@ -115,25 +191,38 @@ mod tests {
     }
 
     #[test]
-    fn priority_and_then_age_decide_between_equal_rules() {
-        let mut routes = ["a.test", "a.test", "a.test"].map(route);
-        for (port, route) in (1..).zip(&mut routes) {
-            route.target.port = port;
-        }
-        assert_eq!(found(&routes, "a.test", "/"), Some(&routes[0]));
-        routes[2].priority = 5;
-        assert_eq!(found(&routes, "a.test", "/"), Some(&routes[2]));
-        assert!(routes[0].collides(&routes[1]) && !routes[0].collides(&routes[2]));
+    fn a_route_applies_on_its_ports_only() {
+        let only_tls = Route { entry_points: EntryPoints::Https, ..route("a.test") };
+        let router = Router::new([(&only_tls, ())]);
+        assert_eq!(
+            [true, false].map(|tls| router.find(&Request::get(tls, "a.test", "/")).is_some()),
+            [true, false]
+        );
+        let plain = Route { entry_points: EntryPoints::Http, ..only_tls.clone() };
+        assert!(!plain.collides(&only_tls) && plain.collides(&route("a.test")));
     }
 
     #[test]
-    fn a_route_counts_at_its_ports_only() {
-        let mut only_tls = route("a.test");
-        only_tls.doors = Doors::Tls;
-        let router = Router::new([(&only_tls, ())]);
-        assert!(router.find(true, "a.test", "/").is_some() && router.find(false, "a.test", "/").is_none());
-        let plain = Route { doors: Doors::Plain, ..only_tls.clone() };
-        assert!(!plain.collides(&only_tls) && plain.collides(&route("a.test")));
+    fn no_spelling_of_a_protected_path_takes_the_open_route() {
+        let protected = |text| Route { middlewares: vec![crate::Middleware::Respond(403)], ..route(text) };
+        let routes = [route("a.test"), protected("a.test/admin"), protected("a.test/ü")];
+        let router = Router::new(routes.iter().zip(0..));
+        for (path, is_open) in [
+            ("/admin%2Fusers", false),
+            ("/x%2F..%2Fadmin", false),
+            ("/x%5C..%5Cadmin", false),
+            ("/admin;x=1/users", false),
+            ("/x/..;/admin", false),
+            ("/%C3%BC", false),
+            ("/group%2Fproject;v=1", true),
+        ] {
+            let request = Request::get(false, "a.test", path);
+            assert_eq!(
+                router.find(&request) == Some(&0) && !router.is_ambiguous(&request),
+                is_open,
+                "{path}"
+            );
+        }
     }
 
     /// The same decision without an index: all routes that fit, in the order of the documentation.
@@ -148,7 +237,7 @@ mod tests {
                 HostRule::Pattern(_) => false,
                 HostRule::Any => true,
             };
-            fits_host && route.rule.path.fits(path)
+            fits_host && route.rule.path.matches(path)
         };
         let kind = |route: &Route| match route.rule.host {
             HostRule::Name(_) => 0,
@@ -157,10 +246,7 @@ mod tests {
             HostRule::Any => 3,
         };
         // The first of several least elements is taken.
-        routes
-            .iter()
-            .filter(fits)
-            .min_by_key(|route| (kind(route), Reverse(route.rule.path.path.len()), Reverse(route.priority)))
+        routes.iter().filter(fits).min_by_key(|route| (kind(route), Reverse(route.rule.path.path.len())))
     }
 
     proptest! {
@@ -168,7 +254,7 @@ mod tests {
         fn the_index_finds_the_same_route_as_a_look_at_all(
             routes in proptest::collection::vec(
                 (select(vec!["*", "a.test", "b.a.test", "*.a.test", "*.test"]),
-                 select(vec!["", "/x", "/x/y", "/xy"]), 0u64..3),
+                 select(vec!["", "/x", "/x/y", "/xy"])),
                 0..12,
             ),
             host in select(vec!["a.test", "b.a.test", "c.b.a.test", "test", "other"]),
@@ -176,11 +262,7 @@ mod tests {
         ) {
             let routes: Vec<Route> = (1..)
                 .zip(routes)
-                .map(|(port, (host, path, priority))| {
-                    let mut route = route(&format!("{host}{path}"));
-                    (route.priority, route.target.port) = (priority, port);
-                    route
-                })
+                .map(|(port, (host, path))| Route::new(format!("{host}{path}").parse().expect("a rule"), port))
                 .collect();
             prop_assert_eq!(found(&routes, host, path), slowly(&routes, host, path));
         }

@@ -34,24 +34,57 @@ pub enum HostRule {
 pub struct PathRule {
     /// The path; empty for all.
     pub path: String,
-    /// Whether only the path itself fits, and not those below it.
-    pub is_whole: bool,
+    /// Which paths match it.
+    pub kind: PathMatch,
+}
+
+/// How a path is compared.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum PathMatch {
+    /// By whole segments: `/api` matches `/api` and `/api/x`, but not `/apix`.
+    #[default]
+    Segments,
+    /// By characters, as Traefik's `PathPrefix`: `/api` also matches `/apix`.
+    Prefix,
+    /// Only the path itself matches.
+    Exact,
+}
+
+impl HostRule {
+    /// Whether a normalized host matches. Patterns are compiled elsewhere, and never match here.
+    pub(crate) fn matches(&self, host: &str) -> bool {
+        match self {
+            Self::Name(name) => name == host,
+            Self::Wildcard(domain) => host.split_once('.').is_some_and(|(_, rest)| rest == domain),
+            Self::Pattern(_) => false,
+            Self::Any => true,
+        }
+    }
 }
 
 impl PathRule {
-    /// The path and all below it. `/api` is for `/api` and `/api/x`, and not for `/apix`.
-    pub fn below(path: impl Into<String>) -> Self {
-        let path = path.into();
-        Self { path: if path == "/" { String::new() } else { path }, is_whole: false }
+    /// A rule of this kind.
+    pub fn new(path: &str, kind: PathMatch) -> Self {
+        if path == "/" && kind != PathMatch::Exact {
+            Self::default()
+        } else {
+            Self { path: path.into(), kind }
+        }
     }
 
-    /// Whether a path in its [one form](address::path) fits.
-    pub fn fits(&self, path: &str) -> bool {
-        match path.strip_prefix(self.path.as_str()) {
-            Some("") => true,
-            Some(_) if self.is_whole => false,
-            Some(rest) => self.path.is_empty() || self.path.ends_with('/') || rest.starts_with('/'),
-            None => false,
+    /// This rule with its path in the [form for matching](address::for_matching).
+    pub(crate) fn for_matching(&self) -> Self {
+        Self { path: address::for_matching(&self.path).into_owned(), kind: self.kind }
+    }
+
+    /// Whether a path matches.
+    pub(crate) fn matches(&self, path: &str) -> bool {
+        let Some(rest) = path.strip_prefix(self.path.as_str()) else { return false };
+        match self.kind {
+            PathMatch::Segments => rest.is_empty() || self.path.ends_with('/') || rest.starts_with('/'),
+            PathMatch::Prefix => true,
+            PathMatch::Exact => rest.is_empty(),
         }
     }
 }
@@ -65,7 +98,7 @@ impl fmt::Display for Rule {
             HostRule::Any => f.write_str("*")?,
         }
         f.write_str(&self.path.path)?;
-        f.write_str(if self.path.is_whole { " (this path only)" } else { "" })
+        f.write_str(if self.path.kind == PathMatch::Exact { " (this path only)" } else { "" })
     }
 }
 
@@ -107,7 +140,7 @@ impl FromStr for Rule {
             return Ok(Self { host, path: PathRule::default() });
         }
         match address::path(path) {
-            Ok(same) if same == path => Ok(Self { host, path: PathRule::below(path) }),
+            Ok(same) if same == path => Ok(Self { host, path: PathRule::new(path, PathMatch::Segments) }),
             Ok(other) => Err(wrong(&format!("write its path as {other}"))),
             Err(_) => Err(wrong("its path is not valid")),
         }
@@ -176,15 +209,17 @@ mod tests {
 
     #[test]
     fn a_path_covers_those_below_it() {
-        let api = PathRule::below("/api");
-        for (path, fits) in
-            [("/api", true), ("/api/", true), ("/api/x", true), ("/apix", false), ("/", false)]
-        {
-            assert_eq!(api.fits(path), fits, "{path}");
-        }
-        assert!(PathRule::below("/").fits("/x") && PathRule::default().fits("/"));
-        assert!(PathRule::below("/api/").fits("/api/x") && !PathRule::below("/api/").fits("/api"));
-        let whole = PathRule { path: "/api".into(), is_whole: true };
-        assert!(whole.fits("/api") && !whole.fits("/api/x"));
+        let matching = |path: &str, kind| {
+            let rule = PathRule::new(path, kind);
+            ["/", "/api", "/api/", "/api/x", "/apix"]
+                .into_iter()
+                .filter(|it| rule.matches(it))
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(matching("/api", PathMatch::Segments), ["/api", "/api/", "/api/x"]);
+        assert_eq!(matching("/api/", PathMatch::Segments), ["/api/", "/api/x"]);
+        assert_eq!(matching("/api", PathMatch::Prefix), ["/api", "/api/", "/api/x", "/apix"]);
+        assert_eq!(matching("/api", PathMatch::Exact), ["/api"]);
+        assert_eq!(matching("/", PathMatch::Segments).len(), 5);
     }
 }

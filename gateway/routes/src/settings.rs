@@ -21,6 +21,25 @@ impl GatewaySettings {
     }
 }
 
+/// The counterpart of Traefik's static configuration: which labels are read, and what they refer to.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LabelSettings {
+    /// Whether a service needs `traefik.enable=true`.
+    pub requires_enable: bool,
+    /// An expression that a service's labels must satisfy; may be empty.
+    pub constraints: String,
+    /// More names for the entry point on port 80.
+    pub http_entry_points: Vec<String>,
+    /// More names for the entry point on port 443.
+    pub https_entry_points: Vec<String>,
+    /// The names of entry points that gateways do not serve.
+    pub unserved_entry_points: Vec<String>,
+    /// The middlewares that run before those of each router.
+    pub default_middlewares: Vec<String>,
+    /// The TLS options that routers may name without effect.
+    pub ignored_tls_options: Vec<String>,
+}
+
 /// A block of addresses: `10.0.0.0/8`, `fd00::/8`, or a single one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]

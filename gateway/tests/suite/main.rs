@@ -2,4 +2,5 @@
 
 mod clients;
 mod odd;
+mod proxy;
 mod serve;

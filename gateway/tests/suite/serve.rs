@@ -137,7 +137,7 @@ async fn ask(door: &Door, line: &str, host: &str) -> String {
 async fn a_request_reaches_the_service_of_its_route() {
     let (port, _) = tasks(&[Manner::Repeats]).await;
     let mut shut = route("shut.test", port);
-    shut.middlewares.push(Middleware::Missing("auth@file".into()));
+    shut.middlewares.push(Middleware::Blocked("auth@file".into()));
     let mut guarded = route("guarded.test", port);
     let users = [("ann".to_owned(), "{SHA}x".to_owned())].into();
     guarded.middlewares.push(Middleware::BasicAuth(BasicAuth { users, ..BasicAuth::default() }));
@@ -167,7 +167,7 @@ async fn a_request_reaches_the_service_of_its_route() {
 async fn an_authority_gets_the_answer_for_a_host_whatever_its_route() {
     let (port, _) = tasks(&[Manner::Repeats]).await;
     let mut moved = route("a.test", port);
-    moved.middlewares.push(Middleware::Missing("auth@file".into()));
+    moved.middlewares.push(Middleware::Blocked("auth@file".into()));
     let answer = Answer { host: "a.test".into(), token: "x-7_Y".into(), text: "x-7_Y.thumb".into() };
     let services = vec![service("web", vec![moved, route("b.test", port)], 1)];
     let table = Table { services, answers: vec![answer], ..Table::default() };

@@ -14,6 +14,7 @@ mod failpoint;
 pub mod gateway;
 pub mod handover;
 mod host;
+mod host_certificates;
 pub mod identity;
 pub mod idle_memory;
 pub mod machine;

@@ -222,6 +222,24 @@ impl Control for Answers {
         ok(pb::RotateRootResponse { digest: "d2".into() })
     }
 
+    async fn list_routes(&self, _: Request<pb::ListRoutesRequest>) -> Answer<pb::ListRoutesResponse> {
+        ok(pb::ListRoutesResponse::default())
+    }
+
+    async fn renew_certificates(
+        &self,
+        _: Request<pb::RenewCertificatesRequest>,
+    ) -> Answer<pb::RenewCertificatesResponse> {
+        ok(pb::RenewCertificatesResponse::default())
+    }
+
+    async fn get_internal_ca(
+        &self,
+        _: Request<pb::GetInternalCaRequest>,
+    ) -> Answer<pb::GetInternalCaResponse> {
+        ok(pb::GetInternalCaResponse::default())
+    }
+
     async fn end_rotation(&self, _: Request<pb::EndRotationRequest>) -> Answer<pb::EndRotationResponse> {
         Err(Status::failed_precondition("the root certificate is not being rotated"))
     }

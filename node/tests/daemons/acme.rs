@@ -6,34 +6,11 @@ use crate::room::{self, Node, Room};
 use authority::{Authority, Zone};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, ClientConnection, RootCertStore, Stream};
 use serde_json::json;
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
-use std::sync::Arc;
 
 /// The first line of the answer to a request over TLS by a client that trusts the authority; empty without an answer.
 fn ask(room: &Room, authority: &Authority, host: &'static str) -> String {
-    let mut roots = RootCertStore::empty();
-    let root = CertificateDer::from_pem_slice(authority.root_pem().as_bytes()).expect("a certificate");
-    roots.add(root).expect("a root certificate");
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let config = config.expect("TLS").with_root_certificates(roots).with_no_client_auth();
-    let ask = || -> std::io::Result<String> {
-        let name = ServerName::try_from(host).map_err(std::io::Error::other)?;
-        let mut connection = ClientConnection::new(Arc::new(config), name).map_err(std::io::Error::other)?;
-        let mut stream = TcpStream::connect("127.0.0.1:443")?;
-        stream.set_read_timeout(Some(room::PATIENCE))?;
-        let mut stream = Stream::new(&mut connection, &mut stream);
-        write!(stream, "GET / HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n")?;
-        let mut start = [0; 15];
-        stream.read_exact(&mut start)?;
-        Ok(String::from_utf8_lossy(&start).into_owned())
-    };
-    room.netns.run(ask).expect("the namespace is there").unwrap_or_default()
+    crate::tls::get(room, &authority.root_pem(), host).map(|response| response.status).unwrap_or_default()
 }
 
 /// A cluster of one node that orders certificates from the authority.
@@ -162,9 +139,7 @@ fn an_order_that_the_authority_has_given_up_is_over() {
     authority.silence(false);
     node.start();
     // With other failures, the next attempt would go on with the same order.
-    node.until("the refusal is shown", |node| {
-        node.rswarm(&["status"]).out.contains("the authority does not accept the host")
-    });
+    node.until("the refusal is shown", |node| node.rswarm(&["status"]).out.contains("validation failed"));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! HTTP from outside: a real daemon with its gateway, in a network of the test's own.
 
 mod cases;
+mod protection;
 
 use crate::room::{self, Node, Room};
 use std::sync::atomic::{AtomicBool, Ordering};

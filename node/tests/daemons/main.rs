@@ -34,4 +34,6 @@ mod shutdown;
 mod stacks;
 mod stop;
 mod tags;
+#[path = "../tls/mod.rs"]
+mod tls;
 mod volumes;

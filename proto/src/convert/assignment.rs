@@ -3,7 +3,7 @@
 
 use super::{Invalid, OnWire, by_key, choices, field, messages};
 use crate::v1 as pb;
-use rswarm_control::assignment::{AssignedTask, Assignment, Difference, TaskStorage};
+use rswarm_control::assignment::{AssignedTask, Assignment, Difference, RouteFiles, TaskStorage};
 use rswarm_control::model::{GatewaySettings, Network};
 use rswarm_control::volume_copies::{AssignedMove, AssignedVolume, MoveImage, VolumeRole};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ messages! {
     }
     Difference = pb::AssignmentDifference {
         tasks, removed_tasks, networks, removed_networks, payloads, removed_payloads, certificates,
-        removed_certificates, gateway, volumes, removed_volumes
+        removed_certificates, route_files, gateway, volumes, removed_volumes
     }
     TaskStorage = pb::TaskStorage [unless default] { current, create_paths, anonymous_prefix, superseded }
     AssignedVolume = pb::AssignedVolume {
@@ -23,6 +23,7 @@ messages! {
     }
     AssignedMove = pb::AssignedMove { generation, peer, peer_addr, finalizing, base, images }
     MoveImage = pb::MoveImage { image, digest, credential }
+    RouteFiles = pb::RouteFiles [unless default] { passwords, pages }
     GatewaySettings = pb::GatewaySettings [unless default] { trusted, log }
 }
 
@@ -32,13 +33,15 @@ choices! {
 
 impl From<&Assignment> for pb::Assignment {
     fn from(assignment: &Assignment) -> Self {
-        let Assignment { tasks, networks, payloads, certificates, gateway, volumes } = assignment;
+        let Assignment { tasks, networks, payloads, certificates, route_files, gateway, volumes } =
+            assignment;
         Self {
             generation: 0,
             tasks: tasks.values().map(OnWire::to_wire).collect(),
             networks: networks.values().map(OnWire::to_wire).collect(),
             payloads: payloads.to_wire(),
             certificates: certificates.to_wire(),
+            route_files: route_files.to_wire(),
             gateway: gateway.to_wire(),
             volumes: volumes.values().map(OnWire::to_wire).collect(),
         }
@@ -54,6 +57,7 @@ impl TryFrom<pb::Assignment> for Assignment {
             networks: by_key("networks", wire.networks, |network: &Arc<Network>| network.id)?,
             payloads: field("payloads", wire.payloads)?,
             certificates: field("certificates", wire.certificates)?,
+            route_files: field("route_files", wire.route_files)?,
             gateway: field("gateway", wire.gateway)?,
             volumes: by_key("volumes", wire.volumes, |volume: &AssignedVolume| volume.name.clone())?,
         })

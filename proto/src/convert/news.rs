@@ -23,7 +23,8 @@ messages! {
         whole, network, services, services_gone, rows, turned, rows_gone [gone], answers, answers_gone
     }
     ServiceAccess = pb::TableService {
-        name, aliases, vip, client_affinity, ports, bound_ports, fails_open, discovery, allow, http, http_labels
+        name, aliases, vip, client_affinity, ports, bound_ports, fails_open, discovery, allow, http, http_labels,
+        http_source
     }
     Discovery = pb::table_service::Discovery [unless default] { stack, hostname, domainname }
 }
@@ -79,14 +80,15 @@ impl OnWire<Vec<pb::TableRows>> for Vec<(NetworkAddress, TaskEntry)> {
         // Each group with the last address and the last slot.
         let mut groups: BTreeMap<_, (pb::TableRows, u32, u64)> = BTreeMap::new();
         for ((vni, address), row) in self {
-            let TaskEntry { service, slot, node, standing, spec_version, is_ailing, task } = *row;
+            let TaskEntry { service, slot, node, standing, spec_version, is_ailing, task, exposed_port } =
+                *row;
             let has_id = task != TaskId(0);
             let (slot, is_global) = match slot {
                 Slot::Replica(number) => (u64::from(number), false),
                 Slot::Node(node) => (node.0, true),
             };
             let (group, last_address, last_slot) = groups
-                .entry((service, *vni, standing, is_global, spec_version, is_ailing, has_id))
+                .entry((service, *vni, standing, is_global, spec_version, is_ailing, has_id, exposed_port))
                 .or_insert_with(|| {
                     let group = pb::TableRows {
                         service: service.0,
@@ -95,6 +97,7 @@ impl OnWire<Vec<pb::TableRows>> for Vec<(NetworkAddress, TaskEntry)> {
                         is_global,
                         spec_version,
                         is_ailing,
+                        exposed_port: exposed_port.into(),
                         ..pb::TableRows::default()
                     };
                     (group, 0, 0)
@@ -118,6 +121,7 @@ impl OnWire<Vec<pb::TableRows>> for Vec<(NetworkAddress, TaskEntry)> {
 
 fn rows(group: &pb::TableRows, rows: &mut Vec<(NetworkAddress, TaskEntry)>) -> Result<(), Invalid> {
     let standing = field("standing", group.standing)?;
+    let exposed_port = field("exposed_port", group.exposed_port)?;
     let count = group.nodes.len();
     let (addresses, slots) =
         (group.addresses.len() + group.address_steps.len(), group.slots.len() + group.slot_steps.len());
@@ -141,7 +145,10 @@ fn rows(group: &pb::TableRows, rows: &mut Vec<(NetworkAddress, TaskEntry)>) -> R
         };
         let (service, spec_version) = (ServiceId(group.service), group.spec_version);
         let (is_ailing, task) = (group.is_ailing, TaskId(tasks.next().unwrap_or_default()));
-        rows.push((spot, TaskEntry { service, slot, node: *node, standing, spec_version, is_ailing, task }));
+        rows.push((
+            spot,
+            TaskEntry { service, slot, node: *node, standing, spec_version, is_ailing, task, exposed_port },
+        ));
     }
     Ok(())
 }

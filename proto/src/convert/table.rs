@@ -6,6 +6,8 @@ use crate::v1 as pb;
 use rswarm_control::endpoints::{
     Backend, NetworkTable, PublishedPort, Route, RoutedService, ServiceEntry, Table,
 };
+use rswarm_control::http::HttpSource;
+use rswarm_control::model::LabelSettings;
 use rswarm_control::{NetworkId, TaskId};
 use std::net::Ipv4Addr;
 
@@ -19,7 +21,12 @@ messages! {
         published, protocol, target, mode, service, service_name, proxy_protocol, client_affinity, vni,
         backends, host_ip
     }
-    RoutedService = pb::RoutedService { service, name, http, labels, vni, backends }
+    RoutedService = pb::RoutedService { service, name, http, labels, source, exposed_port, vni, backends }
+    HttpSource = pb::HttpSource { routes, labels, settings, port, names }
+    LabelSettings = pb::LabelSettings {
+        requires_enable, constraints, http_entry_points, https_entry_points, unserved_entry_points,
+        default_middlewares, ignored_tls_options
+    }
 }
 
 pair!((Ipv4Addr, Route) = pb::Route { address, .. });

@@ -167,13 +167,27 @@ impl OnWire<bool> for Actor {
 /// A report is sent without its node, which the session identifies.
 impl From<&Report> for pb::TaskReport {
     fn from(report: &Report) -> Self {
-        let Report { task, node: _, observed, message, error, exit_code, pid, health, ready } = report;
+        let Report {
+            task,
+            node: _,
+            observed,
+            message,
+            error,
+            exit_code,
+            pid,
+            health,
+            ready,
+            exposed_port,
+            closed_ports,
+        } = report;
         let status = pb::TaskStatus {
             message: message.clone(),
             error: error.clone(),
             exit_code: *exit_code,
             pid: *pid,
             health: health.to_wire(),
+            exposed_port: exposed_port.to_wire(),
+            closed_ports: closed_ports.to_wire(),
             ..pb::TaskStatus::default()
         };
         Self { task_id: task.to_wire(), observed: observed.to_wire(), status: Some(status), ready: *ready }
@@ -186,7 +200,20 @@ impl From<&Report> for pb::TaskReport {
 /// # Errors
 /// If the message names no task, or has an invalid state.
 pub fn report(node: NodeId, wire: pb::TaskReport) -> Result<Report, Invalid> {
-    let TaskStatus { message, error, exit_code, pid, health, .. } = field("status", wire.status)?;
+    let TaskStatus { message, error, exit_code, pid, health, exposed_port, closed_ports, .. } =
+        field("status", wire.status)?;
     let (task, observed) = (field("task_id", wire.task_id)?, field("observed", wire.observed)?);
-    Ok(Report { task, node, observed, message, error, exit_code, pid, health, ready: wire.ready })
+    Ok(Report {
+        task,
+        node,
+        observed,
+        message,
+        error,
+        exit_code,
+        pid,
+        health,
+        ready: wire.ready,
+        exposed_port,
+        closed_ports,
+    })
 }

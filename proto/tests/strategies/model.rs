@@ -22,7 +22,13 @@ samples! {
     Secret = wrapped(Secret);
 }
 
-structs! { GatewaySettings { trusted, log } }
+structs! {
+    GatewaySettings { trusted, log }
+    LabelSettings {
+        requires_enable, constraints, http_entry_points, https_entry_points, unserved_entry_points,
+        default_middlewares, ignored_tls_options
+    }
+}
 
 samples! {
     Opaque = vec(any::<u8>(), 0..20).prop_map(|bytes| Opaque(bytes.into()));

@@ -22,11 +22,11 @@ structs! {
     }
     Assignment {
         tasks: keyed(|task: &AssignedTask| task.id), networks: keyed(|network: &Arc<Network>| network.id),
-        payloads, certificates, gateway, volumes: keyed(|volume: &AssignedVolume| volume.name.clone())
+        payloads, certificates, route_files, gateway, volumes: keyed(|volume: &AssignedVolume| volume.name.clone())
     }
     Difference {
         tasks, removed_tasks, networks, removed_networks, payloads, removed_payloads, certificates,
-        removed_certificates, gateway, volumes, removed_volumes
+        removed_certificates, route_files, gateway, volumes, removed_volumes
     }
     TaskStorage { current, create_paths, anonymous_prefix, superseded }
     AssignedVolume { name, role, generation, origin, source_generation, aborted, discard, transfer }
@@ -44,3 +44,6 @@ samples! {
         fields!(Subject::Task { task, service, node }),
     ];
 }
+
+use rswarm_control::assignment::RouteFiles;
+structs! { RouteFiles { passwords, pages } }

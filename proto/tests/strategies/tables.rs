@@ -7,6 +7,7 @@ use rswarm_control::endpoints::{
     Backend, Discovery, NetworkTable, NodeEntry, NodesNews, Part, Piece, PublishedPort, Route, RoutedService,
     SectionNews, ServiceAccess, ServiceEntry, Table, TaskEntry, TrafficState,
 };
+use rswarm_control::http::HttpSource;
 use rswarm_control::model::Slot;
 
 choices! { TrafficState { Routed, Serving, Draining } }
@@ -33,12 +34,13 @@ structs! {
         published, protocol, target, mode, service, service_name, proxy_protocol, client_affinity, vni,
         backends, host_ip
     }
-    RoutedService { service, name, http, labels, vni, backends }
+    RoutedService { service, name, http, labels, source, exposed_port, vni, backends }
+    HttpSource { routes, labels, settings, port, names }
     NodesNews { whole, places: pairs(4), gone }
     NodeEntry { id, addr, status, without_http, hostname }
-    ServiceAccess { name, aliases, vip, client_affinity, ports, bound_ports, fails_open, discovery, allow, http, http_labels }
+    ServiceAccess { name, aliases, vip, client_affinity, ports, bound_ports, fails_open, discovery, allow, http, http_labels, http_source }
     Discovery { stack, hostname, domainname }
-    TaskEntry { service, slot, node, standing, spec_version, is_ailing, task }
+    TaskEntry { service, slot, node, standing, spec_version, is_ailing, task, exposed_port }
 }
 
 samples! {

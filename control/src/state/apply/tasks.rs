@@ -195,6 +195,8 @@ impl Turn {
             task.status.error.clone_from(&report.error);
             task.status.exit_code = report.exit_code;
             task.status.pid = report.pid;
+            task.status.exposed_port = report.exposed_port;
+            task.status.closed_ports.clone_from(&report.closed_ports);
         })?;
         self.settle(report.task);
         Ok(())

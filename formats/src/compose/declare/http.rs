@@ -1,11 +1,80 @@
-//! Routes over HTTP, which Compose has no key for.
+//! HTTP routes, which Compose has no key for.
 
+use super::objects::find;
 use super::{Cursor, Draft};
-use rswarm_control::model::HttpRoute;
+use rswarm_control::csv;
+use rswarm_control::model::{ContentKind, EXPOSE_LABEL, HttpRoute};
+use std::rc::Rc;
 
-/// `x-http: example.com/api=8080`, or a list of such routes.
+/// `x-http: example.com/api=8080`, a mapping with `route` and its options, or a list of these.
 pub(super) fn routes(from: &Cursor<'_>, into: &mut Draft) {
-    if let Some(given) = from.get("x-http") {
-        into.endpoint.http = given.each(str::parse::<HttpRoute>);
+    let items = from.get("x-http").map(|given| given.one_or_many()).unwrap_or_default();
+    for item in items {
+        let route = if item.is_map() { long_form(&item) } else { item.parsed(str::parse::<HttpRoute>) };
+        let route = route.and_then(|route| with_cluster_names(&item, route, into));
+        into.endpoint.http.extend(route);
+    }
+    default_port(from, into);
+}
+
+fn long_form(from: &Cursor<'_>) -> Option<HttpRoute> {
+    let Some(route) = from.get("route") else {
+        from.refuse("`route` is missing: the host, as in `route: example.com/api=8080`");
+        return None;
+    };
+    let mut text = route.text()?.to_owned();
+    for (key, value) in from.entries().into_iter().filter(|(key, _)| *key != "route") {
+        let values = match value.is_map() {
+            true => value.labels().into_iter().map(|(name, value)| format!("{name}:{value}")).collect(),
+            false if value.is_null() => Vec::new(),
+            false => value.texts(),
+        };
+        // An empty allow list must not mean everybody.
+        if values.is_empty() {
+            value.refuse("a value is missing");
+        }
+        if !rswarm_routes::options::NAMES.contains(&key) {
+            value.refuse(format!(
+                "unknown option{}",
+                rswarm_control::spelling::hint(key, rswarm_routes::options::NAMES)
+            ));
+            return None;
+        }
+        text.extend(values.iter().map(|value| format!(",{}", csv::quote(&format!("{key}={value}")))));
+    }
+    text.parse().map_err(|error| from.refuse(format!("{error}"))).ok()
+}
+
+/// Replaces the keys of secrets and configs with their names in the cluster.
+fn with_cluster_names(from: &Cursor<'_>, mut route: HttpRoute, into: &mut Draft) -> Option<HttpRoute> {
+    let objects = Rc::clone(&into.objects);
+    for option in &mut route.options {
+        let content = match HttpRoute::file_of(option) {
+            Some((kind @ ContentKind::Secret, key)) => (kind, find(&objects.secrets, "secrets", from, key)?),
+            Some((kind, key)) => (kind, find(&objects.configs, "configs", from, key)?),
+            None => continue,
+        };
+        let (kind, content) = content;
+        if content.is_external {
+            into.external.insert((kind.word(), content.name.clone()));
+        }
+        *option = format!("{}={}", rswarm_routes::options::split(option).0, content.name);
+    }
+    Some(route)
+}
+
+/// Records `expose` for Traefik labels that name no port.
+fn default_port(from: &Cursor<'_>, into: &mut Draft) {
+    let names: Vec<String> =
+        into.labels.keys().chain(into.container.labels.keys()).map(|it| it.to_ascii_lowercase()).collect();
+    let has_router = names.iter().any(|name| name.starts_with("traefik.http.routers."));
+    let Some(exposed) =
+        from.get("expose").filter(|_| has_router && !names.iter().any(|it| it.ends_with(".server.port")))
+    else {
+        return;
+    };
+    let tcp = exposed.texts().into_iter().filter(|port| !port.ends_with("/udp"));
+    if let Some(port) = tcp.filter_map(|port| port.split(['-', '/']).next()?.parse::<u16>().ok()).min() {
+        into.labels.entry(EXPOSE_LABEL.to_owned()).or_insert(port.to_string());
     }
 }

@@ -7,7 +7,11 @@ use rswarm_control::model::{PortMode, PortSpec, Protocol};
 use std::collections::BTreeSet;
 
 pub(super) const KEYS: &[Key<Draft>] = &[
-    ("expose", Applied(needs_nothing), "services on one network reach all ports of each other"),
+    (
+        "expose",
+        Applied(needs_nothing),
+        "the default port of Traefik's labels; services on one network reach all ports of each other",
+    ),
     ("ports", Applied(ports), "with ranges and addresses"),
 ];
 

@@ -98,7 +98,7 @@ async fn run(listener: TcpListener, protocol: Protocol) {
     while let Ok((stream, _)) = listener.accept().await {
         let stream = TokioIo::new(stream);
         match protocol {
-            Protocol::Http1 => {
+            Protocol::Http1 | Protocol::Https => {
                 let server = hyper::server::conn::http1::Builder::new();
                 tokio::spawn(server.serve_connection(stream, service_fn(answer)));
             }

@@ -15,6 +15,7 @@ mod payloads;
 mod pid_limits;
 mod profile;
 mod restart;
+mod route_ports;
 pub mod session;
 mod set_volumes;
 pub mod shutdown;
@@ -275,7 +276,7 @@ impl Agent {
         };
         // Containers may have ended or started while no daemon was there to report it.
         for report in agent.worker.reports() {
-            agent.outbox.put(report.task, (&report).into());
+            agent.report(report);
         }
         agent.tables.remember(&agent.runner.overlay).await;
         agent.mend_networks().await;
@@ -298,9 +299,13 @@ impl Agent {
         let news = gateway::News {
             table: listener,
             assignment: assignment.clone(),
-            read: Box::new(move |id| payloads.certificate(id)),
+            read: Box::new(move |id| payloads.gateway_file(id)),
         };
         tracker.spawn(keeper.keep(overlay.clone(), news, stop.clone()));
+        let targets = agent.tables.target_ports();
+        let port_checks =
+            route_ports::watch(executor.clone(), assignment.clone(), targets, agent.outbox.clone());
+        tracker.spawn(stop.clone().run_until_cancelled_owned(port_checks));
         let session_stop = stop.child_token();
         let (images, volumes) = (host_services.images.clone(), host_services.volumes.clone());
         tracker.spawn(session.keep(session_stop.clone()));
@@ -791,12 +796,16 @@ impl Loop {
         self.carry_out(effects);
     }
 
+    fn report(&self, report: rswarm_control::Report) {
+        self.outbox.put(report.task, (&route_ports::complete(&self.runner.executor, report)).into());
+    }
+
     fn carry_out(&mut self, effects: Vec<Effect>) {
         for effect in effects {
             tracing::debug!(%effect, "effect");
             let (runner, generation) = (self.runner.clone(), effect.generation);
             match effect.action {
-                Action::Report(report) => self.outbox.put(report.task, (&report).into()),
+                Action::Report(report) => self.report(report),
                 Action::Prepare(task) => {
                     let (places, progress) = (self.places(&task), self.progress(task.id));
                     self.step(task.id, generation, async move {

@@ -4,7 +4,6 @@
 use anyhow::{Context, Result};
 use rswarm_containers::memory::{Access, MemoryDirectory};
 use rswarm_control::ids::PayloadId;
-use rswarm_gateway::table::Certificate;
 use rswarm_proto::v1 as pb;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -76,18 +75,16 @@ impl Payloads {
         Ok(OpenPayloads(opened))
     }
 
-    /// A certificate for this node's gateway.
-    pub fn certificate(&self, id: PayloadId) -> Option<Certificate> {
-        let name = id.to_string();
-        let read =
-            self.open(std::iter::once((id, "a certificate".to_owned()))).and_then(|open| open.read(id));
-        match read.and_then(|bytes| String::from_utf8(bytes).ok().context("it is not text")) {
-            Ok(pem) => Some(Certificate { name, pem }),
-            Err(error) => {
-                tracing::warn!(payload = name, "a certificate cannot be read: {error:#}");
-                None
-            }
-        }
+    /// A certificate or another text for this node's gateway.
+    pub fn gateway_file(&self, id: PayloadId) -> Option<String> {
+        let read = self
+            .open(std::iter::once((id, "a file of the gateway".to_owned())))
+            .and_then(|open| open.read(id));
+        let text = read.and_then(|bytes| String::from_utf8(bytes).ok().context("it is not text"));
+        text.inspect_err(
+            |error| tracing::warn!(payload = %id, "a file of the gateway cannot be read: {error:#}"),
+        )
+        .ok()
     }
 
     fn held(&self) -> MutexGuard<'_, BTreeSet<PayloadId>> {

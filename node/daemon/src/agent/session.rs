@@ -57,6 +57,8 @@ pub struct Outbox {
 #[derive(Default)]
 struct Reports {
     latest: BTreeMap<TaskId, pb::TaskReport>,
+    /// The closed ports that each report gets.
+    closed_ports: BTreeMap<TaskId, Vec<u32>>,
     unsent: BTreeSet<TaskId>,
     /// The generation of the table that is now in force, until it is sent.
     taken: Option<u64>,
@@ -73,14 +75,29 @@ struct Reports {
 impl Outbox {
     /// Queues a task's report.
     pub fn put(&self, task: TaskId, report: pb::TaskReport) {
+        self.queue(&mut self.reports.lock().unwrap_or_else(PoisonError::into_inner), task, report);
+    }
+
+    /// Replaces the closed ports of all tasks, and queues the reports that this changes.
+    pub fn set_closed_ports(&self, closed: BTreeMap<TaskId, Vec<u32>>) {
         let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
-        if reports.latest.get(&task) == Some(&report) {
-            return;
+        let former = std::mem::replace(&mut reports.closed_ports, closed.clone());
+        for task in former.into_keys().chain(closed.into_keys()) {
+            if let Some(report) = reports.latest.get(&task).cloned() {
+                self.queue(&mut reports, task, report);
+            }
         }
-        reports.unsent.insert(task);
-        reports.latest.insert(task, report);
-        drop(reports);
-        self.news.notify_one();
+    }
+
+    fn queue(&self, reports: &mut Reports, task: TaskId, mut report: pb::TaskReport) {
+        if let Some(status) = &mut report.status {
+            status.closed_ports = reports.closed_ports.get(&task).cloned().unwrap_or_default();
+        }
+        if reports.latest.get(&task) != Some(&report) {
+            reports.unsent.insert(task);
+            reports.latest.insert(task, report);
+            self.news.notify_one();
+        }
     }
 
     /// The last report about a task.

@@ -1,18 +1,24 @@
 //! Translates the leader's table into the overlay's own types.
 
+use super::route_ports::TargetPorts;
 use rswarm_control::endpoints as told;
-use rswarm_control::http;
 use rswarm_control::ids::{NetworkId, NodeId, ServiceId};
 use rswarm_control::model::{Allow, Protocol};
 use rswarm_control::policy;
 use rswarm_netoverlay::table as overlay;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 /// Translates a table. Entries that the overlay cannot represent are left out and logged, so that they do not
 /// invalidate the others.
-pub fn translate(table: &told::Table, generation: u64, me: NodeId, my_addr: SocketAddr) -> overlay::Table {
+pub fn translate(
+    table: &told::Table,
+    targets: &TargetPorts,
+    generation: u64,
+    me: NodeId,
+    my_addr: SocketAddr,
+) -> overlay::Table {
     let mut nodes = vec![overlay::Node { id: node(me), underlay: my_addr }];
     for (id, addr) in &table.peers {
         match addr.parse() {
@@ -63,7 +69,7 @@ pub fn translate(table: &told::Table, generation: u64, me: NodeId, my_addr: Sock
                 client_affinity: service.client_affinity,
                 backends: service.backends.iter().map(|backend| backend.address).collect(),
                 draining: service.draining.clone(),
-                access: access(entry.network.isolated, service, &table.routed),
+                access: access(entry.network.isolated, service, targets),
             });
         }
         for (address, route) in entry.routes.iter().filter(|(_, route)| known(&route.node)) {
@@ -102,30 +108,27 @@ pub fn translate(table: &told::Table, generation: u64, me: NodeId, my_addr: Sock
             backends,
         });
     }
-    let routed = table.routed.iter().flat_map(|service| routed(service, &known)).collect();
+    let routed = table.routed.iter().flat_map(|service| routed(service, targets, &known)).collect();
     overlay::Table { generation, nodes, networks, endpoints, services, ports, routed }
 }
 
 /// The ports of a service to which gateways connect.
-fn routed(service: &told::RoutedService, known: &impl Fn(&NodeId) -> bool) -> Vec<overlay::RoutedPort> {
+fn routed(
+    service: &told::RoutedService,
+    targets: &TargetPorts,
+    known: &impl Fn(&NodeId) -> bool,
+) -> Vec<overlay::RoutedPort> {
     let Some(network) = overlay::NetworkId::new(service.vni) else { return Vec::new() };
     let backends = service.backends.iter().filter(|backend| known(&backend.node));
     let backend =
         |backend: &told::Backend| overlay::Backend { node: node(backend.node), address: backend.address };
     let backends: Vec<overlay::Backend> = backends.map(backend).collect();
     let port = |target_port| overlay::RoutedPort { network, target_port, backends: backends.clone() };
-    targets(service).into_iter().map(port).collect()
-}
-
-/// The ports in the containers to which a service's routes lead.
-fn targets(service: &told::RoutedService) -> BTreeSet<u16> {
-    // Middlewares make no difference to the port.
-    let routes = http::read(&service.http, &service.labels, &Some(BTreeMap::new())).routes;
-    routes.iter().map(|route| route.target.port).collect()
+    targets.get(&service.service).into_iter().flatten().copied().map(port).collect()
 }
 
 /// The clients that a service's tasks accept. A route counts as a published port: gateways may always connect there.
-fn access(isolated: bool, service: &told::ServiceEntry, routed: &[told::RoutedService]) -> overlay::Access {
+fn access(isolated: bool, service: &told::ServiceEntry, targets: &TargetPorts) -> overlay::Access {
     let allow = &service.allow;
     if !policy::is_closed(isolated, allow) {
         return overlay::Access::Open;
@@ -134,8 +137,7 @@ fn access(isolated: bool, service: &told::ServiceEntry, routed: &[told::RoutedSe
         service: allow.from.as_str().into(),
         port: allow.port.map(|(port, of)| (protocol(of), port)),
     };
-    let routed = routed.iter().filter(|routed| routed.service == service.service);
-    let gateways = routed.flat_map(targets).map(|port| overlay::Allow {
+    let gateways = targets.get(&service.service).into_iter().flatten().copied().map(|port| overlay::Allow {
         service: overlay::GATEWAYS.into(),
         port: Some((overlay::Protocol::Tcp, port)),
     });
@@ -162,7 +164,7 @@ mod tests {
         let service = told::ServiceEntry {
             service: ServiceId(7),
             name: "web".into(),
-            aliases: BTreeSet::new(),
+            aliases: Default::default(),
             vip: None,
             client_affinity: false,
             backends: Vec::new(),
@@ -170,15 +172,7 @@ mod tests {
             allow: Vec::new(),
             stack: String::new(),
         };
-        let routed = |id, route: &str| told::RoutedService {
-            service: ServiceId(id),
-            name: "web".into(),
-            http: vec![route.parse().expect("a route")],
-            labels: BTreeMap::new(),
-            vni: 4096,
-            backends: Vec::new(),
-        };
-        let routed = [routed(7, "a.test=8080"), routed(8, "b.test=9090")];
+        let routed = TargetPorts::from([(ServiceId(7), [8080].into()), (ServiceId(8), [9090].into())]);
         let port = Some((overlay::Protocol::Tcp, 8080));
         let gateways = overlay::Allow { service: overlay::GATEWAYS.into(), port };
         assert_eq!(access(true, &service, &routed), overlay::Access::Only(vec![gateways]));

@@ -3,6 +3,7 @@
 
 use super::confirmation::Confirmation;
 use super::directory_replica::{DirectoryReplica, EditionError};
+use super::route_ports::TargetPorts;
 use super::session::Outbox;
 use super::table;
 use super::table_cache::TableCache;
@@ -51,6 +52,7 @@ pub(super) struct Tables {
     ports: watch::Sender<Ports>,
     /// Tells the routes of the table in force to the gateway.
     gateway: Teller,
+    target_ports: watch::Sender<TargetPorts>,
 }
 
 impl Tables {
@@ -72,7 +74,13 @@ impl Tables {
             outbox,
             ports: watch::Sender::default(),
             gateway,
+            target_ports: watch::Sender::default(),
         }
+    }
+
+    /// The ports to which the routes of the table in force lead.
+    pub(super) fn target_ports(&self) -> watch::Receiver<TargetPorts> {
+        self.target_ports.subscribe()
     }
 
     pub(super) fn ports(&self) -> watch::Receiver<Ports> {
@@ -133,13 +141,16 @@ impl Tables {
     }
 
     async fn apply(&self, table: &Table, generation: u64, overlay: &impl Takes) -> bool {
-        let translated = table::translate(table, generation, self.node, self.my_addr);
+        let routes = Routes::new(table, self.node);
+        let targets = routes.target_ports(table);
+        let translated = table::translate(table, &targets, generation, self.node, self.my_addr);
         if let Err(error) = overlay.take(translated).await {
             tracing::warn!(%error, "the overlay refuses the table");
             return false;
         }
         self.ports.send_replace(ports(table));
-        self.gateway.tell(Routes::new(table, self.node)).await;
+        self.target_ports.send_replace(targets);
+        self.gateway.tell(routes).await;
         true
     }
 

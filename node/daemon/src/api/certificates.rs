@@ -1,8 +1,42 @@
 //! The certificates that the cluster orders, as clients see them. Their bytes never leave the managers this way.
 
+use super::control::{Control, once, refused};
+use crate::clock;
+use crate::manager::{certificates::covered, internal_ca::Root};
+use rswarm_control::admission::Request as Ask;
+use rswarm_control::certificates;
 use rswarm_control::model::{Acme, HostCertificate};
 use rswarm_control::state::State;
 use rswarm_proto::v1 as pb;
+use tonic::{Request, Status};
+
+impl Control {
+    pub(super) async fn renew(
+        &self,
+        request: Request<pb::RenewCertificatesRequest>,
+    ) -> Result<pb::RenewCertificatesResponse, Status> {
+        let (once, state) = (once(&request)?, self.fresh().await?);
+        let host = Some(request.get_ref().host.as_str()).filter(|host| !host.is_empty());
+        let wanted = certificates::to_renew(&state, &covered(&state), host, clock::now()).map_err(refused)?;
+        let mut response = pb::RenewCertificatesResponse::default();
+        for host in wanted {
+            match certificates::request_renewal(&state, &host, clock::after(state.clock())) {
+                Ok(_) => response.hosts.push(host),
+                Err(refusal) => response.refusals.push(refusal.to_string()),
+            }
+        }
+        self.admit(once, Ask::RenewCertificates { hosts: response.hosts.clone() }).await?;
+        Ok(response)
+    }
+
+    pub(super) async fn internal_ca(&self) -> Result<pb::GetInternalCaResponse, Status> {
+        self.fresh().await?;
+        let root = Root::of(&self.cluster()?)
+            .await
+            .map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
+        Ok(pb::GetInternalCaResponse { cert_pem: root.cert_pem })
+    }
+}
 
 pub(super) fn ordered(state: &State) -> Vec<pb::OrderedCertificate> {
     state.certificates().map(|certificate| told(certificate)).collect()
@@ -17,14 +51,15 @@ fn told(certificate: &HostCertificate) -> pb::OrderedCertificate {
         is_ordered: certificate.order.is_some(),
         problem: failure.map(|failure| failure.words.clone()).unwrap_or_default(),
         retry_at_ms: failure.map_or(0, |failure| failure.next_at().0),
+        is_requested: certificate.is_requested,
     }
 }
 
 /// The authority that an administrator wants; `None` for no more orders.
 pub(super) fn wanted(acme: pb::Acme) -> Option<Acme> {
-    let pb::Acme { email, server } = acme;
+    let pb::Acme { email, server, eab_kid, eab_secret } = acme;
     let server = if server.is_empty() { Acme::LETS_ENCRYPT.to_owned() } else { server };
-    (!email.is_empty()).then_some(Acme { email, server })
+    (!email.is_empty()).then_some(Acme { email, server, eab_kid, eab_secret })
 }
 
 #[cfg(test)]
@@ -34,7 +69,8 @@ mod tests {
     #[test]
     fn certificates_are_ordered_from_lets_encrypt_unless_another_authority_is_named() {
         let server = |email: &str, server: &str| {
-            wanted(pb::Acme { email: email.into(), server: server.into() }).map(|acme| acme.server)
+            wanted(pb::Acme { email: email.into(), server: server.into(), ..Default::default() })
+                .map(|acme| acme.server)
         };
         assert_eq!(server("ann@a.test", "").as_deref(), Some(Acme::LETS_ENCRYPT));
         assert_eq!(server("ann@a.test", "https://ca.test").as_deref(), Some("https://ca.test"));

@@ -8,7 +8,7 @@ use super::local::root_tokens;
 use super::logs::{self, Wanted, Whose};
 use super::set;
 use super::watch;
-use super::{local_tasks, pools, rotation};
+use super::{local_tasks, pools, rotation, routes};
 use crate::clock;
 use crate::host::HostServices;
 use crate::identity::token;
@@ -27,11 +27,11 @@ use rswarm_control::model::{Availability, Filling, NodeStatus, Role, Secret, Ser
 use rswarm_control::rollout::Commit;
 use rswarm_control::state::{NotARequestId, RequestId, State};
 use rswarm_control::{NodeId, ServiceId, address_pools, convergence, drain, service_warnings, volumes};
+use rswarm_proto::Problem;
 use rswarm_proto::convert::{brief_service, brief_tasks};
 use rswarm_proto::headers::{REQUEST_ID, STALE};
 use rswarm_proto::secret::random;
 use rswarm_proto::v1 as pb;
-use rswarm_proto::{Invalid, Problem};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -275,7 +275,30 @@ impl pb::control_server::Control for Control {
             acme: cluster.settings.acme.as_ref().map(Into::into),
             certificates: certificates::ordered(&seen.state),
             gateways: Some((&cluster.settings.gateways).into()),
+            http: rswarm_control::supports_http_options(&seen.state)
+                .ok()
+                .map(|()| (&cluster.settings.http).into()),
         })
+    }
+
+    async fn list_routes(&self, request: Request<pb::ListRoutesRequest>) -> Reply<pb::ListRoutesResponse> {
+        let seen = self.look(&request).await?;
+        let listed = routes::list(&seen.state, request.get_ref())?;
+        seen.answer(listed)
+    }
+
+    async fn renew_certificates(
+        &self,
+        request: Request<pb::RenewCertificatesRequest>,
+    ) -> Reply<pb::RenewCertificatesResponse> {
+        self.renew(request).await.map(Response::new)
+    }
+
+    async fn get_internal_ca(
+        &self,
+        _: Request<pb::GetInternalCaRequest>,
+    ) -> Reply<pb::GetInternalCaResponse> {
+        self.internal_ca().await.map(Response::new)
     }
 
     async fn rotate_root(&self, request: Request<pb::RotateRootRequest>) -> Reply<pb::RotateRootResponse> {
@@ -319,15 +342,7 @@ impl pb::control_server::Control for Control {
             let now = settings.rebalance_since.unwrap_or(clock::after(state.clock()));
             settings.rebalance_since = on.then_some(now);
         }
-        settings.http_labels = request.http_labels.unwrap_or(settings.http_labels);
-        if let Some(acme) = request.acme {
-            settings.acme = certificates::wanted(acme);
-        }
-        if let Some(gateways) = request.gateways {
-            settings.gateways = gateways
-                .try_into()
-                .map_err(|error: Invalid| Status::invalid_argument(format!("gateways: {error}")))?;
-        }
+        routes::apply(&mut settings, &request)?;
         let settings = pools::apply(settings, request.address_pools.as_ref())?;
         let (_, state) =
             self.admit(once, Ask::UpdateSettings { version: Some(cluster.meta.version), settings }).await?;

@@ -27,6 +27,7 @@ mod quorum;
 mod quorum_recovery;
 pub mod registries;
 mod rotation;
+mod routes;
 mod set;
 mod set_images;
 mod set_volumes;

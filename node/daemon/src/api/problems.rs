@@ -6,12 +6,10 @@ use crate::identity::ca;
 use crate::member::Member;
 use crate::supervisor;
 use rswarm_control::conditions;
-use rswarm_control::model::{Content, Node, ORDERED_LABEL};
-use rswarm_control::problems::{self, HostsCertificate, Kind, Problem, Problems, Severity, Subject};
-use rswarm_control::state::State;
+use rswarm_control::model::Node;
+use rswarm_control::problems::{self, Kind, Problem, Problems, Severity, Subject};
 use rswarm_control::time::Timestamp;
 use rswarm_proto::v1 as pb;
-use std::sync::Arc;
 
 /// All problems, worst first. `said` are sentences about this node's own part in the cluster, worst first;
 /// `leaderless` is the time since which it knows no leader.
@@ -22,7 +20,10 @@ pub(super) fn found(member: &Member, said: &[String], leaderless: Option<Timesta
     if let Some(manager) = member.manager() {
         let state = manager.cluster().state();
         all.extend(state.cluster().and_then(|cluster| expiring(Subject::Cluster, &cluster.ca_cert_pem)));
-        all.extend(problems::own_certificates(&certificates(&state), clock::now()));
+        let (usable, unusable) = crate::host_certificates::all(&state);
+        all.extend(problems::own_certificates(&usable, clock::now()));
+        all.extend(unusable.iter().map(|(secret, reason)| problems::unusable_certificate(secret, reason)));
+        all.extend(problems::routes(&state, &usable, clock::now()));
         // This node's own conditions are added below, as they are now.
         let is_own_condition =
             |problem: &Problem| problem.kind >= Kind::Disk && problem.subject.id() == me().id();
@@ -73,23 +74,6 @@ fn sentence(subject: Subject, words: &str, since: Option<Timestamp>) -> Problem 
 fn expiring(subject: Subject, cert_pem: &str) -> Option<Problem> {
     let valid = ca::validity(cert_pem).ok()?;
     problems::certificate(subject, &valid, clock::now())
-}
-
-/// The certificates for hosts. There is nothing to read if the cluster renews them all.
-fn certificates(state: &State) -> Vec<HostsCertificate> {
-    let is_renewed = |content: &Arc<Content>| content.labels.contains_key(ORDERED_LABEL);
-    let all = || state.contents().filter(|content| content.is_certificate());
-    if all().all(is_renewed) {
-        return Vec::new();
-    }
-    let read = |content: &Arc<Content>| {
-        let payload = state.payload(content.current().1.payload)?;
-        let pem = std::str::from_utf8(&payload.bytes.0).ok()?;
-        let hosts = rswarm_gateway::certificate_names(pem).ok()?;
-        let (secret, valid) = (content.name.clone(), ca::validity(pem).ok()?);
-        Some(HostsCertificate { secret, hosts, valid, is_renewed: is_renewed(content) })
-    };
-    all().filter_map(read).collect()
 }
 
 fn broken(subject: Subject, panic: &supervisor::Panic) -> Problem {

@@ -6,6 +6,7 @@ use rcgen::{CertificateParams, CustomExtension, KeyPair};
 use ring::digest::{SHA256, digest};
 use rswarm_control::model::ChallengeAnswer;
 use rswarm_gateway::table::{Answer, Certificate};
+use std::sync::LazyLock;
 
 /// The answers for a gateway: those that it gives over HTTP, and the certificates for handshakes.
 pub fn split(answers: &[ChallengeAnswer]) -> (Vec<Answer>, Vec<Certificate>) {
@@ -23,6 +24,18 @@ pub fn split(answers: &[ChallengeAnswer]) -> (Vec<Answer>, Vec<Certificate>) {
         }
     };
     (by_http.into_iter().map(answer).collect(), by_tls.into_iter().filter_map(made).collect())
+}
+
+/// A self-signed certificate for clients that name no host.
+pub fn default_certificate() -> Option<Certificate> {
+    static DEFAULT: LazyLock<Option<Certificate>> = LazyLock::new(|| {
+        let made = rcgen::generate_simple_self_signed(["rswarm.invalid".to_owned()]).ok()?;
+        Some(Certificate {
+            name: "default".into(),
+            pem: format!("{}{}", made.cert.pem(), made.signing_key.serialize_pem()),
+        })
+    });
+    DEFAULT.clone()
 }
 
 fn certificate(answer: &ChallengeAnswer) -> Result<Certificate> {

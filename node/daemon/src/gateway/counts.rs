@@ -58,6 +58,7 @@ pub async fn counts(run_dir: &Path) -> pb::HttpCounts {
         classes: count.classes.into(),
         latencies: count.latencies.into(),
         latency_us: count.latency_us,
+        aborted: count.aborted,
     };
     pb::HttpCounts { latencies_ms: LATENCIES_MS.into(), counts: counts.into_iter().map(count).collect() }
 }

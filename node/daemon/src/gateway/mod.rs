@@ -12,6 +12,7 @@ mod frames;
 mod news;
 mod ports;
 pub mod process;
+mod route_files;
 mod routes;
 mod tasks;
 mod unreachable;
@@ -26,6 +27,7 @@ use anyhow::{Context as _, Result, ensure};
 use ports::Listeners;
 use process::{CONTROL, Hello};
 use rswarm_control::assignment::Assignment;
+use rswarm_control::http::TLS_PORT;
 use rswarm_control::ids::PayloadId;
 use rswarm_control::model::GatewaySettings;
 use rswarm_gateway::table::{Certificate, Table};
@@ -58,19 +60,17 @@ pub struct News {
     pub table: Listener,
     /// The assignment, which names the certificates.
     pub assignment: watch::Receiver<Arc<Assignment>>,
-    /// Reads a certificate.
-    pub read: Box<dyn Fn(PayloadId) -> Option<Certificate> + Send>,
+    /// Reads a certificate, or a file of a route.
+    pub read: Box<dyn Fn(PayloadId) -> Option<String> + Send>,
 }
 
-/// Waits until the assignment names other certificates or settings. Returns whether there will be further assignments.
-async fn others(
-    assignment: &mut watch::Receiver<Arc<Assignment>>,
-    known: &BTreeSet<PayloadId>,
-    settings: &GatewaySettings,
-) -> bool {
-    let has_news =
-        |assignment: &Arc<Assignment>| assignment.certificates != *known || assignment.gateway != *settings;
-    assignment.wait_for(has_news).await.is_ok()
+/// Waits until the assignment has other certificates, files or settings. Returns whether there will be further assignments.
+async fn others(assignment: &mut watch::Receiver<Arc<Assignment>>, known: &Assignment) -> bool {
+    let differs = |it: &Arc<Assignment>| {
+        (&it.certificates, &it.route_files, &it.gateway)
+            != (&known.certificates, &known.route_files, &known.gateway)
+    };
+    assignment.wait_for(differs).await.is_ok()
 }
 
 /// Keeps this node's gateway in step with the cluster.
@@ -136,17 +136,20 @@ impl Keeper {
     async fn follow_all(mut self, overlay: &Overlay, mut news: News) {
         let mut unreachable = unreachable::Unreachable::default();
         self.running = self.find().await;
-        if self.running.is_some() {
-            // It has certificates, which this daemon does not know before its first assignment.
-            let _ = news.assignment.changed().await;
-        }
+        let (mut first, mut files) = (news.assignment.clone(), route_files::FileCache::default());
+        // A running gateway has certificates, which this daemon does not know before its first assignment.
+        let mut is_assigned = self.running.is_some() && first.changed().await.is_ok();
         loop {
             let wanted = news.table.routes.borrow_and_update().clone();
-            let ids = news.assignment.borrow().certificates.clone();
-            let certificates = ids.iter().filter_map(|id| (news.read)(*id)).collect();
-            let settings = news.assignment.borrow().gateway.clone();
+            let assignment = news.assignment.borrow().clone();
+            let read = |id: &PayloadId| Some(Certificate { name: id.to_string(), pem: (news.read)(*id)? });
+            let certificates = assignment.certificates.iter().filter_map(read).collect();
             let cut_off = unreachable.nodes();
-            let followed = self.follow(&wanted.avoiding(&cut_off), certificates, settings.clone()).await;
+            let mut routes = wanted.avoiding(&cut_off);
+            files.fill(&mut routes.services, &assignment.route_files, &news.read);
+            // A load balancer must not send clients here before the certificates have arrived.
+            routes.ports.retain(|port| is_assigned || *port != TLS_PORT);
+            let followed = self.follow(routes, certificates, assignment.gateway.clone()).await;
             match &followed {
                 Ok(()) => news.table.follows(wanted),
                 Err(error) => {
@@ -158,7 +161,8 @@ impl Keeper {
             let taken: BTreeSet<_> = self.port_status.borrow().unavailable.keys().copied().collect();
             tokio::select! {
                 changed = news.table.routes.changed() => if changed.is_err() { return },
-                goes_on = others(&mut news.assignment, &ids, &settings) => if !goes_on { return },
+                goes_on = others(&mut news.assignment, &assignment), if is_assigned => if !goes_on { return },
+                changed = first.changed(), if !is_assigned => if changed.is_ok() { is_assigned = true } else { return },
                 () = again::ended(self.running.as_ref().map(|running| &running.stream)) => {
                     tracing::warn!("the gateway has ended, and another takes its place");
                     self.running = None;
@@ -176,12 +180,14 @@ impl Keeper {
     /// Makes the gateway answer for these routes.
     async fn follow(
         &mut self,
-        wanted: &Routes,
+        wanted: Routes,
         certificates: Vec<Certificate>,
         settings: GatewaySettings,
     ) -> Result<()> {
         let (answers, checks) = checks::split(&wanted.answers);
-        let table = Table { services: wanted.services.clone(), certificates, answers, checks, settings };
+        let default_certificate = checks::default_certificate();
+        let table =
+            Table { services: wanted.services, certificates, answers, checks, default_certificate, settings };
         if self.running.is_none() {
             self.running = self.find().await;
         }

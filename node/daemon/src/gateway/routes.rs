@@ -1,13 +1,13 @@
 //! The part of a node's table that its gateway needs.
 
-use rswarm_control::endpoints::{Backend, GATEWAYS, NetworkTable, Route, RoutedService, Table};
+use rswarm_control::endpoints::{Backend, GATEWAYS, NetworkTable, Route, RoutedService, Table, routes_of};
 use rswarm_control::http::{self, PORTS};
-use rswarm_control::ids::NodeId;
+use rswarm_control::ids::{NodeId, ServiceId};
 use rswarm_control::model::{ChallengeAnswer, Protocol};
 use rswarm_gateway::table::{Service, Task};
 use rswarm_netoverlay::decide::balance;
 use rswarm_netoverlay::table as overlay;
-use rswarm_routes::labels;
+use rswarm_routes::EntryPoints;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
@@ -28,16 +28,16 @@ impl Routes {
     /// The routes in the table of node `me`.
     pub fn new(table: &Table, me: NodeId) -> Self {
         let own = own_addresses(table, me);
-        let shared = Some(labels::shared(table.routed.iter().map(|service| &service.labels)));
-        let service = |routed: &RoutedService| Service {
+        let service = |(routed, routes): (&RoutedService, _)| Service {
             name: routed.name.clone(),
-            routes: http::read(&routed.http, &routed.labels, &shared).routes,
+            routes,
             tasks: routed.backends.iter().map(|backend| task(routed.vni, backend)).collect(),
             versions: routed.backends.iter().map(|backend| backend.spec_version).collect(),
             own_address: own.get(&routed.vni).copied(),
         };
-        let services: Vec<Service> = table.routed.iter().map(service).collect();
-        let is_needed = !table.without_http && services.iter().any(|service| !service.routes.is_empty());
+        let services: Vec<Service> = table.routed.iter().zip(routes_of(&table.routed)).map(service).collect();
+        let is_needed = !table.without_http
+            && services.iter().flat_map(|it| &it.routes).any(|route| route.entry_points != EntryPoints::None);
         let is_published =
             |port: u16| table.ports.iter().any(|of| of.published == port && of.protocol == Protocol::Tcp);
         let ports = PORTS.into_iter().filter(|port| is_needed && !is_published(*port));
@@ -45,6 +45,12 @@ impl Routes {
             routed.backends.iter().map(|backend| (task(routed.vni, backend), backend.node))
         });
         Self { services, ports: ports.collect(), answers: table.answers.clone(), nodes: nodes.collect() }
+    }
+
+    /// The container ports to which gateways connect, for the services of the table from which these routes are.
+    pub fn target_ports(&self, table: &Table) -> BTreeMap<ServiceId, BTreeSet<u16>> {
+        let mut ports = http::target_ports(self.services.iter().map(|it| (it.name.as_str(), &it.routes[..])));
+        table.routed.iter().filter_map(|it| Some((it.service, ports.remove(it.name.as_str())?))).collect()
     }
 
     /// These routes without the tasks on `unreachable` nodes, except in services that have no others.
@@ -83,7 +89,6 @@ fn task(network: u32, backend: &Backend) -> Task {
 mod tests {
     use super::*;
     use rswarm_control::endpoints::PublishedPort;
-    use rswarm_control::ids::ServiceId;
     use rswarm_control::model::{PortMode, Slot};
 
     fn routed(name: &str, http: &[&str]) -> RoutedService {
@@ -92,6 +97,8 @@ mod tests {
             name: name.into(),
             http: http.iter().map(|route| route.parse().expect("a route")).collect(),
             labels: Default::default(),
+            source: None,
+            exposed_port: 0,
             vni: 4096,
             backends: Vec::new(),
         }

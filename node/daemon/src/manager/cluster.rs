@@ -214,6 +214,7 @@ impl Cluster {
                 if changes.is_empty() {
                     return Ok((answer, state.index()));
                 }
+                crate::host_certificates::check(&state, &changes)?;
                 if changes.iter().any(Change::takes_number) {
                     if numbers.is_none() {
                         // Releases one lock before waiting for the other, so that there is no deadlock.

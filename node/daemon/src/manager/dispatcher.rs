@@ -117,7 +117,11 @@ pub async fn propose_reports(cluster: Cluster, reports: Reports, stop: Cancellat
             let is_all = batch.len() < BATCH;
             // Reports that change nothing do not belong in the log.
             let state = cluster.state();
-            let batch: Vec<Report> = batch.into_iter().filter(|report| is_news(&state, report)).collect();
+            let batch: Vec<Report> = batch
+                .into_iter()
+                .map(|it| it.at_level(state.level()))
+                .filter(|report| is_news(&state, report))
+                .collect();
             proposed += batch.len();
             if !batch.is_empty() {
                 let changes = batch.iter().cloned().map(Change::Report).collect();
@@ -796,6 +800,8 @@ mod tests {
             pid: None,
             health,
             ready: None,
+            closed_ports: Default::default(),
+            exposed_port: Default::default(),
         };
         let reports = Reports::new();
         reports.add([report(1, Health::Healthy), report(2, Health::Healthy)]);

@@ -2,12 +2,13 @@
 //! plane.
 
 mod belief;
-mod certificates;
+pub mod certificates;
 pub mod cluster;
 pub mod dispatcher;
 mod edition_rate;
 pub mod editions;
 mod host_reports;
+pub mod internal_ca;
 mod keep_alive;
 pub mod leader;
 pub mod leader_lease;

@@ -252,6 +252,8 @@ mod tests {
                 pid: Some(1),
                 health: Health::Unchecked,
                 ready: None,
+                closed_ports: Default::default(),
+                exposed_port: Default::default(),
             };
             let reports = tasks.map(|task| Change::Report(report(task.id))).collect();
             self.commit(reports);

@@ -44,8 +44,8 @@ fn a_route_whose_middleware_is_missing_answers_503_and_why_names_it() {
     let create = ["service", "create", "-q", "--name", "web"];
     node.rswarm(&[&create[..], &LABELS, &missing, &["rswarm/demo"]].concat()).done();
     node.until("its route is shut", |_| ask(&room, "a.test") == "HTTP/1.1 503 Service Unavailable");
-    let why = node.rswarm(&["http", "why", "http://a.test/"]).done();
-    assert!(why.contains("auth@file"), "{why}");
+    node.rswarm(&["http", "why", "http://a.test/"]).refused(1, &["auth@file"]);
+    assert!(node.rswarm(&["status"]).out.contains("auth@file"));
 }
 
 /// A task that becomes an echo after the head of a request.

@@ -1,13 +1,17 @@
 //! The leader's orders of certificates for the hosts of routes. `control::certificates` decides which are due; here the
 //! authority is asked, and each certificate is stored as a secret with its key, by which it reaches all gateways.
 
+mod account;
 mod dns;
+mod failure;
 mod https;
 mod order;
 mod proof;
+mod renewal_info;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, WriteError};
 use super::editions::EditionPublisher;
+use super::internal_ca::Root;
 use super::leader::differs;
 use super::session_progress::SessionProgress;
 use crate::clock;
@@ -16,10 +20,8 @@ use crate::rpc::dial::Dialer;
 use anyhow::{Context as _, Result, bail};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use https::Https;
-use instant_acme::{Account, AccountCredentials, NewAccount};
 use rswarm_control::admission::{Answer, ContentSpec, Request};
-use rswarm_control::certificates::{self, Setback};
+use rswarm_control::certificates::{self, Issuer, Setback};
 use rswarm_control::ids::PayloadId;
 use rswarm_control::model::{
     CERTIFICATE_LABEL, Content, ContentKind, HostCertificate, Labels, NodeStatus, ORDERED_LABEL, Opaque,
@@ -33,8 +35,6 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The label of the secret with the cluster's account. Its value is the authority's URL.
-const ACCOUNT_LABEL: &str = "rswarm.acme.account";
 /// The most orders at the same time.
 const AT_ONCE: usize = 10;
 /// How long an order may take.
@@ -42,9 +42,9 @@ const ORDER: Duration = Duration::from_secs(300);
 /// The pause after a failed write, and between two looks at a state that keeps changing.
 const REST: Duration = Duration::from_millis(250);
 /// The longest sleep, so that a jump of the clock does no lasting harm.
-const SLEEP_MAX: Duration = Duration::from_secs(60);
-/// How often authorities are asked when to renew.
-const ADVICE: Duration = Duration::from_secs(6 * 3600);
+const SLEEP_MAX: Duration = Duration::from_secs(10);
+/// The pause after an error of the cluster itself.
+const RETRY: Duration = Duration::from_secs(2);
 
 /// The orders of one leader.
 #[derive(Clone)]
@@ -54,7 +54,7 @@ pub struct Orders {
     tables: Arc<EditionPublisher>,
     dialer: Arc<Dialer>,
     /// Held while the account is looked for, so that there is only one.
-    account: Arc<Mutex<()>>,
+    account: Arc<Mutex<Option<account::Unstored>>>,
 }
 
 /// The names and the validity of all certificates, by their bytes.
@@ -76,25 +76,34 @@ impl Orders {
     pub async fn keep(self) {
         tokio::select! {
             () = self.keep_ordering() => {}
-            () = self.keep_asking() => {}
+            () = self.follow_ca() => {}
         }
     }
 
     async fn keep_ordering(&self) {
         let (mut covered, mut busy, mut running) =
             (Covered::default(), BTreeSet::new(), FuturesUnordered::new());
+        let mut issuers = None;
         loop {
             self.adopt().await;
             let state = self.cluster.state();
-            let now = clock::after(state.clock());
-            let due = certificates::due(&state, &covered.names(&state, now), now);
+            let current = state.cluster().map(|it| (it.settings.acme.clone(), it.settings.http.internal_ca));
+            if std::mem::replace(&mut issuers, current.clone()) != current {
+                // Orders at the former CA are over. Others continue from their records.
+                running.clear();
+                busy.clear();
+            }
+            let (now, wall) = (clock::after(state.clock()), clock::now());
+            let due = certificates::due(&state, &covered.names(&state, wall), now, wall.since(now));
             for host in &due.gone {
                 if let Err(error) = self.forget(&state, host).await {
                     tracing::debug!(host, "a certificate is still remembered: {error:#}");
                 }
             }
             for host in due.hosts {
-                if busy.len() < AT_ONCE && busy.insert(host.clone()) {
+                // A domain and its wildcard have the same DNS record, and some providers keep one value for a name.
+                let twin = host.strip_prefix("*.").map_or_else(|| format!("*.{host}"), str::to_owned);
+                if busy.len() < AT_ONCE && !busy.contains(&twin) && busy.insert(host.clone()) {
                     running.push(self.order(host));
                 }
             }
@@ -116,35 +125,39 @@ impl Orders {
 
     /// Carries out the order for a host, and returns the host.
     async fn order(&self, host: String) -> String {
-        let late = || Err(Setback { words: "the authority takes too long".into(), ..Setback::default() });
-        let ordered = timeout(ORDER, order::carry_out(self, &host)).await.unwrap_or_else(|_| late());
-        if let Err(setback) = ordered {
-            tracing::warn!(host, "the cluster gets no certificate: {}", setback.words);
-            while let Err(error) = self.record(&host, |known, now| known.fail(&setback, now)).await {
-                tracing::debug!(host, "the failure is not recorded yet: {error:#}");
-                sleep(REST).await;
+        let state = self.cluster.state();
+        let Some(issuer) = certificates::issuer_of(&state, &host) else { return host };
+        let ordered = match issuer {
+            Issuer::Internal => self.issue(&host).await.map_err(|error| failure::setback(&error, None)),
+            Issuer::Acme(acme) => {
+                let late =
+                    |_| Err(Some(Setback { words: "the CA took too long".into(), ..Setback::default() }));
+                timeout(ORDER, order::carry_out(self, acme, &host)).await.unwrap_or_else(late)
+            }
+        };
+        match ordered {
+            Ok(()) => tracing::info!(host, "obtained a certificate"),
+            Err(None) => sleep(RETRY).await,
+            Err(Some(setback)) => {
+                tracing::warn!(host, "cannot obtain a certificate: {}", setback.words);
+                while certificates::issuer_of(&self.cluster.state(), &host) == Some(issuer)
+                    && let Err(error) = self.record(&host, |known, now| known.fail(&setback, now)).await
+                {
+                    tracing::debug!(host, "the failure is not recorded yet: {error:#}");
+                    sleep(REST).await;
+                }
             }
         }
         host
     }
 
-    /// Asks now and then whether certificates should be renewed earlier than planned.
-    async fn keep_asking(&self) {
-        loop {
-            sleep(ADVICE).await;
-            let state = self.cluster.state();
-            let settled = state.certificates().filter(|known| known.order.is_none());
-            let hosts: Vec<String> = settled.map(|known| known.host.clone()).collect();
-            for host in &hosts {
-                let state = self.cluster.state();
-                if certificates::is_closed(&state, clock::after(state.clock())) {
-                    break;
-                }
-                if let Ok(Err(error)) = timeout(ORDER, self.follow_advice(host)).await {
-                    tracing::debug!(host, "no advice about a renewal: {error:#}");
-                }
-            }
-        }
+    /// Issues a certificate from the cluster's own CA.
+    async fn issue(&self, host: &str) -> Result<()> {
+        let pem = Root::of(&self.cluster).await?.issue(host)?;
+        let valid = ca::validity(&pem)?;
+        let (renew_at, issuer) =
+            (certificates::renewal(host, &valid, None), Issuer::Internal.id(&self.cluster.state()));
+        self.keep_certificate(host, pem, valid.end, renew_at, issuer).await
     }
 
     /// Takes over certificates that an administrator has imported: they are renewed as others are.
@@ -186,10 +199,10 @@ impl Orders {
         let state = self.cluster.state();
         let now = clock::after(state.clock());
         let known = state.certificate(host).map(|known| HostCertificate::clone(known));
-        let next = step(known.unwrap_or_else(|| HostCertificate::new(host)), now);
+        let next = step(known.unwrap_or_else(|| HostCertificate::new(host)), now).at_level(state.level());
         let written =
             self.cluster.commit(vec![next.change()], now).await.context("cannot record the order")?;
-        written.context("another leader has changed the order")
+        written.ok_or(WriteError::Stale).context("the order has changed")
     }
 
     /// Waits until all gateways have the answers in an entry.
@@ -206,29 +219,6 @@ impl Orders {
         self.session_progress.settled(index, Instant::now(), is_heard).await;
     }
 
-    /// The cluster's account, which is opened with the first order.
-    async fn account(&self, https: &Https) -> Result<Account> {
-        let _turn = self.account.lock().await;
-        let state = self.cluster.state();
-        let acme = state.cluster().and_then(|cluster| cluster.settings.acme.clone());
-        let acme = acme.context("no certificates are ordered any more")?;
-        let builder = Account::builder_with_http(Box::new(https.clone()));
-        if let Some(content) = labelled(&state, ACCOUNT_LABEL, &acme.server) {
-            let bytes = state.payload(content.current().1.payload).context("the account is gone")?;
-            let credentials: AccountCredentials =
-                serde_json::from_slice(&bytes.bytes.0).context("the account cannot be read")?;
-            return builder.from_credentials(credentials).await.context("cannot use the account");
-        }
-        let contact = format!("mailto:{}", acme.email);
-        let new =
-            NewAccount { contact: &[&contact], terms_of_service_agreed: true, only_return_existing: false };
-        let opened = builder.create(&new, acme.server.clone(), None).await;
-        let (account, credentials) = opened.context("the authority opens no account")?;
-        let labels = [(ACCOUNT_LABEL.to_owned(), acme.server)].into();
-        self.store(None, "acme-account", labels, serde_json::to_vec(&credentials)?).await?;
-        Ok(account)
-    }
-
     /// Stores a certificate with its key, by which all gateways get it.
     async fn keep_certificate(
         &self,
@@ -236,16 +226,22 @@ impl Orders {
         pem: String,
         expires_secs: u64,
         renew_at: Timestamp,
+        issuer: String,
     ) -> Result<()> {
         let state = self.cluster.state();
         let known = state.certificate(host).and_then(|known| state.content(known.secret?));
         // A leader that was lost may have stored a certificate, and not recorded it.
         let known = known.or_else(|| labelled(&state, ORDERED_LABEL, host));
         let labels = [(CERTIFICATE_LABEL, ""), (ORDERED_LABEL, host)];
-        let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+        let labels = labels.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned()));
+        let labels = known.iter().flat_map(|known| known.labels.clone()).chain(labels).collect();
         let stored = self.store(known, &certificates::secret_name(host), labels, pem.into_bytes()).await?;
         let expires_at = Timestamp(expires_secs.saturating_mul(1000));
-        self.record(host, |known, now| known.issue(stored, expires_at, renew_at, now)).await?;
+        self.record(host, |known, now| HostCertificate {
+            issuer,
+            ..known.issue(stored, expires_at, renew_at, now)
+        })
+        .await?;
         Ok(())
     }
 
@@ -263,7 +259,7 @@ impl Orders {
                 kind,
                 content: known.id.to_string(),
                 version: None,
-                labels: None,
+                labels: Some(labels),
                 payload: Some(payload),
             },
             None => {
@@ -301,8 +297,13 @@ impl Orders {
     }
 }
 
+/// The names for which the cluster orders no certificates, because users have brought some.
+pub fn covered(state: &State) -> BTreeSet<String> {
+    Covered::default().names(state, clock::now())
+}
+
 impl Covered {
-    /// The names for which the cluster orders no certificates, because users have brought some.
+    /// See [`covered`].
     fn names(&mut self, state: &State, now: Timestamp) -> BTreeSet<String> {
         let all: BTreeMap<PayloadId, &Arc<Content>> = state
             .contents()
@@ -318,14 +319,15 @@ impl Covered {
             };
             let (names, valid) = self.0.entry(payload).or_insert_with(|| read().unwrap_or_default());
             match content.labels.get(ORDERED_LABEL) {
-                None => covered.extend(names.iter().cloned()),
+                None if valid.end > now.0 / 1000 => covered.extend(names.iter().cloned()),
                 // An imported certificate may be for several hosts, or for a domain that the cluster cannot prove. They get
                 // their own when it would be renewed.
                 Some(host) if now < certificates::renewal(host, valid, None) => {
-                    let is_renewed = certificates::proof(state, host).is_some();
+                    let is_internal = certificates::issuer_of(state, host) == Some(Issuer::Internal);
+                    let is_renewed = is_internal || certificates::proof(state, host).is_some();
                     covered.extend(names.iter().filter(|name| *name != host || !is_renewed).cloned());
                 }
-                Some(_) => {}
+                _ => {}
             }
         }
         covered

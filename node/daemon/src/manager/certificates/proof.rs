@@ -21,7 +21,7 @@ const _: () = assert!(BY_RECORDS.as_secs() + CHANGE.as_secs() < ORDER.as_secs())
 
 /// The authority has checked a host, and has not found the answer.
 #[derive(Debug, thiserror::Error)]
-#[error("the authority does not accept the host: {0}")]
+#[error("validation failed: {0}")]
 pub(super) struct Refused(String);
 
 pub(super) fn patience() -> RetryPolicy {
@@ -32,7 +32,7 @@ pub(super) fn patience() -> RetryPolicy {
 pub(super) async fn prove(orders: &Orders, host: &str, order: &mut Order) -> Result<()> {
     let proof = certificates::proof(&orders.cluster.state(), host);
     match proof.context("no service and no secret with the label rswarm.dns is for this domain")? {
-        Proof::Dns(writer) => by_records(&Records::new(orders, host, writer), order).await,
+        Proof::Dns(writer) => by_records(&Records::new(orders, host, writer).await, order).await,
         Proof::Http => by_answers(orders, host, order, false).await,
         Proof::Tls => by_answers(orders, host, order, true).await,
     }
@@ -107,7 +107,7 @@ async fn check(order: &mut Order, kind: &ChallengeType) -> Result<()> {
             challenge.set_ready().await.context("the authority does not check the host")?;
         }
     }
-    order.poll_ready(&patience()).await.context("the authority does not accept the host")?;
+    order.poll_ready(&patience()).await.context("validation failed")?;
     not_refused(order).await
 }
 
@@ -128,5 +128,5 @@ async fn refusal(order: &mut Order) -> String {
             return words;
         }
     }
-    "the authority does not say why".into()
+    "the CA gave no reason".into()
 }

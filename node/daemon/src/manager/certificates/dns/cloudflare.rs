@@ -1,4 +1,4 @@
-//! DNS records by Cloudflare's API. The token needs the right to edit the DNS of the zones, and nothing else.
+//! DNS records by Cloudflare's API. The token needs the permissions `Zone:Read` and `DNS:Edit`.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
@@ -94,11 +94,11 @@ impl Cloudflare {
     /// The closest zone above a name. There may be one for a part of a domain.
     async fn zone(&self, name: &str) -> Result<Entry> {
         for domain in domains(name) {
-            if let Some(zone) = self.list(&format!("/zones?name={domain}")).await?.pop() {
+            if let Some(zone) = self.list(&format!("/zones?name={domain}&status=active")).await?.pop() {
                 return Ok(zone);
             }
         }
-        bail!("the token for Cloudflare opens no zone with {name}")
+        bail!("the Cloudflare API token has no access to an active zone that contains {name}")
     }
 
     async fn list(&self, path: &str) -> Result<Vec<Entry>> {
@@ -134,7 +134,9 @@ fn result(status: StatusCode, body: &[u8]) -> Result<Value> {
 
 /// The domains above a name, the closest first. No zone is a single label.
 fn domains(name: &str) -> impl Iterator<Item = &str> {
-    std::iter::successors(above(name), |domain| above(domain)).filter(|domain| domain.contains('.'))
+    std::iter::successors(Some(name), |domain| above(domain))
+        .filter(|domain| !domain.starts_with('_'))
+        .filter(|domain| domain.contains('.'))
 }
 
 fn above(name: &str) -> Option<&str> {

@@ -2,6 +2,7 @@
 //! `_acme-challenge.DOMAIN` before the authority looks, and removes it afterwards. Other proofs may have texts there, too.
 
 mod cloudflare;
+mod cname;
 mod command;
 mod servers;
 
@@ -27,17 +28,33 @@ pub(super) struct Records<'a> {
     orders: &'a Orders,
     /// Without `*.`, since a domain and its hosts have the same records.
     domain: &'a str,
+    /// The name of the records.
+    name: String,
     writer: Writer,
     /// The failures of the order so far.
     failures: u32,
 }
 
 impl<'a> Records<'a> {
-    pub(super) fn new(orders: &'a Orders, host: &'a str, writer: Writer) -> Self {
+    pub(super) async fn new(orders: &'a Orders, host: &'a str, writer: Writer) -> Self {
         let state = orders.cluster.state();
         let failure = state.certificate(host).and_then(|known| known.failure.as_ref());
         let failures = failure.map_or(0, |failure| failure.count);
-        Self { orders, domain: host.strip_prefix("*.").unwrap_or(host), writer, failures }
+        let domain = host.strip_prefix("*.").unwrap_or(host);
+        let mut records =
+            Self { orders, domain, name: format!("_acme-challenge.{domain}"), writer, failures };
+        if let Some(target) = records.delegation().await {
+            records.name = target;
+        }
+        records
+    }
+
+    /// The target of a CNAME, if the provider has its zone. One elsewhere may come from a wildcard record, which a record
+    /// at the name itself overrides. Commands get the name itself, and follow aliases as they see fit.
+    async fn delegation(&self) -> Option<String> {
+        let Writer::Provider { name, token, server } = &self.writer else { return None };
+        let target = cname::target(&self.name).await?;
+        self.cloudflare(name, *token, server.as_deref()).ok()?.servers(&target).await.ok().map(|_| target)
     }
 
     /// Writes texts, and returns when the authority can see them.
@@ -47,8 +64,8 @@ impl<'a> Records<'a> {
         }
         // A command returns when servers have the text.
         if let Writer::Provider { name, token, server } = &self.writer {
-            let servers = self.cloudflare(name, *token, server.as_deref())?.servers(&self.name()).await?;
-            match timeout(SPREAD_MAX, servers::know(&servers, &self.name(), texts)).await {
+            let servers = self.cloudflare(name, *token, server.as_deref())?.servers(&self.name).await?;
+            match timeout(SPREAD_MAX, servers::know(&servers, &self.name, texts)).await {
                 Ok(true) => {}
                 Ok(false) => sleep(spread(self.failures)).await,
                 Err(_) => tracing::warn!(domain = self.domain, "its name servers do not know the record yet"),
@@ -66,11 +83,6 @@ impl<'a> Records<'a> {
         }
     }
 
-    /// The name at which the authority looks.
-    fn name(&self) -> String {
-        format!("_acme-challenge.{}", self.domain)
-    }
-
     fn cloudflare(&self, provider: &str, token: PayloadId, server: Option<&str>) -> Result<Cloudflare> {
         ensure!(
             provider == "cloudflare",
@@ -81,7 +93,7 @@ impl<'a> Records<'a> {
     }
 
     async fn change(&self, action: Action, text: &str) -> Result<()> {
-        let name = self.name();
+        let name = &self.name;
         let changed = async {
             match &self.writer {
                 Writer::Command { service, words } => {
@@ -92,8 +104,8 @@ impl<'a> Records<'a> {
                 Writer::Provider { name: provider, token, server } => {
                     let cloudflare = self.cloudflare(provider, *token, server.as_deref())?;
                     match action {
-                        Action::Present => cloudflare.write(&name, text).await,
-                        Action::Cleanup => cloudflare.remove(&name, text).await,
+                        Action::Present => cloudflare.write(name, text).await,
+                        Action::Cleanup => cloudflare.remove(name, text).await,
                     }
                 }
             }

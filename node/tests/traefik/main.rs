@@ -1,5 +1,9 @@
-//! An unmodified Traefik finds services through the socket in its container. Skipped where it is not installed.
+//! Tests with an unmodified Traefik: it finds services through the socket in its container, and gateways route as it does.
 
+mod corpus;
+mod differential;
+mod proxies;
+#[path = "../room/mod.rs"]
 mod room;
 
 use room::{Room, cluster};

@@ -1,0 +1,203 @@
+//! `rswarm http enable` and `disable`: Traefik's labels, and automatic certificates. An upgrade alone enables neither: a
+//! label may have been without effect for years, and a CA has terms that somebody must accept.
+
+use super::{ls, settings};
+use crate::{Context, Failure, pb};
+use anyhow::Result;
+
+/// Route requests by the Traefik labels of services, and obtain certificates
+///
+/// Options that you leave out keep their values.
+#[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("certificates").multiple(true))]
+pub struct Enable {
+    /// Show which routes would be public, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Obtain certificates for the hosts of all routes, and accept the CA's terms. This is the account's contact address
+    #[arg(long, value_name = "ADDRESS", group = "certificates")]
+    acme_email: Option<String>,
+    /// ACME directory of the CA, if that is not Let's Encrypt
+    #[arg(long, value_name = "URL", requires = "acme_email")]
+    acme_server: Option<String>,
+    /// Key id for external account binding, which CAs such as ZeroSSL require
+    #[arg(long, value_name = "ID", requires_all = ["acme_email", "acme_eab_secret"])]
+    acme_eab_kid: Option<String>,
+    /// Secret that holds the HMAC key for external account binding
+    #[arg(long, value_name = "SECRET", requires = "acme_eab_kid")]
+    acme_eab_secret: Option<String>,
+    /// Issue certificates for private names such as app.internal from the cluster's own CA [default: unless --acme-server
+    /// names a CA that may serve them]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(group = "certificates")]
+    internal_ca: Option<bool>,
+    /// Redirect HTTP to HTTPS on all routes
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    redirect_https: Option<bool>,
+    /// Change nothing about Traefik's labels
+    #[arg(long, requires = "certificates", conflicts_with = "LabelOptions")]
+    no_labels: bool,
+    #[command(flatten)]
+    labels: LabelOptions,
+}
+
+/// The counterparts of Traefik's static configuration.
+#[derive(Debug, Default, PartialEq, clap::Args)]
+struct LabelOptions {
+    /// Whether services without the label traefik.enable=true are routed; false is recommended [default: true]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    exposed_by_default: Option<bool>,
+    /// Route only services whose labels match, as in 'Label(`tier`,`public`)'; empty for all
+    #[arg(long, value_name = "EXPRESSION")]
+    constraints: Option<String>,
+    /// Serve a Traefik entry point on port 80 or 443, or not at all
+    #[arg(long, value_name = "NAME=80|443|off", value_delimiter = ',', value_parser = entry_point)]
+    entrypoint: Vec<(String, Option<u16>)>,
+    /// Run these middlewares before those of each router; empty for none
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    default_middlewares: Option<Vec<String>>,
+    /// Serve routers with these tls.options, which you know not to require client certificates; empty for none
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    ignore_tls_options: Option<Vec<String>>,
+}
+
+/// Stop reading Traefik's labels, and obtain no more certificates
+#[derive(Debug, clap::Args)]
+pub struct Disable {}
+
+impl Enable {
+    pub async fn run(self, cx: &mut Context) -> Result<()> {
+        let mut client = cx.client().await?;
+        let cluster = super::cluster(&mut client).await?;
+        let request = self.request(&cluster)?;
+        let preview = pb::ListRoutesRequest { preview: Some(request.clone()), probe: None };
+        let preview = ls::routes(&mut client, preview).await?;
+        if self.dry_run {
+            cx.print(&ls::render_preview(&preview.routes)?)?;
+        } else {
+            settings::change(&mut client, request).await?;
+            if !self.no_labels {
+                let new = preview.routes.iter().filter(|route| route.is_new).count();
+                writeln!(
+                    cx.out,
+                    "Traefik labels are enabled; new routes: {new}. `rswarm http ls` shows all routes."
+                )?;
+            }
+            if self.acme_email.is_some() || self.internal_ca == Some(true) {
+                writeln!(cx.out, "The hosts of routes get certificates. `rswarm http ls` shows them.")?;
+            }
+        }
+        let problems = preview
+            .routes
+            .iter()
+            .filter(|route| !self.dry_run && route.steps.iter().any(|it| *it == route.problem));
+        let problems = problems.map(|it| format!("service {}: {} is {}", it.service, it.address, it.problem));
+        let mut warnings: Vec<String> =
+            preview.warnings.iter().map(|it| it.text.clone()).chain(problems).collect();
+        warnings.dedup();
+        if cluster.http.is_none() && !self.no_labels {
+            warnings.push(
+                "some nodes run an earlier version; run this command again when all are upgraded".into(),
+            );
+        }
+        cx.warn(&warnings)?;
+        Ok(())
+    }
+
+    fn request(&self, cluster: &pb::GetClusterResponse) -> Result<pb::UpdateClusterRequest> {
+        let acme = self.acme_email.clone().map(|email| {
+            let server = self.acme_server.clone().unwrap_or_default();
+            let same = cluster.acme.clone().filter(|known| known.server == server).unwrap_or_default();
+            let eab_kid = self.acme_eab_kid.clone().unwrap_or(same.eab_kid);
+            pb::Acme {
+                email,
+                server,
+                eab_kid,
+                eab_secret: self.acme_eab_secret.clone().unwrap_or(same.eab_secret),
+            }
+        });
+        let has_options =
+            self.labels != LabelOptions::default() || self.internal_ca.or(self.redirect_https).is_some();
+        if has_options && cluster.http.is_none() {
+            return Err(settings::needs_upgrade().into());
+        }
+        let http = cluster.http.clone().map(|mut http| {
+            let is_first = http.labels.is_none() || !cluster.http_labels;
+            match self.internal_ca {
+                Some(true) => http.set_internal_ca(pb::InternalCa::Always),
+                Some(false) => http.set_internal_ca(pb::InternalCa::Unspecified),
+                None if is_first && http.internal_ca() == pb::InternalCa::Unspecified => {
+                    http.set_internal_ca(pb::InternalCa::Fallback);
+                }
+                None => {}
+            }
+            http.redirect_https = self.redirect_https.unwrap_or(http.redirect_https);
+            if !self.no_labels {
+                self.labels.apply(http.labels.get_or_insert_default());
+            }
+            http
+        });
+        Ok(pb::UpdateClusterRequest {
+            http_labels: (!self.no_labels).then_some(true),
+            acme,
+            http,
+            ..Default::default()
+        })
+    }
+}
+
+impl LabelOptions {
+    fn apply(&self, settings: &mut pb::LabelSettings) {
+        settings.requires_enable =
+            self.exposed_by_default.map_or(settings.requires_enable, |exposed| !exposed);
+        if let Some(constraints) = &self.constraints {
+            constraints.trim().clone_into(&mut settings.constraints);
+        }
+        for (name, port) in &self.entrypoint {
+            for (list, its_port) in [
+                (&mut settings.http_entry_points, Some(80)),
+                (&mut settings.https_entry_points, Some(443)),
+                (&mut settings.unserved_entry_points, None),
+            ] {
+                list.retain(|known| !known.eq_ignore_ascii_case(name));
+                list.extend((*port == its_port).then(|| name.clone()));
+            }
+        }
+        for (given, list) in [
+            (&self.default_middlewares, &mut settings.default_middlewares),
+            (&self.ignore_tls_options, &mut settings.ignored_tls_options),
+        ] {
+            if let Some(names) = given {
+                *list =
+                    names.iter().map(|name| name.trim().to_owned()).filter(|name| !name.is_empty()).collect();
+            }
+        }
+    }
+}
+
+fn entry_point(text: &str) -> Result<(String, Option<u16>), Failure> {
+    match text.split_once('=').map(|(name, port)| (name.to_owned(), port.trim_start_matches(':'))) {
+        Some((name, "80")) => Ok((name, Some(80))),
+        Some((name, "443")) => Ok((name, Some(443))),
+        Some((name, "off")) => Ok((name, None)),
+        _ => {
+            Err(Failure::failed("expected NAME=80, NAME=443 or NAME=off: gateways listen on no other ports"))
+        }
+    }
+}
+
+impl Disable {
+    pub async fn run(self, cx: &mut Context) -> Result<()> {
+        let mut client = cx.client().await?;
+        let http =
+            super::cluster(&mut client).await?.http.map(|http| pb::HttpSettings { internal_ca: 0, ..http });
+        let (http_labels, acme) = (Some(false), Some(pb::Acme::default()));
+        settings::change(
+            &mut client,
+            pb::UpdateClusterRequest { http_labels, acme, http, ..Default::default() },
+        )
+        .await?;
+        writeln!(cx.out, "Traefik labels are disabled, and certificates are no longer obtained or renewed.")?;
+        Ok(())
+    }
+}

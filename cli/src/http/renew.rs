@@ -1,0 +1,70 @@
+//! `rswarm http renew [HOST]`
+
+use crate::{Answered, Context, Exit, Failure, pb};
+use anyhow::Result;
+use rswarm_formats::short::{parse_duration, rfc3339};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Order certificates now, instead of waiting for the next attempt
+///
+/// Without HOST, this orders all that are missing or have failed. With HOST, it also replaces a valid certificate and its
+/// key. The CA's rate limits still apply.
+#[derive(Debug, clap::Args)]
+pub struct Renew {
+    /// Hostname, or *.DOMAIN
+    host: Option<String>,
+    /// Do not wait for the certificates
+    #[arg(short, long)]
+    detach: bool,
+    /// How long to wait
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = parse_duration)]
+    timeout: Duration,
+}
+
+impl Renew {
+    pub async fn run(self, cx: &mut Context) -> Result<()> {
+        let mut client = cx.client().await?;
+        let host = self.host.unwrap_or_default().trim_end_matches('.').to_ascii_lowercase();
+        let started =
+            client.control.renew_certificates(pb::RenewCertificatesRequest { host }).await.answered()?;
+        let (mut waiting, mut failures) = (started.hosts, started.refusals);
+        if waiting.is_empty() && failures.is_empty() {
+            writeln!(cx.out, "No certificate is due. Name a host to replace its certificate.")?;
+        }
+        for host in &waiting {
+            writeln!(cx.out, "{host}: ordering a certificate")?;
+        }
+        let began = Instant::now();
+        while !self.detach && !waiting.is_empty() {
+            if began.elapsed() > self.timeout {
+                let failure =
+                    Failure::new(Exit::TimedOut, format!("still waiting for {}", waiting.join(", ")));
+                return Err(failure.help("the orders continue; `rswarm http ls` shows them").into());
+            }
+            sleep(POLL_INTERVAL).await;
+            // The leader may be changing.
+            let Ok(cluster) = super::cluster(&mut client).await else { continue };
+            for certificate in
+                cluster.certificates.iter().filter(|it| !it.is_requested || !it.problem.is_empty())
+            {
+                let Some(at) = waiting.iter().position(|host| *host == certificate.host) else { continue };
+                let host = waiting.remove(at);
+                if certificate.is_requested {
+                    failures.push(format!("{host}: {}", certificate.problem));
+                } else {
+                    let until = rfc3339(certificate.expires_at_ms.saturating_mul(1_000_000));
+                    writeln!(cx.out, "{host}: issued, valid until {}", until.get(..10).unwrap_or_default())?;
+                }
+            }
+        }
+        if failures.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::failed(failures.join("\n"))
+            .help("the cluster keeps trying; `rswarm http ls` shows when")
+            .into())
+    }
+}

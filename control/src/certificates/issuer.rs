@@ -1,0 +1,129 @@
+//! Which CA issues the certificate of a host, and what happens to certificates when that changes.
+
+use crate::model::{Acme, Content, ContentKind, HostCertificate, InternalCa, Settings};
+use crate::state::{Change, State};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+/// The secret with the root certificate of the cluster's own CA, and its key. It also has a label of this name.
+pub const INTERNAL_CA_SECRET: &str = "rswarm.internal-ca";
+/// The domains that are not in public DNS: those of RFC 6761, RFC 6762 and RFC 8375, and customary ones that ICANN does not
+/// delegate. The cluster's CA is constrained to them.
+pub const PRIVATE_DOMAINS: [&str; 11] = [
+    "corp",
+    "example",
+    "home",
+    "home.arpa",
+    "internal",
+    "invalid",
+    "lan",
+    "local",
+    "localdomain",
+    "localhost",
+    "test",
+];
+/// The domains of CAs that are known to serve public hostnames only.
+const PUBLIC_CAS: [&str; 5] = ["buypass.com", "letsencrypt.org", "pki.goog", "ssl.com", "zerossl.com"];
+
+/// A source of certificates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Issuer<'a> {
+    /// An ACME server.
+    Acme(&'a Acme),
+    /// The cluster's own CA.
+    Internal,
+}
+
+/// Why no certificate is requested for a host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NoIssuer {
+    /// No ACME server is configured.
+    #[error("run `rswarm http enable --acme-email ADDRESS`, or add your own")]
+    Disabled,
+    /// The host is private, and the cluster's CA is not enabled.
+    #[error("no public CA serves this name; run `rswarm http enable --internal-ca`, or add your own")]
+    Private,
+    /// No CA accepts the name.
+    #[error("CAs do not issue certificates for IP addresses, single labels or names with `_`")]
+    InvalidName,
+    /// A wildcard needs DNS-01.
+    #[error(
+        "a wildcard needs the DNS-01 challenge; add a DNS provider with the label rswarm.dns, or add your own"
+    )]
+    NoDnsProvider,
+}
+
+/// The CA for a host, or for `*.` and a domain.
+///
+/// # Errors
+/// If there is none.
+pub fn issuer<'a>(state: &State, settings: &'a Settings, host: &str) -> Result<Issuer<'a>, NoIssuer> {
+    let domain = host.strip_prefix("*.").unwrap_or(host);
+    let is_private = PRIVATE_DOMAINS.iter().any(|private| is_within(domain, private));
+    // A private ACME server may validate private names, but no server reaches this machine as `localhost`.
+    let acme = settings
+        .acme
+        .as_ref()
+        .filter(|acme| !is_private || !is_public(acme) && !is_within(domain, "localhost"));
+    match (acme, settings.http.internal_ca) {
+        (_, Some(InternalCa::Always)) | (None, Some(InternalCa::Fallback)) if is_private => {
+            Ok(Issuer::Internal)
+        }
+        (None, _) if is_private => Err(NoIssuer::Private),
+        _ if !domain.contains('.') || domain.contains('_') || domain.parse::<IpAddr>().is_ok() => {
+            Err(NoIssuer::InvalidName)
+        }
+        (None, _) => Err(NoIssuer::Disabled),
+        (Some(_), _) if domain != host && super::dns::writer(state, domain).is_none() => {
+            Err(NoIssuer::NoDnsProvider)
+        }
+        (Some(acme), _) => Ok(Issuer::Acme(acme)),
+    }
+}
+
+impl Issuer<'_> {
+    /// The value of [`HostCertificate::issuer`] for its certificates.
+    pub fn id(self, state: &State) -> String {
+        match self {
+            Self::Acme(acme) => acme.server.clone(),
+            Self::Internal => {
+                format!("internal:{}", internal_ca(state).map(|root| root.id.to_string()).unwrap_or_default())
+            }
+        }
+    }
+}
+
+/// The secret of the cluster's own CA, once it exists.
+pub fn internal_ca(state: &State) -> Option<&Arc<Content>> {
+    state
+        .content_named(ContentKind::Secret, INTERNAL_CA_SECRET)
+        .filter(|it| it.labels.contains_key(INTERNAL_CA_SECRET))
+}
+
+/// The changes of certificates when the settings change. The orders, failures and limits of one CA or account say nothing
+/// about another. Certificates whose CA was not recorded are taken to be from the former one, so that they are reissued.
+pub(crate) fn follow_settings(state: &State, before: &Settings, after: &Settings) -> Vec<Change> {
+    let changed = state.certificates().filter_map(|known| {
+        let (was, is) = (issuer(state, before, &known.host).ok(), issuer(state, after, &known.host).ok());
+        let mut next = HostCertificate { failure: None, ..HostCertificate::clone(known) };
+        let former = was.map(|it| it.id(state));
+        if former != is.map(|it| it.id(state)) {
+            (next.order, next.ordered) = (None, Vec::new());
+            if next.issuer.is_empty() && next.secret.is_some() {
+                next.issuer = former.unwrap_or_default();
+            }
+        }
+        let next = next.at_level(state.level());
+        (was != is && next != **known).then(|| next.change())
+    });
+    changed.collect()
+}
+
+fn is_public(acme: &Acme) -> bool {
+    let host = acme.server.split('/').nth(2).unwrap_or_default();
+    PUBLIC_CAS.iter().any(|domain| is_within(host, domain))
+}
+
+fn is_within(host: &str, domain: &str) -> bool {
+    host.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+}

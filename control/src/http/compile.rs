@@ -1,0 +1,141 @@
+//! Derives the routes of all services from their sources.
+
+use super::HttpSource;
+use crate::model::auth_host;
+use rswarm_routes::labels::{self, Context, Definitions, Reading};
+use rswarm_routes::{ForwardAuth, Middleware, Protocol, Request, Route, Router, Target, address};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A service that may have routes.
+#[derive(Clone, Copy, Debug)]
+pub struct Candidate<'a> {
+    /// Its name.
+    pub name: &'a str,
+    /// Its source.
+    pub source: &'a HttpSource,
+    /// The lowest port that the image of its newest ready task exposes; 0 without one.
+    pub exposed_port: u16,
+}
+
+/// The routes of each service, in the same order.
+pub fn compile(all: &[Candidate<'_>]) -> Vec<Reading> {
+    let shared = labels::shared(all.iter().map(|candidate| &candidate.source.labels));
+    let mut readings: Vec<Reading> = all.iter().map(|candidate| read(candidate, &shared)).collect();
+    let steps =
+        |reading: &Reading| reading.routes.iter().flat_map(|route| &route.middlewares).any(is_forward_auth);
+    if !readings.iter().any(steps) {
+        return readings;
+    }
+    let routes = all.iter().zip(&readings).flat_map(|(service, reading)| {
+        let usable = reading.routes.iter().filter(|route| passes_requests_on(route));
+        usable.map(|route| (route, (service.name, route.target)))
+    });
+    let public = Router::new(routes);
+    for (user, reading) in all.iter().zip(&mut readings) {
+        for middleware in reading.routes.iter_mut().flat_map(|route| &mut route.middlewares) {
+            let Middleware::ForwardAuth(auth) = middleware else { continue };
+            match resolve(auth, user, all, &public) {
+                Ok((name, target)) => auth.upstream = Some((name.to_owned(), target)),
+                Err(reason) => *middleware = Middleware::Blocked(format!("forward auth: {reason}")),
+            }
+        }
+    }
+    readings
+}
+
+/// The container ports to which gateways connect, by the name of their service.
+pub fn target_ports<'a>(
+    all: impl IntoIterator<Item = (&'a str, &'a [Route])>,
+) -> BTreeMap<&'a str, BTreeSet<u16>> {
+    let mut ports: BTreeMap<&str, BTreeSet<u16>> = BTreeMap::new();
+    for (name, route) in all.into_iter().flat_map(|(name, routes)| routes.iter().map(move |it| (name, it))) {
+        let auth_servers = route.middlewares.iter().filter_map(|middleware| match middleware {
+            Middleware::ForwardAuth(auth) => {
+                auth.upstream.as_ref().map(|(name, it)| (name.as_str(), it.port))
+            }
+            _ => None,
+        });
+        let own = route.reaches_tasks().then_some((name, route.target.port));
+        for (name, port) in auth_servers.chain(own).filter(|(_, port)| *port != 0) {
+            ports.entry(name).or_default().insert(port);
+        }
+    }
+    ports
+}
+
+fn read(candidate: &Candidate<'_>, shared: &Definitions) -> Reading {
+    let HttpSource { routes, labels, settings, port, .. } = candidate.source;
+    let known = [*port, candidate.exposed_port].into_iter().filter(|port| *port != 0);
+    let default_port = known.min_by_key(|port| (*port != 80, *port)).unwrap_or_default();
+    let context = Context { service: candidate.name, settings: settings.labels.as_ref(), default_port };
+    let mut reading = labels::read(labels, &context, shared);
+    reading.routes.splice(..0, routes.iter().filter_map(|route| route.route_or_blocked()));
+    for route in &mut reading.routes {
+        if settings.redirect_https && route.middlewares.first() != Some(&Middleware::https_redirect()) {
+            route.middlewares.insert(0, Middleware::https_redirect());
+        }
+        route.timeouts.response = route.timeouts.response.or(settings.response_timeout);
+        route.timeouts.idle = route.timeouts.idle.or(settings.idle_timeout);
+    }
+    reading
+}
+
+fn is_forward_auth(middleware: &Middleware) -> bool {
+    matches!(middleware, Middleware::ForwardAuth(_))
+}
+
+/// Whether a task gets the route's requests under the path that the client sent.
+fn passes_requests_on(route: &Route) -> bool {
+    route.reaches_tasks() && !route.middlewares.iter().any(|it| matches!(it, Middleware::Rewrite(_)))
+}
+
+/// The service that a forward auth URL stands for. Its host is a service of the user's stack or of the cluster, a name on
+/// the networks of the user or of the service that defines the middleware, or the host of a route.
+fn resolve<'a>(
+    auth: &ForwardAuth,
+    user: &Candidate<'a>,
+    all: &[Candidate<'a>],
+    public: &Router<(&'a str, Target)>,
+) -> Result<(&'a str, Target), String> {
+    let unresolved = || format!("{} is neither a service on its networks nor a route", auth.address);
+    let (host, (authority, path)) = auth_host(&auth.address).zip(auth.split()).ok_or_else(unresolved)?;
+    let is_tls = auth.address.starts_with("https://");
+    let default = if is_tls { (443, Protocol::Https) } else { (80, Protocol::Http1) };
+    let port = authority.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or(default.0);
+    let defines =
+        |it: &&Candidate<'_>| labels::forward_auth_urls(&it.source.labels).any(|url| url == auth.address);
+    for client in std::iter::once(user).chain(all.iter().filter(defines)) {
+        match look_up(&host, client, all)[..] {
+            [] => {}
+            [name] => return Ok((name, Target { port, protocol: default.1, keeps_host: true })),
+            [one, other, ..] => return Err(format!("{host} is a name of both {one} and {other}")),
+        }
+    }
+    let path = address::path(path.split('?').next().unwrap_or(path)).map_err(|_| unresolved())?;
+    let route = [is_tls, true].into_iter().find_map(|tls| public.find(&Request::get(tls, &host, &path)));
+    // A catch-all route must not authorize requests in place of a service that is missing.
+    let is_named = |name: &str| all.iter().any(|it| it.name == name && names_host(it.source, &host));
+    route.copied().filter(|(name, _)| port == default.0 && is_named(name)).ok_or_else(unresolved)
+}
+
+/// The services that a name stands for, as `client` sees it.
+fn look_up<'a>(host: &str, client: &Candidate<'_>, all: &[Candidate<'a>]) -> Vec<&'a str> {
+    let in_stack = client.name.split_once('_').map(|(stack, _)| format!("{stack}_{host}"));
+    let named = |name: &str| all.iter().find(|it| it.name.eq_ignore_ascii_case(name));
+    if let Some(found) = in_stack.and_then(|name| named(&name)).or_else(|| named(host)) {
+        return vec![found.name];
+    }
+    let has_alias = |it: &&Candidate<'_>| {
+        let mut networks = it.source.names.iter();
+        networks.any(|(network, names)| names.contains(host) && client.source.names.contains_key(network))
+    };
+    all.iter().filter(has_alias).map(|it| it.name).collect()
+}
+
+/// Whether one of a service's routes is for exactly this host.
+fn names_host(source: &HttpSource, host: &str) -> bool {
+    let context = Context { settings: source.settings.labels.as_ref(), ..Context::default() };
+    let labeled = labels::read(&source.labels, &context, &Definitions::new()).routes;
+    let mut routes = source.routes.iter().filter_map(|route| route.route().ok()).chain(labeled);
+    routes.any(|route| matches!(&route.rule.host, rswarm_routes::HostRule::Name(name) if name == host))
+}

@@ -1,0 +1,107 @@
+//! The parts of a service and of the cluster's settings from which its routes follow.
+
+use crate::ids::NetworkId;
+use crate::model::{
+    EXPOSE_LABEL, HttpReference, HttpRoute, HttpSettings, Labels, Protocol, Service, ServiceSpec, Settings,
+};
+use crate::state::State;
+use rswarm_routes::labels;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Everything about one service that its routes depend on.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HttpSource {
+    /// Its native routes.
+    pub routes: Vec<HttpRoute>,
+    /// Its labels for Traefik, if they apply.
+    pub labels: Labels,
+    /// The cluster's settings. They travel with each service, so that a node never combines old ones with new labels.
+    pub settings: HttpSettings,
+    /// The lowest port that it exposes or publishes; 0 without one.
+    pub port: u16,
+    /// The networks that it joins, with the names under which forward authentication refers to it there.
+    pub names: BTreeMap<NetworkId, BTreeSet<String>>,
+}
+
+impl HttpSource {
+    /// The source of a service; `None` if gateways need not know it.
+    pub fn of(state: &State, settings: &Settings, service: &Service) -> Option<Self> {
+        if !is_routed(state, settings, service) {
+            return None;
+        }
+        let spec = &service.spec;
+        let published = spec.endpoint.ports.iter().filter(|port| port.protocol == Protocol::Tcp);
+        let exposed = spec.labels.get(EXPOSE_LABEL).and_then(|port| port.parse::<u16>().ok());
+        let names = service.named_on().into_iter().map(|network| {
+            let aliases = spec.endpoint.aliases.get(&network).into_iter().flatten().map(String::as_str);
+            let referenced =
+                aliases.chain(hostname(spec)).filter(|name| is_referenced(state, settings, name));
+            (network, referenced.map(str::to_ascii_lowercase).collect())
+        });
+        Some(Self {
+            routes: spec.endpoint.http.clone(),
+            labels: labels::only(&labels_of(settings, spec)),
+            settings: settings.http.clone(),
+            port: published.map(|port| port.target).chain(exposed).min().unwrap_or_default(),
+            names: names.collect(),
+        })
+    }
+
+    /// The source that a leader of release b9d63a4a means by these routes and labels.
+    pub fn from_released(routes: &[HttpRoute], labels: &Labels) -> Self {
+        Self { routes: routes.to_vec(), labels: labels.clone(), ..Self::default() }
+    }
+
+    /// The routes and labels that a node of release b9d63a4a may see. It would serve others without their protection.
+    pub fn for_released(&self) -> (Vec<HttpRoute>, Labels) {
+        match self.routes.iter().all(|route| route.options.is_empty()) {
+            true if self.settings.labels.is_none() => (self.routes.clone(), self.labels.clone()),
+            true if self.labels.is_empty() => (self.routes.clone(), Labels::new()),
+            _ => Default::default(),
+        }
+    }
+}
+
+/// Whether gateways need to know a service: it has routes or labels about them, or authorizes the requests of others.
+pub fn is_routed(state: &State, settings: &Settings, service: &Service) -> bool {
+    let spec = &service.spec;
+    let is_auth_server = || {
+        let aliases = spec.endpoint.aliases.values().flatten().map(String::as_str);
+        let short = spec.name.split_once('_').map(|(_, short)| short);
+        let mut names = aliases.chain([spec.name.as_str()]).chain(short).chain(hostname(spec));
+        names.any(|name| is_referenced(state, settings, name))
+    };
+    !spec.endpoint.http.is_empty()
+        || reads_labels(settings, spec)
+        || state.http_references().next().is_some() && is_auth_server()
+}
+
+/// Whether a service has labels for Traefik in a place where the cluster reads them.
+pub fn reads_labels(settings: &Settings, spec: &ServiceSpec) -> bool {
+    let on_container = || spec.task.containers.first().is_some_and(|it| labels::has_any(&it.labels));
+    settings.http_labels
+        && (labels::has_any(&spec.labels) || settings.http.labels.is_some() && on_container())
+}
+
+/// All labels of a service and of its container, or none if the settings do not expose the service.
+pub fn labels_of(settings: &Settings, spec: &ServiceSpec) -> Labels {
+    if !reads_labels(settings, spec) {
+        return Labels::new();
+    }
+    let Some(filter) = &settings.http.labels else { return spec.labels.clone() };
+    let mut all = spec.task.containers.first().map(|it| it.labels.clone()).unwrap_or_default();
+    all.extend(spec.labels.clone());
+    let is_enabled = !filter.requires_enable || labels::is_enabled(&all) == Some(true);
+    if is_enabled && labels::satisfies(&all, &filter.constraints) == Ok(true) { all } else { Labels::new() }
+}
+
+fn hostname(spec: &ServiceSpec) -> Option<&str> {
+    spec.task.containers.first()?.hostname.as_deref()
+}
+
+fn is_referenced(state: &State, settings: &Settings, name: &str) -> bool {
+    let has = |in_labels| {
+        state.has_http_reference(&HttpReference::AuthHost { name: name.to_ascii_lowercase(), in_labels })
+    };
+    has(false) || settings.http_labels && has(true)
+}

@@ -1,0 +1,51 @@
+//! Routes on which visitors get an error.
+
+use super::{Kind, Problem, Severity, Subject};
+use crate::http;
+use crate::route_status::{HostsCertificate, Inspector, RouteProblem, cluster_warnings};
+use crate::state::State;
+use crate::time::Timestamp;
+use std::collections::BTreeMap;
+
+/// The problems of routes, given the usable certificates and the wall clock's time. Routes of a service that have the same
+/// problem are listed once.
+pub fn routes(state: &State, certificates: &[HostsCertificate], now: Timestamp) -> Vec<Problem> {
+    let Some(settings) = state.cluster().map(|cluster| &cluster.settings) else { return Vec::new() };
+    let all = http::all(state);
+    let inspector = Inspector::new(state, settings, &all, certificates, now);
+    let mut found = Vec::new();
+    let mut add = |service: &crate::model::Service, severity, kind, words| {
+        let subject = Subject::Service(service.spec.name.clone(), service.id);
+        found.push(Problem { severity, kind, subject, since: None, words, command: "rswarm http ls".into() });
+    };
+    for routed in &all {
+        let mut rules: BTreeMap<RouteProblem, Vec<String>> = BTreeMap::new();
+        for route in &routed.routes {
+            let has_failed_order =
+                || inspector.route_certificate(route).and_then(|it| it.managed?.failure.as_ref()).is_some();
+            match inspector.problem(routed.service, route) {
+                // These are problems of the service or of the order, and are listed there.
+                None | Some(RouteProblem::NoReadyTask(_)) => {}
+                Some(RouteProblem::Certificate(_)) if has_failed_order() => {}
+                Some(problem) => rules.entry(problem).or_default().push(route.rule.to_string()),
+            }
+        }
+        for (problem, mut rules) in rules {
+            let (severity, kind) = match problem {
+                RouteProblem::Certificate(_) => (Severity::Degraded, Kind::Certificate),
+                RouteProblem::NotServed(_) | RouteProblem::ScaledToZero(_) | RouteProblem::Maintenance => {
+                    (Severity::Warning, Kind::Route)
+                }
+                _ => (Severity::Degraded, Kind::Route),
+            };
+            rules.dedup();
+            let more = if rules.len() > 1 { format!(" and {} more", rules.len() - 1) } else { String::new() };
+            add(routed.service, severity, kind, format!("route {}{more}: {problem}", rules[0]));
+        }
+    }
+    for (name, warning) in cluster_warnings(state, settings, &[], false) {
+        let words = warning.strip_prefix(&format!("service {name}: ")).unwrap_or(&warning).to_owned();
+        state.service_named(&name).inspect(|service| add(service, Severity::Warning, Kind::Route, words));
+    }
+    found
+}

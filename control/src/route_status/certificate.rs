@@ -1,0 +1,106 @@
+//! The certificate that a visitor gets for a host, or why there is none.
+
+use super::Inspector;
+use crate::certificates::{self, NoIssuer};
+use crate::model::HostCertificate;
+use crate::time::Timestamp;
+use rswarm_routes::{EntryPoints, HostRule, Route};
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// A certificate for hosts, as a node has parsed it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HostsCertificate {
+    /// The name of its secret.
+    pub secret: String,
+    /// Its hosts, and its domains behind `*.`.
+    pub hosts: Vec<String>,
+    /// When it is valid, in seconds since the epoch.
+    pub valid: Range<u64>,
+    /// Whether the cluster renews it.
+    pub is_renewed: bool,
+}
+
+/// The state of a host's certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CertificateStatus<'a> {
+    /// The certificate that gateways serve.
+    pub served: Option<&'a HostsCertificate>,
+    /// The record of its orders, if the cluster manages it.
+    pub managed: Option<&'a HostCertificate>,
+    /// Why visitors cannot use HTTPS.
+    pub problem: Option<String>,
+}
+
+/// For each name, the certificate that is valid for longest.
+pub(super) struct Index<'a>(BTreeMap<&'a str, &'a HostsCertificate>);
+
+impl<'a> Index<'a> {
+    pub(super) fn new(all: &'a [HostsCertificate]) -> Self {
+        let mut sorted: Vec<&HostsCertificate> = all.iter().collect();
+        sorted.sort_by_key(|certificate| certificate.valid.end);
+        Self(sorted.into_iter().flat_map(|it| it.hosts.iter().map(move |host| (host.as_str(), it))).collect())
+    }
+}
+
+impl<'a> Inspector<'a> {
+    /// The certificate of a host, or of `*.` and a domain.
+    pub fn certificate(&self, host: &str) -> CertificateStatus<'a> {
+        let seconds = self.now.0 / 1000;
+        let wildcard = host.split_once('.').map(|(_, domain)| format!("*.{domain}")).unwrap_or_default();
+        let (own, of_domain) = (self.certificates.0.get(host), self.certificates.0.get(wildcard.as_str()));
+        let served = own.filter(|it| it.valid.end > seconds).or(of_domain).or(own).copied();
+        let issuer = certificates::issuer(self.state, self.settings, host);
+        let records = [host, &wildcard].into_iter().filter_map(|name| self.state.certificate(name));
+        let mut records = records.map(AsRef::as_ref).filter(|_| issuer.is_ok());
+        let managed = records
+            .find(|it| served.is_none_or(|served| served.is_renewed && served.hosts.contains(&it.host)));
+        let cause = match (issuer, managed.and_then(|it| it.failure.as_ref())) {
+            _ if served.is_some_and(|it| !it.is_renewed) => "renew it with `rswarm secret update`".to_owned(),
+            (Err(reason), _) => reason.to_string(),
+            (_, Some(failure)) => format!("{}; `rswarm http renew` tries again", failure.words),
+            _ => certificates::waits_for(self.state, host, self.state.clock())
+                .unwrap_or("it is being requested".into()),
+        };
+        let problem = match served {
+            None => Some(format!("no certificate: {cause}")),
+            Some(it) if it.valid.end <= seconds => Some(format!("the certificate has expired: {cause}")),
+            Some(it) if it.valid.start > seconds + 60 => Some("the certificate is not valid yet".to_owned()),
+            Some(_) => None,
+        };
+        CertificateStatus { served, managed, problem }
+    }
+
+    /// The certificate of a route; `None` if it takes no HTTPS requests, or is for no particular host.
+    pub fn route_certificate(&self, route: &Route) -> Option<CertificateStatus<'a>> {
+        certificates::name_of(route).map(|name| self.certificate(&name))
+    }
+
+    /// A route that also works without TLS needs a certificate only if one is expected.
+    pub(super) fn certificate_problem(&self, route: &Route) -> Option<String> {
+        // A load balancer in front of the cluster may terminate TLS.
+        let may_be_offloaded =
+            route.entry_points == EntryPoints::All && !self.settings.gateways.trusted.is_empty();
+        let is_required = route.requires_tls() && !may_be_offloaded;
+        let Some(name) = certificates::name_of(route) else {
+            let has_none = self.certificates.0.is_empty()
+                && matches!(route.rule.host, HostRule::Any | HostRule::Pattern(_));
+            return (is_required && has_none)
+                .then(|| "no certificate: the route names no host; add your own".into());
+        };
+        let status = self.certificate(&name);
+        let is_expected = match certificates::issuer(self.state, self.settings, &name) {
+            Ok(_) => true,
+            Err(NoIssuer::InvalidName) if !name.contains('_') => false,
+            Err(_) => self.settings.acme.is_some(),
+        };
+        status.problem.filter(|_| is_required || is_expected || status.served.is_some())
+    }
+}
+
+impl CertificateStatus<'_> {
+    /// When the certificate will be renewed, if the cluster does that.
+    pub fn renews_at(&self) -> Option<Timestamp> {
+        self.served.and(self.managed).map(|managed| managed.renew_at)
+    }
+}

@@ -1,0 +1,212 @@
+use super::*;
+use crate::admission::{Answer, ContentSpec, Request as Admit};
+use crate::endpoints;
+use crate::model::{Acme, HttpSettings, Labels, Opaque, ServiceSpec};
+use crate::testing::{Testbed, spec, testbed};
+use rswarm_routes::LabelSettings;
+use std::sync::Arc;
+
+fn native(name: &str, routes: &[&str]) -> ServiceSpec {
+    let mut spec = spec(name, 1);
+    spec.endpoint.http = routes.iter().map(|route| route.parse().expect("a route")).collect();
+    spec
+}
+
+fn labels(lines: &str) -> Labels {
+    let label =
+        |line: &str| line.trim().split_once('=').map(|(key, value)| (format!("traefik.{key}"), value.into()));
+    lines.lines().filter_map(label).collect()
+}
+
+fn on_container(name: &str, lines: &str) -> ServiceSpec {
+    let mut spec = spec(name, 1);
+    Arc::make_mut(&mut spec.task).containers[0].labels = labels(lines);
+    spec
+}
+
+fn set(testbed: &mut Testbed, settings: Settings) {
+    testbed.ask(&Admit::UpdateSettings { version: None, settings }).expect("valid settings");
+}
+
+fn enabled(labels: Option<LabelSettings>) -> Settings {
+    Settings {
+        http_labels: true,
+        http: HttpSettings { labels, ..HttpSettings::default() },
+        ..Settings::default()
+    }
+}
+
+/// Each route with its port and its problem.
+fn listed(testbed: &Testbed, certificates: &[HostsCertificate]) -> Vec<String> {
+    let (state, all) = (&testbed.state, http::all(&testbed.state));
+    let settings = &state.cluster().expect("a cluster").settings;
+    let inspector = Inspector::new(state, settings, &all, certificates, testbed.now);
+    let routes = all.iter().flat_map(|routed| routed.routes.iter().map(|route| (routed.service, route)));
+    let mut lines: Vec<String> = routes
+        .map(|(service, route)| {
+            let problem = inspector.problem(service, route).map(|it| format!(": {it}")).unwrap_or_default();
+            format!("{}={}{problem}", route.rule, route.target.port)
+        })
+        .collect();
+    lines.sort();
+    lines
+}
+
+fn run(testbed: &mut Testbed) {
+    testbed.tick();
+    testbed.all_run();
+}
+
+/// Lets the node of a service's task report its ports.
+fn report_ports(testbed: &mut Testbed, service: &str, exposed_port: u16, closed_ports: &[u16]) {
+    let task = testbed.tasks(testbed.state.service_named(service).expect("a service").id).remove(0);
+    let status = &task.status;
+    let report = crate::Report {
+        task: task.id,
+        node: task.node.expect("it runs"),
+        observed: task.observed,
+        message: String::new(),
+        error: String::new(),
+        exit_code: None,
+        pid: status.pid,
+        health: status.health,
+        ready: None,
+        exposed_port,
+        closed_ports: closed_ports.to_vec(),
+    };
+    testbed.commit(vec![crate::Change::Report(report)]).expect("a report");
+}
+
+#[test]
+fn a_route_needs_a_ready_task_that_listens() {
+    let mut testbed = testbed();
+    testbed.service(native("web", &["a.test=8080", "b.test,redirect=https://a.test"]));
+    assert_eq!(listed(&testbed, &[]), ["a.test=8080: no task of web is ready", "b.test=80"]);
+    run(&mut testbed);
+    assert_eq!(listed(&testbed, &[])[0], "a.test=8080");
+    report_ports(&mut testbed, "web", 80, &[8080]);
+    assert_eq!(
+        listed(&testbed, &[])[0],
+        "a.test=8080: no task of web listens on port 8080, or only on localhost"
+    );
+}
+
+#[test]
+fn an_https_route_needs_a_valid_certificate() {
+    let mut testbed = testbed();
+    let web = testbed.service(native("web", &["https://example.com", "*.example.org"]));
+    run(&mut testbed);
+    let missing =
+        "example.com=80: no certificate: run `rswarm http enable --acme-email ADDRESS`, or add your own";
+    assert_eq!(listed(&testbed, &[]), ["*.example.org=80", missing]);
+    assert!(service_warnings(&testbed.state, web)[0].contains("example.com has no certificate"));
+    let now = testbed.now.0 / 1000;
+    let own = |end| {
+        [HostsCertificate {
+            secret: "own".into(),
+            hosts: vec!["example.com".into()],
+            valid: 0..end,
+            is_renewed: false,
+        }]
+    };
+    assert_eq!(listed(&testbed, &own(now + 9))[1], "example.com=80");
+    assert!(listed(&testbed, &own(now))[1].contains("has expired"));
+    let acme = Acme { email: "a@example.com".into(), server: Acme::LETS_ENCRYPT.into(), ..Acme::default() };
+    set(&mut testbed, Settings { acme: Some(acme), ..Settings::default() });
+    assert!(listed(&testbed, &[])[0].contains("needs the DNS-01 challenge"));
+}
+
+#[test]
+fn container_labels_and_the_images_port_apply_once_labels_are_enabled_again() {
+    let mut testbed = testbed();
+    set(&mut testbed, enabled(None));
+    let web = testbed.service(on_container("web", "http.routers.a.rule=Host(`a.test`)"));
+    run(&mut testbed);
+    assert_eq!(listed(&testbed, &[]), [""; 0]);
+    assert!(service_warnings(&testbed.state, web)[0].contains("until you run `rswarm http enable` again"));
+    let before = testbed.state.clone();
+    set(&mut testbed, enabled(Some(LabelSettings::default())));
+    assert!(listed(&testbed, &[])[0].contains("exposes no port"));
+    report_ports(&mut testbed, "web", 3000, &[]);
+    assert_eq!(listed(&testbed, &[]), ["a.test=3000"]);
+    let routed = followed(&before, &testbed.state).remove(0);
+    assert_eq!((routed.exposed_port, routed.labels.len()), (3000, 0), "older nodes get no labels");
+    for filter in [
+        LabelSettings { requires_enable: true, ..LabelSettings::default() },
+        LabelSettings { constraints: "Label(`tier`, `public`)".into(), ..LabelSettings::default() },
+    ] {
+        set(&mut testbed, enabled(Some(filter)));
+        assert_eq!(listed(&testbed, &[]), [""; 0]);
+    }
+}
+
+/// The routed services of a node that has followed the differences since `before`.
+fn followed(before: &State, after: &State) -> Vec<endpoints::RoutedService> {
+    let mut directory = endpoints::Directory::default();
+    let known = endpoints::parts([], true).into_iter().map(|part| endpoints::whole(before, part));
+    for piece in known.chain(endpoints::between(before, after).remove(&endpoints::Part::Published)) {
+        directory.follow(piece).expect("it fits");
+    }
+    let node = after.nodes().next().expect("a node").id;
+    assert_eq!(directory.table(node).routed, endpoints::of(after, node).routed);
+    directory.table(node).routed
+}
+
+#[test]
+fn forward_auth_reaches_a_service_of_another_stack_that_has_no_route() {
+    let mut testbed = testbed();
+    let mut sso = spec("sso_login", 1);
+    Arc::make_mut(&mut sso.task).containers[0].hostname = Some("authelia".into());
+    testbed.service(sso);
+    run(&mut testbed);
+    let before = testbed.state.clone();
+    let routes = ["a.test,forward-auth=http://authelia:9091/verify", "b.test,forward-auth=http://typo", "*"];
+    testbed.service(native("shop_web", &routes));
+    run(&mut testbed);
+    let blocked =
+        "b.test=80: blocked: forward auth: http://typo is neither a service on its networks nor a route";
+    assert_eq!(listed(&testbed, &[]), ["*=80", "a.test=80", blocked]);
+    let routed = followed(&before, &testbed.state);
+    assert!(routed.iter().any(|it| it.name == "sso_login" && it.backends.len() == 1), "{routed:?}");
+    assert!(routed.iter().all(|it| it.http.is_empty()), "older nodes would skip the authentication");
+}
+
+#[test]
+fn a_route_that_another_service_outranks_is_reported() {
+    let mut testbed = testbed();
+    set(&mut testbed, enabled(Some(LabelSettings::default())));
+    let port = "http.services.a.loadbalancer.server.port=80";
+    testbed.service(on_container("web", &format!("http.routers.a.rule=Host(`a.test`)\n{port}")));
+    testbed.service(on_container("all", &format!("http.routers.b.rule=PathPrefix(`/`)\n{port}")));
+    run(&mut testbed);
+    assert_eq!(listed(&testbed, &[]), ["*=80", "a.test=80: a route of service all takes precedence"]);
+}
+
+#[test]
+fn the_passwords_of_a_route_stay_usable_and_reach_gateways() {
+    let mut testbed = testbed();
+    let create =
+        Admit::CreateService { spec: native("web", &["a.test,basic-auth=users"]), networks: Vec::new() };
+    assert!(testbed.words(&create).contains("no such secret: users"));
+    let [good, bad] = ["ann:{SHA}x=\n", "ann:plain"].map(|text| {
+        match testbed.ask(&Admit::AddPayload(Opaque(text.as_bytes().into()))) {
+            Ok(Answer::Payload(id)) => id,
+            other => panic!("{other:?}"),
+        }
+    });
+    let (kind, content) = (ContentKind::Secret, "users".to_owned());
+    let secret = ContentSpec { kind, name: content.clone(), payload: good, ..ContentSpec::default() };
+    testbed.ask(&Admit::CreateContent(secret)).expect("a secret");
+    assert_eq!(testbed.words(&create), "done");
+    let update = Admit::UpdateContent {
+        kind,
+        content: content.clone(),
+        version: None,
+        labels: None,
+        payload: Some(bad),
+    };
+    assert!(testbed.words(&update).contains("unknown hash"));
+    assert!(testbed.words(&Admit::RemoveContent { kind, content }).contains("in use by service web"));
+    let assignment = crate::assignment::of(&testbed.state, testbed.state.nodes().next().expect("a node").id);
+    assert!(assignment.payloads.contains(&good) && assignment.route_files.passwords["users"] == good);
+}

@@ -1,0 +1,93 @@
+//! Warnings about routes, for deployments and for `rswarm http enable`.
+
+use crate::certificates;
+use crate::http::{self, Routed};
+use crate::ids::ServiceId;
+use crate::model::{ORDERED_LABEL, Service, Settings};
+use crate::state::State;
+use rswarm_routes::{EntryPoints, Middleware, Route, labels};
+use std::collections::BTreeSet;
+
+/// The problems of a service's routes that will not go away by waiting.
+pub fn service_warnings(state: &State, id: ServiceId) -> Vec<String> {
+    let (Some(cluster), Some(service)) = (state.cluster(), state.service(id)) else { return Vec::new() };
+    let settings = &cluster.settings;
+    let mut warnings = Vec::from_iter(unread_labels(settings, service));
+    if !http::is_routed(state, settings, service) {
+        return warnings;
+    }
+    let Some(routed) = http::all(state).into_iter().find(|routed| routed.service.id == id) else {
+        return warnings;
+    };
+    let has_own = state.contents().any(|it| it.is_certificate() && !it.labels.contains_key(ORDERED_LABEL));
+    let uncertified = routed.routes.iter().filter(|it| it.requires_tls() && !has_own).filter_map(|route| {
+        let host = certificates::name_of(route).filter(|host| state.certificate(host).is_none())?;
+        let reason = certificates::issuer(state, settings, &host).err()?;
+        Some(format!("service {}: {host} has no certificate: {reason}", service.spec.name))
+    });
+    let blocked = routed.routes.iter().filter_map(|route| {
+        let effect = if route.entry_points == EntryPoints::None { "is not served" } else { "is blocked" };
+        Some(format!("service {}: {} {effect}: {}", service.spec.name, route.rule, route.blocked()?))
+    });
+    warnings.extend(blocked.chain(uncertified).collect::<BTreeSet<_>>());
+    warnings.extend(label_warnings(&routed));
+    warnings
+}
+
+/// The warnings about all labels under these settings. With `on_enable`, also those about what becomes public.
+pub fn cluster_warnings(
+    state: &State,
+    settings: &Settings,
+    all: &[Routed<'_>],
+    on_enable: bool,
+) -> Vec<(String, String)> {
+    let unread = state.services().filter_map(|it| Some((it.spec.name.clone(), unread_labels(settings, it)?)));
+    let mut warnings: Vec<(String, String)> = unread.collect();
+    for routed in all {
+        let exposure = if on_enable { exposure_warnings(settings, routed) } else { Vec::new() };
+        warnings.extend(
+            label_warnings(routed).chain(exposure).map(|text| (routed.service.spec.name.clone(), text)),
+        );
+    }
+    warnings
+}
+
+fn label_warnings<'a>(routed: &'a Routed<'_>) -> impl Iterator<Item = String> + 'a {
+    routed
+        .warnings
+        .iter()
+        .map(|it| format!("service {}: {}: {}", routed.service.spec.name, it.label, it.text))
+}
+
+fn exposure_warnings(settings: &Settings, routed: &Routed<'_>) -> Vec<String> {
+    let name = &routed.service.spec.name;
+    let served = || routed.routes.iter().filter(|route| route.router.is_some() && route.blocked().is_none());
+    let is_implicit = served().next().is_some()
+        && labels::is_enabled(&http::labels_of(settings, &routed.service.spec)).is_none();
+    let is_plaintext = |route: &&Route| {
+        let first = route
+            .middlewares
+            .iter()
+            .find(|it| matches!(it, Middleware::BasicAuth(_) | Middleware::Redirect { .. }));
+        route.entry_points.accept(false) && matches!(first, Some(Middleware::BasicAuth(_)))
+    };
+    let implicit = is_implicit.then(|| {
+        format!("service {name} is public without the label traefik.enable=true; --exposed-by-default=false requires it")
+    });
+    let plaintext = served().find(is_plaintext).map(|route| {
+        format!(
+            "service {name}: {} asks for a password without TLS; --redirect-https prevents that",
+            route.rule
+        )
+    });
+    implicit.into_iter().chain(plaintext).collect()
+}
+
+/// Why a service's labels are not read, although labels are enabled.
+fn unread_labels(settings: &Settings, service: &Service) -> Option<String> {
+    let (spec, name) = (&service.spec, &service.spec.name);
+    let on_container = spec.task.containers.first().is_some_and(|it| labels::has_any(&it.labels));
+    (settings.http_labels && settings.http.labels.is_none() && on_container).then(|| {
+        format!("service {name}: Traefik labels on the container are not read until you run `rswarm http enable` again")
+    })
+}

@@ -1,0 +1,87 @@
+//! The options of one router, service or middleware. Each is removed when it is read, so the rest had no effect.
+
+use super::Warning;
+use std::collections::BTreeMap;
+use std::str::FromStr;
+
+/// Options by their lowercase names, each with its label and its value.
+#[derive(Default)]
+pub(super) struct Options<'a>(BTreeMap<String, (&'a str, &'a str)>);
+
+impl<'a> Options<'a> {
+    pub(super) fn insert(&mut self, name: &str, label: &'a str, value: &'a str) {
+        self.0.insert(name.to_owned(), (label, value));
+    }
+
+    /// The value as it was written.
+    pub(super) fn raw(&mut self, name: &str) -> Option<&'a str> {
+        self.0.remove(name).map(|(_, value)| value)
+    }
+
+    /// The value, or an empty string.
+    pub(super) fn text(&mut self, name: &str) -> &'a str {
+        self.raw(name).unwrap_or_default().trim()
+    }
+
+    /// The items of a comma-separated list.
+    pub(super) fn list(&mut self, name: &str) -> Vec<String> {
+        self.text(name).split(',').map(str::trim).filter(|it| !it.is_empty()).map(str::to_owned).collect()
+    }
+
+    pub(super) fn parsed_list<T: FromStr<Err: ToString>>(&mut self, name: &str) -> Result<Vec<T>, String> {
+        self.list(name).iter().map(|item| item.parse().map_err(|error: T::Err| error.to_string())).collect()
+    }
+
+    pub(super) fn flag(&mut self, name: &str) -> Result<Option<bool>, String> {
+        self.parsed(name, boolean, "true or false")
+    }
+
+    pub(super) fn is_on(&mut self, name: &str) -> bool {
+        self.flag(name) == Ok(Some(true))
+    }
+
+    pub(super) fn number<T: FromStr>(&mut self, name: &str) -> Result<Option<T>, String> {
+        self.parsed(name, |text| text.parse().ok(), "a valid number")
+    }
+
+    /// Removes the options below a prefix, and returns them without it.
+    pub(super) fn below(&mut self, prefix: &str) -> Vec<(String, &'a str)> {
+        let found = self.0.extract_if(.., |name, _| name.starts_with(prefix));
+        found.map(|(name, (_, value))| (name[prefix.len()..].to_owned(), value.trim())).collect()
+    }
+
+    pub(super) fn has(&self, prefix: &str) -> bool {
+        self.0.keys().any(|name| name.starts_with(prefix))
+    }
+
+    /// Fails if an option is left, for objects whose options may protect something.
+    pub(super) fn deny_rest(&self) -> Result<(), String> {
+        self.0.values().next().map_or(Ok(()), |(label, _)| Err(format!("{label} is not supported")))
+    }
+
+    /// Removes the options below a prefix, with a warning for each.
+    pub(super) fn warn(&mut self, prefix: &str, text: &str, warnings: &mut Vec<Warning>) {
+        let found = self.0.extract_if(.., |name, _| name.starts_with(prefix));
+        warnings
+            .extend(found.map(|(_, (label, _))| Warning { label: label.to_owned(), text: text.to_owned() }));
+    }
+
+    fn parsed<T>(
+        &mut self,
+        name: &str,
+        parse: fn(&str) -> Option<T>,
+        expected: &str,
+    ) -> Result<Option<T>, String> {
+        let Some((label, value)) = self.0.remove(name) else { return Ok(None) };
+        parse(value.trim()).map(Some).ok_or_else(|| format!("{label}: `{value}` is not {expected}"))
+    }
+}
+
+/// Parses a boolean as Go does.
+pub(super) fn boolean(text: &str) -> Option<bool> {
+    match text.trim().to_ascii_lowercase().as_str() {
+        "true" | "t" | "1" => Some(true),
+        "false" | "f" | "0" => Some(false),
+        _ => None,
+    }
+}

@@ -1,0 +1,199 @@
+//! The routers among Traefik's labels, `traefik.http.routers.NAME.OPTION`. A router that cannot be applied is not
+//! dropped, since another would then serve the requests that it protects: it becomes a route that blocks them.
+
+use super::middlewares::{self, Definition};
+use super::options::Options;
+use super::services::{self, Backends};
+use super::{Context, rule};
+use crate::{EntryPoints, HostRule, LabelRouter, LabelSettings, Middleware, PathRule, Route, Rule};
+
+/// Traefik's service that responds with 418 to every request.
+const NOOP: &str = "noop@internal";
+/// The reason for a router that an upgrade must not publish.
+const HELD: &str =
+    "earlier versions did not serve it; run `rswarm http enable --dry-run`, and then `rswarm http enable`";
+
+/// A router, before it is split into routes.
+pub(super) struct Router {
+    /// The route of each alternative, but for the rule.
+    template: Route,
+    alternatives: Vec<Rule>,
+    /// Whether its rule is only an upper bound.
+    is_vague: bool,
+}
+
+/// The definitions that the routers of a service can refer to.
+pub(super) struct Scope<'a> {
+    pub(super) context: &'a Context<'a>,
+    pub(super) backends: &'a Backends,
+    pub(super) middlewares: &'a dyn Fn(&str) -> Option<&'a Definition>,
+    /// An error in the labels that affects all routers.
+    pub(super) error: Option<String>,
+}
+
+/// The entry points in a router's labels.
+#[derive(Default)]
+struct Listed {
+    http: bool,
+    https: bool,
+    unknown: Option<String>,
+    is_new: bool,
+}
+
+impl Router {
+    pub(super) fn read(name: &str, text: &str, options: &mut Options<'_>, scope: &Scope<'_>) -> Self {
+        let defaults = LabelSettings::default();
+        let settings = scope.context.settings.unwrap_or(&defaults);
+        let parsed = rule::parse(text);
+        let (priority, tls) = (options.number("priority"), options.flag("tls"));
+        let is_tls = tls == Ok(Some(true)) || tls != Ok(Some(false)) && options.has("tls.");
+        let tls_options = tls_options(options, settings);
+        let mut template = Route::new(Rule { host: HostRule::Any, path: PathRule::default() }, 0);
+        let (backend, is_new) = connect(name, options, settings, scope, &mut template);
+        let names = options.list("entrypoints");
+        let listed = Listed::new(&names, settings);
+        template.entry_points = listed.ports(names.is_empty(), is_tls);
+        let was_dropped = parsed.condition.is_some() || listed.is_new || backend != Ok(false);
+        let mut router = LabelRouter {
+            name: name.to_owned(),
+            condition_text: parsed.condition.as_ref().map(|_| text.trim().to_owned()).unwrap_or_default(),
+            condition: parsed.condition,
+            priority: priority.clone().ok().flatten().unwrap_or_default(),
+            rule_length: text.len().try_into().unwrap_or(i64::MAX),
+            domains: domains(options),
+            is_held: scope.context.settings.is_none() && (was_dropped || is_new),
+        };
+        options.raw("rulesyntax");
+        options.raw("tls.certresolver");
+        options.below("observability.");
+        let is_vague = parsed.error.is_some();
+        let invalid = parsed.error.map(|error| format!("its rule is invalid: {error}"));
+        let errors =
+            [invalid, scope.error.clone(), priority.clone().err(), tls.err(), options.deny_rest().err()];
+        let error = errors.into_iter().flatten().next().or(tls_options.clone().err()).or(backend.err());
+        let protects = error.is_some() || template.middlewares.iter().any(Middleware::may_protect);
+        let mut alternatives = parsed.alternatives;
+        if tls_options.is_err() {
+            // TLS options apply to the connection, and so to every request for the host.
+            alternatives
+                .iter_mut()
+                .filter(|it| it.host != HostRule::Any)
+                .for_each(|it| it.path = PathRule::default());
+            router.condition.take_if(|_| alternatives.iter().all(|it| it.host != HostRule::Any));
+        }
+        if is_vague || priority.is_err() || tls_options.is_err() {
+            router.priority = i64::MAX;
+        }
+        let unknown = listed.unknown.filter(|_| template.entry_points == EntryPoints::None);
+        let unknown = unknown.map(|name| format!("its entry point {name} is unknown; run `rswarm http enable --entrypoint {name}=80`, =443 or =off"));
+        if unknown.is_some() && protects {
+            template.entry_points = if is_tls { EntryPoints::Https } else { EntryPoints::All };
+        } else if router.is_held && was_dropped && !protects {
+            template.entry_points = EntryPoints::None;
+        } else if unknown.is_none() && template.entry_points == EntryPoints::None {
+            alternatives.clear();
+        }
+        if let Some(reason) = error.or(unknown).or(router.is_held.then(|| HELD.to_owned())) {
+            template.middlewares.insert(0, Middleware::Blocked(format!("router {name}: {reason}")));
+        }
+        template.router = Some(router);
+        Self { template, alternatives, is_vague }
+    }
+
+    /// The hosts that the router is known to match.
+    pub(super) fn hosts(&self) -> impl Iterator<Item = &HostRule> {
+        self.alternatives.iter().map(|rule| &rule.host).filter(|_| !self.is_vague)
+    }
+
+    /// Its routes. An invalid rule without a host blocks the `own` hosts of its service, and not the whole cluster.
+    pub(super) fn routes(&self, own: &[&HostRule]) -> Vec<Route> {
+        let route = |rule: Rule| Route { rule, ..self.template.clone() };
+        let routes = self.alternatives.iter().flat_map(|rule| match &rule.host {
+            HostRule::Any if self.is_vague && own.is_empty() => {
+                vec![Route { entry_points: EntryPoints::None, ..route(rule.clone()) }]
+            }
+            HostRule::Any if self.is_vague => own
+                .iter()
+                .map(|host| route(Rule { host: (*host).clone(), path: rule.path.clone() }))
+                .collect(),
+            _ => vec![route(rule.clone())],
+        });
+        routes.collect()
+    }
+}
+
+/// Gives a route its backend and its middlewares. Returns whether release b9d63a4a lacked the backend, or why there is
+/// none, and whether it lacked a middleware.
+fn connect(
+    name: &str,
+    options: &mut Options<'_>,
+    settings: &LabelSettings,
+    scope: &Scope<'_>,
+    route: &mut Route,
+) -> (Result<bool, String>, bool) {
+    let mut names = [settings.default_middlewares.clone(), options.list("middlewares")].concat();
+    let service = options.text("service");
+    let backend = match service.eq_ignore_ascii_case(NOOP) {
+        true => Ok(true),
+        false => services::select(service, scope.backends, scope.context).map(|backend| {
+            names.extend(backend.middlewares);
+            (route.target, route.cookie) = (backend.target, backend.cookie);
+            backend.is_new
+        }),
+    };
+    let resolved = middlewares::resolve(&names, name, scope.middlewares);
+    route.middlewares = resolved.middlewares;
+    route.middlewares.extend(service.eq_ignore_ascii_case(NOOP).then_some(Middleware::Respond(418)));
+    (backend, resolved.is_new)
+}
+
+fn tls_options(options: &mut Options<'_>, settings: &LabelSettings) -> Result<(), String> {
+    let name = options.text("tls.options");
+    let short = |name: &str| name.split('@').next().unwrap_or_default().to_owned();
+    let is_ignored = settings.ignored_tls_options.iter().any(|ignored| short(ignored) == short(name));
+    if is_ignored || ["", "default"].contains(&short(name).as_str()) {
+        return Ok(());
+    }
+    Err(format!(
+        "the TLS options {name} may require client certificates, which are not supported; if they do not, run \
+         `rswarm http enable --ignore-tls-options {name}`"
+    ))
+}
+
+fn domains(options: &mut Options<'_>) -> Vec<String> {
+    let lists = options.below("tls.domains").into_iter();
+    lists.flat_map(|(_, list)| list.split(',')).map(|name| name.trim().to_ascii_lowercase()).collect()
+}
+
+impl Listed {
+    fn new(names: &[String], settings: &LabelSettings) -> Self {
+        let mut listed = Self::default();
+        for name in names {
+            let is_in = |list: &[String]| list.iter().any(|known| known.eq_ignore_ascii_case(name));
+            let lowercase = name.to_ascii_lowercase();
+            listed.is_new |= !["web", "http", "websecure", "https"].contains(&lowercase.as_str());
+            match lowercase.replace(['-', '_'], "").as_str() {
+                _ if is_in(&settings.unserved_entry_points) => {}
+                _ if is_in(&settings.http_entry_points) => listed.http = true,
+                _ if is_in(&settings.https_entry_points) => listed.https = true,
+                "web" | "http" | "webinsecure" => listed.http = true,
+                "websecure" | "https" | "websecured" => listed.https = true,
+                // Traefik's own, for its dashboard.
+                "traefik" => {}
+                _ => listed.unknown = Some(name.clone()),
+            }
+        }
+        listed
+    }
+
+    /// The ports of a router. One with TLS is never served without.
+    fn ports(&self, is_empty: bool, is_tls: bool) -> EntryPoints {
+        match (self.http || is_empty, self.https || is_empty) {
+            (false, false) => EntryPoints::None,
+            (false, true) => EntryPoints::Https,
+            _ if is_tls => EntryPoints::Https,
+            (true, false) => EntryPoints::Http,
+            (true, true) => EntryPoints::All,
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! Turns a router's rule into matchers, and into the hosts and paths under which it is indexed. The syntaxes of
+//! Traefik 2 and 3 are both accepted.
+
+use super::syntax::{self, Expression};
+use crate::rule::name;
+use crate::{HostRule, Matcher, PathMatch, PathRule, Pattern, Rule, address};
+
+/// The most alternatives that a rule is indexed under.
+const ALTERNATIVES_MAX: usize = 256;
+
+/// A router's rule.
+pub(super) struct ParsedRule {
+    /// Every matching request matches one of these.
+    pub(super) alternatives: Vec<Rule>,
+    /// The whole rule, unless the alternatives express it.
+    pub(super) condition: Option<Matcher>,
+    /// Why the rule cannot be applied. It then matches everything that it might have matched.
+    pub(super) error: Option<String>,
+}
+
+pub(super) fn parse(text: &str) -> ParsedRule {
+    let mut error = None;
+    let matcher = match syntax::parse(text) {
+        Ok(expression) => convert(&expression, true, &mut error),
+        Err(reason) => {
+            error = Some(reason);
+            mentioned_hosts(text)
+        }
+    };
+    let (alternatives, is_exact) = alternatives(&matcher);
+    ParsedRule { alternatives, condition: (!is_exact).then_some(matcher), error }
+}
+
+/// Converts an expression. An invalid matcher becomes the constant `unknown`, which flips under a negation, so that the
+/// result matches at least what was meant.
+fn convert(expression: &Expression, unknown: bool, error: &mut Option<String>) -> Matcher {
+    let mut each = |all: &[Expression]| all.iter().map(|it| convert(it, unknown, error)).collect();
+    match expression {
+        Expression::All(all) => Matcher::All(each(all)),
+        Expression::Any(all) => Matcher::Any(each(all)),
+        Expression::Not(inner) => Matcher::Not(Box::new(convert(inner, !unknown, error))),
+        Expression::Call(function, arguments) => call(function, arguments).unwrap_or_else(|reason| {
+            error.get_or_insert(reason);
+            if unknown { Matcher::All(Vec::new()) } else { Matcher::Any(Vec::new()) }
+        }),
+    }
+}
+
+fn call(function: &str, arguments: &[String]) -> Result<Matcher, String> {
+    let each = |one: &dyn Fn(&str) -> Result<Matcher, String>| {
+        arguments.iter().map(|argument| one(argument)).collect::<Result<Vec<_>, _>>()
+    };
+    let any = |one| each(one).map(|mut all| if all.len() == 1 { all.remove(0) } else { Matcher::Any(all) });
+    match (function.to_ascii_lowercase().as_str(), arguments) {
+        ("host" | "hostheader", _) => any(&|text| host(text).map(Matcher::Host)),
+        ("hostregexp", _) => any(&|text| match has_variables(text) {
+            true => template(text, "[^.]+", "$").map(Matcher::HostRegexp),
+            false => Pattern::new(text).map(Matcher::HostRegexp),
+        }),
+        ("path", _) => any(&|text| path(text, PathMatch::Exact)),
+        ("pathprefix", _) => any(&|text| path(text, PathMatch::Prefix)),
+        ("pathregexp", [text]) => Pattern::new(text).map(Matcher::PathRegexp),
+        ("method", _) => any(&|text| Ok(Matcher::Method(text.to_ascii_uppercase()))),
+        ("clientip", _) => any(&|text| text.parse().map(Matcher::ClientIp).map_err(|it| format!("{it}"))),
+        ("header" | "headers", [key, value]) => Ok(Matcher::Header(key.to_ascii_lowercase(), value.clone())),
+        ("headerregexp" | "headersregexp", [key, value]) => {
+            Ok(Matcher::HeaderRegexp(key.to_ascii_lowercase(), Pattern::new(value)?))
+        }
+        ("query", [first, ..]) if first.contains('=') => Ok(Matcher::All(each(&query_pair)?)),
+        ("query" | "queryregexp", [key]) => Ok(Matcher::Query(key.clone(), String::new())),
+        ("query", [key, value]) => Ok(Matcher::Query(key.clone(), value.clone())),
+        ("queryregexp", [key, value]) => Ok(Matcher::QueryRegexp(key.clone(), Pattern::new(value)?)),
+        _ => Err(format!("there is no matcher {function} with {} arguments", arguments.len())),
+    }
+}
+
+fn host(text: &str) -> Result<HostRule, String> {
+    let host = match text.strip_prefix("*.") {
+        _ if text == "*" => Ok(HostRule::Any),
+        Some(domain) => name(domain).map(HostRule::Wildcard),
+        None => name(text).map(HostRule::Name),
+    };
+    host.map_err(|reason| format!("`{text}`: {reason}"))
+}
+
+fn path(text: &str, kind: PathMatch) -> Result<Matcher, String> {
+    if has_variables(text) {
+        return template(text, "[^/]+", if kind == PathMatch::Exact { "$" } else { "" })
+            .map(Matcher::PathRegexp);
+    }
+    let path = address::path(text).map_err(|_| format!("`{text}` is not a path"))?;
+    // Normalizing would turn the prefix `/.`, which matches `/.git`, into `/`.
+    let path = if text.ends_with('.') { text } else { &path };
+    Ok(Matcher::Path(PathRule::new(path, kind).for_matching()))
+}
+
+/// `key=value`, as Traefik 2 writes a query. An empty value matches every value.
+fn query_pair(text: &str) -> Result<Matcher, String> {
+    let (key, value) = text.split_once('=').ok_or(format!("`{text}` is not key=value"))?;
+    let pattern = if value.is_empty() { Pattern::new("") } else { template(value, ".*", "$") };
+    Ok(Matcher::QueryRegexp(key.to_owned(), pattern?))
+}
+
+/// Whether a text has the variables of Traefik 2, as in `{name:[a-z]+}.example.com`.
+fn has_variables(text: &str) -> bool {
+    text.split('{').skip(1).any(|rest| rest.starts_with(|c: char| c.is_ascii_alphabetic()))
+}
+
+/// The expression for a text with variables. `default` is for those without an expression of their own.
+fn template(text: &str, default: &str, end: &str) -> Result<Pattern, String> {
+    let (mut pattern, mut rest) = (String::from("^"), text);
+    while let Some((literal, inner)) = rest.split_once('{') {
+        let mut depth = 1;
+        let close = inner.find(|c: char| {
+            depth += i32::from(c == '{') - i32::from(c == '}');
+            depth == 0
+        });
+        let close = close.ok_or_else(|| format!("a closing brace is missing in `{text}`"))?;
+        let expression = inner[..close].split_once(':').map_or(default, |(_, expression)| expression);
+        pattern += &format!("{}(?:{expression})", regex::escape(literal));
+        rest = &inner[close + 1..];
+    }
+    Pattern::new(&format!("{pattern}{}{end}", regex::escape(rest)))
+}
+
+/// Matches the hostnames in a rule that cannot be parsed, or everything if it has none.
+fn mentioned_hosts(text: &str) -> Matcher {
+    let tokens = text.split(|c: char| !c.is_ascii_alphanumeric() && !"-_.*/".contains(c));
+    let hosts = tokens.filter(|token| token.contains('.')).filter_map(|token| host(token).ok());
+    let hosts: Vec<Matcher> = hosts.take(ALTERNATIVES_MAX).map(Matcher::Host).collect();
+    if hosts.is_empty() { Matcher::All(hosts) } else { Matcher::Any(hosts) }
+}
+
+/// Rules that together match every request that the matcher does, and whether they match no others.
+fn alternatives(matcher: &Matcher) -> (Vec<Rule>, bool) {
+    let everything = Rule { host: HostRule::Any, path: PathRule::default() };
+    match matcher {
+        Matcher::Host(host) => (vec![Rule { host: host.clone(), ..everything }], true),
+        Matcher::HostRegexp(it) => {
+            (vec![Rule { host: HostRule::Pattern(it.as_str().into()), ..everything }], true)
+        }
+        Matcher::Path(path) => (vec![Rule { path: path.clone(), ..everything }], true),
+        Matcher::Any(all) => {
+            let (rules, exact): (Vec<_>, Vec<_>) = all.iter().map(alternatives).unzip();
+            let rules = distinct(rules.concat());
+            if rules.len() > ALTERNATIVES_MAX {
+                (vec![everything], false)
+            } else {
+                (rules, !exact.contains(&false))
+            }
+        }
+        Matcher::All(all) => all.iter().map(alternatives).fold((vec![everything], true), intersect),
+        _ => (vec![everything], false),
+    }
+}
+
+fn intersect(left: (Vec<Rule>, bool), right: (Vec<Rule>, bool)) -> (Vec<Rule>, bool) {
+    if left.0.len() * right.0.len() > ALTERNATIVES_MAX {
+        return (left.0, false);
+    }
+    let (mut rules, mut is_exact) = (Vec::new(), left.1 && right.1);
+    for (one, other) in left.0.iter().flat_map(|one| right.0.iter().map(move |other| (one, other))) {
+        is_exact &= one.host == HostRule::Any || other.host == HostRule::Any;
+        is_exact &= one.path.path.is_empty() || other.path.path.is_empty();
+        let path = std::cmp::max_by_key(&one.path, &other.path, |it| it.path.len()).clone();
+        rules.push(Rule { host: (&one.host).min(&other.host).clone(), path });
+    }
+    (distinct(rules), is_exact)
+}
+
+fn distinct(mut rules: Vec<Rule>) -> Vec<Rule> {
+    let mut seen = std::collections::BTreeSet::new();
+    rules.retain(|rule| seen.insert(rule.clone()));
+    rules
+}

@@ -1,0 +1,89 @@
+//! The services among Traefik's labels, `traefik.http.services.NAME.OPTION`: where in the tasks a router leads.
+
+use super::options::Options;
+use super::{Context, Warning};
+use crate::{Protocol, Target};
+use std::collections::BTreeMap;
+
+/// The name of the sticky cookie unless the labels give one.
+const COOKIE: &str = "_task";
+
+/// A port of the tasks.
+#[derive(Clone)]
+pub(super) struct Backend {
+    pub(super) target: Target,
+    pub(super) cookie: Option<String>,
+    /// The names of the middlewares that run after the router's.
+    pub(super) middlewares: Vec<String>,
+    /// Whether release b9d63a4a could not reach it.
+    pub(super) is_new: bool,
+}
+
+/// The services in the labels by name, or the reason why they cannot be used.
+pub(super) type Backends = BTreeMap<String, Result<Backend, String>>;
+
+pub(super) fn read(
+    options: &mut Options<'_>,
+    default_port: u16,
+    warnings: &mut Vec<Warning>,
+) -> Result<Backend, String> {
+    let port = options.number::<std::num::NonZeroU16>("loadbalancer.server.port")?;
+    let protocol = match options.text("loadbalancer.server.scheme").to_ascii_lowercase().as_str() {
+        "" | "http" => Protocol::Http1,
+        "h2c" => Protocol::Http2,
+        "https" => Protocol::Https,
+        other => return Err(format!("the scheme {other} is not http, https or h2c")),
+    };
+    if options.has("loadbalancer.server.url") {
+        return Err("loadbalancer.server.url is not supported: routes lead to tasks only".into());
+    }
+    let keeps_host = options.flag("loadbalancer.passhostheader") != Ok(Some(false));
+    let backend = Backend {
+        target: Target { port: port.map_or(default_port, Into::into), protocol, keeps_host },
+        cookie: cookie(options),
+        middlewares: options.list("middlewares"),
+        is_new: port.is_none() || protocol == Protocol::Https,
+    };
+    options.warn("loadbalancer.", "this option has no effect", warnings);
+    options.deny_rest().map(|()| backend)
+}
+
+/// The sticky cookie. It is always `HttpOnly`, and `Secure` where the client uses TLS.
+fn cookie(options: &mut Options<'_>) -> Option<String> {
+    let is_on = options.is_on("loadbalancer.sticky.cookie") || options.has("loadbalancer.sticky.cookie.");
+    let name = options.text("loadbalancer.sticky.cookie.name");
+    options.raw("loadbalancer.sticky.cookie.httponly");
+    options.raw("loadbalancer.sticky.cookie.secure");
+    let is_token = |c: u8| c.is_ascii_alphanumeric() || b"-_.".contains(&c);
+    let name = if !name.is_empty() && name.bytes().all(is_token) { name } else { COOKIE };
+    is_on.then(|| name.to_owned())
+}
+
+/// The backend that a router names, or the only one. Without any, it is the image's port.
+pub(super) fn select(name: &str, backends: &Backends, context: &Context<'_>) -> Result<Backend, String> {
+    let lowercase = name.to_ascii_lowercase();
+    let (short, provider) = lowercase.split_once('@').unwrap_or((&lowercase, "swarm"));
+    if provider == "internal" {
+        return Err(format!("{name} is part of Traefik"));
+    }
+    if let Some(backend) = backends.get(short) {
+        return backend.clone();
+    }
+    let mut all = backends.values();
+    match (all.next(), all.next()) {
+        (None, _) if short.is_empty() || is_default_name(short, context.service) => {
+            read(&mut Options::default(), context.default_port, &mut Vec::new())
+        }
+        (Some(only), None) if short.is_empty() => only.clone(),
+        _ if short.is_empty() => Err("the labels define several services, and it names none".into()),
+        _ => Err(format!("the labels of this service do not define its service {name}")),
+    }
+}
+
+/// Whether Traefik would call a service without labels of its own so: `shop-web` in a swarm, `web-shop` under Compose.
+fn is_default_name(name: &str, service: &str) -> bool {
+    let normalize = |text: &str| text.to_ascii_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+    let swapped =
+        service.match_indices('_').map(|(at, _)| format!("{}-{}", &service[at + 1..], &service[..at]));
+    swapped.chain([service.to_owned()]).any(|known| normalize(&known) == normalize(name))
+}

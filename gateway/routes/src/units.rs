@@ -1,0 +1,61 @@
+//! Durations and sizes in labels and route options.
+
+use std::time::Duration;
+
+/// The longest duration. Longer ones would overflow deadlines.
+const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// Parses `500ms`, `30s` or `1h30m`. A plain number is seconds, as in Traefik.
+pub(crate) fn duration(text: &str) -> Result<Duration, String> {
+    let parse = || {
+        let (mut rest, mut total) = (text, Duration::ZERO);
+        while !rest.is_empty() {
+            let (number, tail) = split_number(rest)?;
+            let (unit, tail) = tail.split_at(tail.find(|c: char| c.is_ascii_digit()).unwrap_or(tail.len()));
+            let seconds = match unit {
+                "ms" => 0.001,
+                "s" | "" => 1.0,
+                "m" => 60.0,
+                "h" => 3600.0,
+                _ => return None,
+            };
+            total = total.checked_add(Duration::try_from_secs_f64(number * seconds).ok()?)?;
+            rest = tail;
+        }
+        Some(total).filter(|total| !total.is_zero() && *total <= DURATION_MAX)
+    };
+    parse().ok_or_else(|| format!("`{text}` is not a duration, such as 30s or 5m"))
+}
+
+/// Parses `512k`, `10M` or `1GiB`. All units are powers of 1,024, as in Docker.
+pub(crate) fn bytes(text: &str) -> Result<u64, String> {
+    let parse = || {
+        let (number, unit) = split_number(text)?;
+        let unit = unit.to_ascii_lowercase();
+        let unit = unit.strip_suffix("ib").or(unit.strip_suffix('b')).unwrap_or(&unit);
+        let power = ["", "k", "m", "g", "t"].iter().position(|known| *known == unit)?;
+        Some((number * (1_u64 << (10 * power)) as f64) as u64).filter(|bytes| *bytes > 0)
+    };
+    parse().ok_or_else(|| format!("`{text}` is not a size, such as 512k or 10M"))
+}
+
+fn split_number(text: &str) -> Option<(f64, &str)> {
+    let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
+    Some((text[..end].parse().ok()?, &text[end..]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_and_sizes_are_parsed() {
+        let millis = ["500ms", "2", "1.5s", "1h30m"].map(|text| duration(text).map(|it| it.as_millis()));
+        assert_eq!(millis, [Ok(500), Ok(2_000), Ok(1_500), Ok(5_400_000)]);
+        assert_eq!(["7", "2k", "1MB", "1GiB"].map(bytes), [Ok(7), Ok(2_048), Ok(1 << 20), Ok(1 << 30)]);
+        for text in ["", "0", "-1", "x", "1x", "1.2.3"] {
+            assert!(duration(text).is_err() && bytes(text).is_err(), "{text}");
+        }
+        assert!(duration("99999999999999999999h").is_err());
+    }
+}

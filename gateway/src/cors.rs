@@ -1,0 +1,48 @@
+//! Cross-origin resource sharing, with the behavior of Traefik's `headers` middleware.
+
+use crate::body::{Body, empty};
+use crate::headers;
+use http::header::{ACCESS_CONTROL_REQUEST_METHOD, HeaderMap, HeaderValue, ORIGIN, VARY};
+use http::{Method, Request, Response};
+use rswarm_routes::Cors;
+
+/// The origin of a request; empty if it has none.
+pub(crate) fn origin(request: &Request<Body>) -> &str {
+    request.headers().get(ORIGIN).and_then(|origin| origin.to_str().ok()).unwrap_or_default()
+}
+
+/// The response to a preflight request; `None` for other requests.
+pub(crate) fn preflight(cors: &Cors, request: &Request<Body>) -> Option<Response<Body>> {
+    let origin = origin(request);
+    let names_method = request.headers().contains_key(ACCESS_CONTROL_REQUEST_METHOD);
+    if request.method() != Method::OPTIONS || origin.is_empty() || !names_method {
+        return None;
+    }
+    let mut response = Response::new(empty());
+    let head = response.headers_mut();
+    allow(cors, origin, head);
+    headers::set(head, "access-control-allow-headers", &cors.allow_headers);
+    headers::set(head, "access-control-allow-methods", &cors.allow_methods);
+    headers::set(head, "access-control-max-age", &cors.max_age.to_string());
+    Some(response)
+}
+
+/// Adds the headers for an origin to a task's response.
+pub(crate) fn add(cors: &Cors, origin: &str, head: &mut HeaderMap) {
+    allow(cors, origin, head);
+    if !cors.expose_headers.is_empty() {
+        headers::set(head, "access-control-expose-headers", &cors.expose_headers);
+    }
+    if cors.adds_vary {
+        head.append(VARY, HeaderValue::from_static("Origin"));
+    }
+}
+
+fn allow(cors: &Cors, origin: &str, head: &mut HeaderMap) {
+    if let Some(allowed) = cors.allowed(origin).filter(|allowed| !allowed.is_empty()) {
+        headers::set(head, "access-control-allow-origin", allowed);
+    }
+    if cors.allow_credentials {
+        headers::set(head, "access-control-allow-credentials", "true");
+    }
+}

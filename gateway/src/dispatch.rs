@@ -1,0 +1,218 @@
+//! Validates a request, finds its route, and counts the outcome.
+
+use crate::body::{Body, TEXT, empty, error, reply};
+use crate::counts::Tally;
+use crate::exchange::{Aborted, EarlyResponse, Exchange};
+use crate::gateway::Gateway;
+use crate::guests::Place;
+use crate::log::Line;
+use crate::origin::{self, Arrival, Origin};
+use crate::silence::Activity;
+use crate::upgrade::{self, Upgrade};
+use crate::upload::{ClientBody, Upload};
+use crate::view::{Service, View};
+use crate::{headers, middleware};
+use http::header::{CONNECTION, EXPECT, HOST, HeaderValue, TRANSFER_ENCODING, UPGRADE};
+use http::uri::{Authority, PathAndQuery};
+use http::{Request, Response, StatusCode, Version};
+use http_body_util::BodyExt as _;
+use hyper::body::{Body as _, Incoming};
+use rswarm_routes::{Route, address};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Instant;
+
+/// The client's side of a connection.
+pub(crate) struct Client {
+    pub(crate) address: SocketAddr,
+    /// The port at which the client has arrived.
+    pub(crate) port: u16,
+    pub(crate) is_tls: bool,
+    /// The host for which the client has got a certificate.
+    pub(crate) server_name: Option<String>,
+    pub(crate) activity: Arc<Activity>,
+    /// The connection's permit, which a tunnel keeps.
+    pub(crate) place: Arc<Place>,
+}
+
+/// Counts a request as aborted if it is dropped first, which happens when its client disconnects.
+struct Pending<'a>(Option<&'a Tally>);
+
+impl Gateway {
+    /// Responds to a request, counts it, and logs it if that is enabled.
+    pub(crate) async fn account(&self, client: &Client, request: Request<Incoming>) -> Response<Body> {
+        let begun = Instant::now();
+        let view = self.view();
+        let line = view.settings.log.then(|| {
+            let address = origin::client(client.address.ip(), request.headers(), &view.settings);
+            Line::new(address, &authority(&request).unwrap_or_default(), &request)
+        });
+        let mut response = self.respond(&view, client, request).await.unwrap_or_else(|early| *early);
+        let tally = response.extensions_mut().remove::<Arc<Tally>>();
+        match &tally {
+            Some(tally) if response.extensions().get::<Aborted>().is_some() => tally.add_aborted(),
+            Some(tally) => tally.add(response.status(), begun.elapsed()),
+            None => {}
+        }
+        let Some(line) = line else { return response };
+        let by = tally.as_ref().map(|tally| (tally.service.as_str(), tally.version));
+        line.follow(response, by, begun, self.log.clone()).map(|body| body.boxed_unsync())
+    }
+
+    /// The response of a route carries the tally of the service's version that gave it.
+    async fn respond(
+        &self,
+        view: &View,
+        client: &Client,
+        mut request: Request<Incoming>,
+    ) -> Result<Response<Body>, EarlyResponse> {
+        let (authority, host, path) = self.validate(client, &request)?;
+        if let Some(text) = view.answer(&host, &path) {
+            return Ok(reply(StatusCode::OK, TEXT, format!("{text}\n")));
+        }
+        let upgrade = Upgrade::take(&mut request);
+        let target = request.uri().path_and_query().cloned().unwrap_or(PathAndQuery::from_static("/"));
+        let arrival = Arrival { peer: client.address.ip(), port: client.port, is_tls: client.is_tls };
+        let origin = Origin::new(arrival, &authority, request.headers(), &view.settings);
+        let head = request.headers_mut();
+        let hop_by_hop =
+            [CONNECTION, UPGRADE].map(|name| head.get(&name).cloned().map(|value| (name, value)));
+        headers::strip(head);
+        headers::join_cookies(head);
+        origin.introduce(head);
+        let (service, route) = {
+            // Rules see the gateway's own forwarding headers, and never a client's.
+            let headers = |name: &str| {
+                let stripped =
+                    hop_by_hop.iter().flatten().filter(|(known, _)| known == name).map(|(_, value)| value);
+                let values = request.headers().get_all(name).iter().chain(stripped);
+                values.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned()).collect()
+            };
+            let (method, query) = (request.method().as_str(), target.query().unwrap_or_default());
+            let routed = rswarm_routes::Request::get(client.is_tls, &host, &path);
+            let routed =
+                rswarm_routes::Request { query, method, peer: arrival.peer, headers: &headers, ..routed };
+            find_route(view, &routed, &origin, &request)?
+        };
+        client.activity.set_send_timeout(route.timeouts.idle);
+        let (request, upload) = self.with_client_body(client, route, request);
+        let mut exchange = Exchange {
+            gateway: self,
+            view,
+            client,
+            origin,
+            service,
+            request,
+            upload,
+            host: &authority,
+            path: path.clone(),
+            routed_path: &path,
+            target: target.as_str(),
+            response_steps: Vec::new(),
+            cookies: Vec::new(),
+            in_flight: Vec::new(),
+        };
+        let mut pending = Pending(Some(&service.tally));
+        let mut response = exchange.run(route, upgrade).await;
+        pending.0 = None;
+        response.extensions_mut().get_or_insert_with(|| service.tally.clone());
+        Ok(response)
+    }
+
+    /// The authority of a request as it was sent, and its normalized host and path.
+    fn validate(
+        &self,
+        client: &Client,
+        request: &Request<Incoming>,
+    ) -> Result<(String, String, String), EarlyResponse> {
+        let invalid = |detail: &str| Box::new(error(StatusCode::BAD_REQUEST, detail));
+        let authority = authority(request).filter(|_| !upgrade::is_for_proxies(request));
+        let authority = authority.ok_or_else(|| invalid("the request must have one Host header"))?;
+        if request.headers().contains_key(TRANSFER_ENCODING) {
+            // Another server on the way may believe the other length, and see another request in the body.
+            if client.activity.names_length() {
+                return Err(invalid("the request has both Content-Length and Transfer-Encoding"));
+            }
+            if !headers::is_only_chunked(request.headers()) {
+                return Err(Box::new(error(StatusCode::NOT_IMPLEMENTED, "unsupported transfer coding")));
+            }
+        }
+        let host = address::host(&authority).map_err(|why| invalid(&why.to_string()))?;
+        let path = address::path(request.uri().path()).map_err(|why| invalid(&why.to_string()))?;
+        // Browsers use a connection for all hosts of its certificate, though some may have one of their own.
+        let is_misdirected = match &client.server_name {
+            Some(name) => *name != host && !self.certificates.are_shared(name, &host),
+            None => {
+                client.is_tls
+                    && host.parse::<IpAddr>().is_err()
+                    && !self.certificates.are_shared(&host, &host)
+            }
+        };
+        if is_misdirected {
+            return Err(Box::new(error(StatusCode::MISDIRECTED_REQUEST, "")));
+        }
+        Ok((authority, host, path))
+    }
+
+    fn with_client_body(
+        &self,
+        client: &Client,
+        route: &Route,
+        request: Request<Incoming>,
+    ) -> (Request<Body>, Option<Arc<Upload>>) {
+        let (mut head, body) = request.into_parts();
+        let expects =
+            head.headers.get(EXPECT).is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(b"100-continue"));
+        // Only clients of HTTP/1.1 can be told to continue, so the others are not kept waiting.
+        let expects = expects && head.version == Version::HTTP_11 && !body.is_end_stream();
+        if !expects {
+            head.headers.remove(EXPECT);
+        }
+        if body.is_end_stream() {
+            return (Request::from_parts(head, empty()), None);
+        }
+        let connection = (head.version < Version::HTTP_2).then(|| client.activity.clone());
+        let idle_timeout = route.timeouts.idle.unwrap_or(self.patience.within);
+        let (body, upload) = ClientBody::new(body, connection, idle_timeout, expects);
+        (Request::from_parts(head, body.boxed_unsync()), Some(upload))
+    }
+}
+
+/// The route of a request. One that only has a route with TLS is redirected there.
+fn find_route<'v>(
+    view: &'v View,
+    routed: &rswarm_routes::Request<'_>,
+    origin: &Origin<'_>,
+    request: &Request<Incoming>,
+) -> Result<(&'v Service, &'v Route), EarlyResponse> {
+    match view.find(routed) {
+        Some(_) if view.is_ambiguous(routed) => {
+            Err(Box::new(error(StatusCode::BAD_REQUEST, "the path is ambiguous")))
+        }
+        Some(found) => Ok(found),
+        None if !origin.is_tls
+            && view.find(&rswarm_routes::Request { is_tls: true, ..*routed }).is_some() =>
+        {
+            let target = request.uri().path_and_query().map_or("/", PathAndQuery::as_str);
+            let location = format!("https://{}{target}", middleware::without_port(origin.host));
+            Err(Box::new(middleware::redirect(request.method(), &location, true)))
+        }
+        None => Err(Box::new(error(StatusCode::NOT_FOUND, ""))),
+    }
+}
+
+/// The host that a request is for, as the client has written it.
+fn authority(request: &Request<Incoming>) -> Option<String> {
+    let mut hosts = request.headers().get_all(HOST).iter();
+    let host = hosts.next().map(HeaderValue::to_str).transpose().ok()?;
+    if hosts.next().is_some() {
+        return None;
+    }
+    request.uri().authority().map(Authority::as_str).or(host).map(str::to_owned)
+}
+
+impl Drop for Pending<'_> {
+    fn drop(&mut self) {
+        self.0.inspect(|tally| tally.add_aborted());
+    }
+}

@@ -1,0 +1,67 @@
+//! Forward authentication: another service sees the headers of each request, and decides whether it gets through.
+
+use crate::body::{empty, error};
+use crate::exchange::{EarlyResponse, Exchange, passed_on};
+use crate::forward::{self, Answered};
+use crate::headers;
+use http::header::{CONTENT_LENGTH, EXPECT, HeaderMap, SET_COOKIE};
+use http::{Request, StatusCode};
+use rswarm_routes::ForwardAuth;
+use std::time::Duration;
+
+/// How long the service may take, as in Traefik.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+impl Exchange<'_> {
+    /// Asks the service. Any response other than a success goes to the client.
+    pub(crate) async fn authorize(&mut self, auth: &ForwardAuth) -> Result<(), EarlyResponse> {
+        let failed =
+            || Box::new(error(StatusCode::BAD_GATEWAY, "the authentication service is not available"));
+        let ((name, target), (authority, path)) =
+            auth.upstream.as_ref().zip(auth.split()).ok_or_else(failed)?;
+        let service = self.view.named(name).ok_or_else(failed)?;
+        let mut check = Request::new(empty());
+        if auth.keeps_method {
+            check.method_mut().clone_from(self.request.method());
+        }
+        let head = check.headers_mut();
+        for (name, value) in self.request.headers() {
+            let is_listed = auth.request_headers.iter().any(|it| it.eq_ignore_ascii_case(name.as_str()));
+            if is_listed || auth.request_headers.is_empty() || name.as_str().starts_with("x-forwarded-") {
+                head.append(name, value.clone());
+            }
+        }
+        head.remove(CONTENT_LENGTH);
+        head.remove(EXPECT);
+        headers::set(head, "x-forwarded-method", self.request.method().as_str());
+        // The service must see the path that the task will, not another spelling of it.
+        let query = self.target.find('?').map_or("", |at| &self.target[at..]);
+        headers::set(head, "x-forwarded-uri", &format!("{}{query}", self.routed_path));
+        forward::address(&mut check, *target, authority, path.parse().map_err(|_| failed())?);
+        let sent = tokio::time::timeout(TIMEOUT, self.gateway.forward(service, *target, None, check)).await;
+        let Answered { response, load, .. } = sent.ok().and_then(Result::ok).ok_or_else(failed)?;
+        if !response.status().is_success() {
+            return Err(Box::new(passed_on(response, load)));
+        }
+        copy_headers(auth, response.headers(), self.request.headers_mut());
+        let is_listed =
+            |cookie: &[u8]| auth.cookies.iter().any(|it| cookie.starts_with(format!("{it}=").as_bytes()));
+        let cookies = response.headers().get_all(SET_COOKIE).iter().filter(|it| is_listed(it.as_bytes()));
+        self.cookies.extend(cookies.cloned());
+        Ok(())
+    }
+}
+
+/// Copies the selected headers. Those that the client has sent are removed in any case, or it could forge them.
+fn copy_headers(auth: &ForwardAuth, from: &HeaderMap, into: &mut HeaderMap) {
+    let is_selected = |name: &str| {
+        let is_listed =
+            auth.response_headers.iter().any(|it| it.replace('_', "-").eq_ignore_ascii_case(name));
+        let matches = auth.response_headers_regex.as_ref().is_some_and(|it| it.is_match(name));
+        (is_listed || matches) && !["content-length", "transfer-encoding", "host"].contains(&name)
+    };
+    headers::remove(into, is_selected);
+    for (name, value) in from.iter().filter(|(name, _)| is_selected(&name.as_str().replace('_', "-"))) {
+        into.append(name, value.clone());
+    }
+}

@@ -1,0 +1,169 @@
+//! The body of a client's request on its way to a task: its idle timeout, its size limit, `Expect: 100-continue`, and whose
+//! fault it is if it breaks.
+
+use crate::body::Broken;
+use crate::silence::Activity;
+use bytes::Bytes;
+use http_body_util::BodyExt as _;
+use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
+use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+use tokio::time::{Instant, Sleep, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
+
+/// How long a body is held back for a task that does not respond to `Expect: 100-continue`. Go waits as long.
+const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the rest of a rejected body is read. Closing at once would reset the connection before the client has read the
+/// response.
+const LINGER: Duration = Duration::from_secs(10);
+
+/// Why a body did not arrive whole.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum UploadError {
+    TimedOut,
+    Aborted,
+    TooLarge,
+}
+
+/// The state of a body that its request's handler shares.
+#[derive(Debug)]
+pub(crate) struct Upload {
+    limit: AtomicU64,
+    error: OnceLock<UploadError>,
+    /// Cancelled when the task wants the body.
+    pub(crate) wanted: CancellationToken,
+    /// Cancelled when no more of it will be sent.
+    pub(crate) sent: CancellationToken,
+}
+
+/// A request body from a client.
+pub(crate) struct ClientBody {
+    body: Option<Incoming>,
+    upload: Arc<Upload>,
+    /// The HTTP/1 connection, until the body has ended.
+    connection: Option<Arc<Activity>>,
+    /// Completes when the body may be requested from the client.
+    gate: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    received: u64,
+    idle_timeout: Duration,
+    is_waiting: bool,
+    deadline: Option<Pin<Box<Sleep>>>,
+}
+
+impl Upload {
+    pub(crate) fn limit(&self, bytes: u64) {
+        self.limit.fetch_min(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn error(&self) -> Option<UploadError> {
+        self.error.get().copied()
+    }
+}
+
+impl ClientBody {
+    pub(crate) fn new(
+        body: Incoming,
+        connection: Option<Arc<Activity>>,
+        idle_timeout: Duration,
+        expects_continue: bool,
+    ) -> (Self, Arc<Upload>) {
+        let (wanted, sent) = (CancellationToken::new(), CancellationToken::new());
+        let upload = Arc::new(Upload { limit: u64::MAX.into(), error: OnceLock::new(), wanted, sent });
+        let gate = expects_continue.then(|| {
+            let wanted = upload.wanted.clone();
+            Box::pin(async move { drop(timeout(CONTINUE_TIMEOUT, wanted.cancelled()).await) }) as _
+        });
+        let (body, shared) = (Some(body), upload.clone());
+        (
+            Self {
+                body,
+                upload,
+                connection,
+                gate,
+                received: 0,
+                idle_timeout,
+                is_waiting: false,
+                deadline: None,
+            },
+            shared,
+        )
+    }
+
+    fn fail(&self, error: UploadError) -> Poll<Option<Result<Frame<Bytes>, Broken>>> {
+        let _ = self.upload.error.set(error);
+        Poll::Ready(Some(Err(format!("the request body is incomplete: {error:?}").into())))
+    }
+
+    fn poll_idle(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let at = Instant::now() + self.idle_timeout;
+        let deadline = self.deadline.get_or_insert_with(|| Box::pin(sleep_until(at)));
+        // Time in which the task does not read is not the client's.
+        if !std::mem::replace(&mut self.is_waiting, true) {
+            deadline.as_mut().reset(at);
+        }
+        deadline.as_mut().poll(cx)
+    }
+}
+
+impl HttpBody for ClientBody {
+    type Data = Bytes;
+    type Error = Broken;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Broken>>> {
+        if let Some(gate) = &mut self.gate {
+            ready!(gate.as_mut().poll(cx));
+            self.gate = None;
+        }
+        let Some(body) = &mut self.body else { return Poll::Ready(None) };
+        let frame = match Pin::new(&mut *body).poll_frame(cx) {
+            Poll::Ready(Some(Err(_))) => return self.fail(UploadError::Aborted),
+            Poll::Ready(frame) => frame.and_then(Result::ok),
+            Poll::Pending => {
+                ready!(self.poll_idle(cx));
+                return self.fail(UploadError::TimedOut);
+            }
+        };
+        if frame.as_ref().is_none_or(Frame::is_trailers) || body.is_end_stream() {
+            self.connection.take().inspect(|connection| connection.end_body());
+            self.upload.sent.cancel();
+        }
+        self.is_waiting = false;
+        self.received += frame.as_ref().and_then(Frame::data_ref).map_or(0, |data| data.len() as u64);
+        if self.received > self.upload.limit.load(Ordering::Relaxed) {
+            return self.fail(UploadError::TooLarge);
+        }
+        Poll::Ready(frame.map(Ok))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.as_ref().is_none_or(Incoming::is_end_stream)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.as_ref().map(Incoming::size_hint).unwrap_or_default()
+    }
+}
+
+impl Drop for ClientBody {
+    fn drop(&mut self) {
+        self.upload.sent.cancel();
+        let is_sending =
+            self.gate.is_none() && self.upload.error().is_none_or(|it| it == UploadError::TooLarge);
+        let (Some(mut body), Some(connection)) = (self.body.take(), self.connection.take()) else { return };
+        let Some(runtime) = tokio::runtime::Handle::try_current().ok().filter(|_| is_sending) else { return };
+        runtime.spawn(timeout(LINGER, async move {
+            while let Some(frame) = body.frame().await {
+                if frame.is_err() {
+                    return;
+                }
+            }
+            connection.end_body();
+        }));
+    }
+}

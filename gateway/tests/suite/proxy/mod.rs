@@ -1,0 +1,107 @@
+//! The proxy is transparent: what arrives is what was sent, and errors are blamed on the right side.
+
+mod edges;
+mod middlewares;
+mod round_trip;
+
+use rswarm_gateway::table::{Service, Table, Task};
+use rswarm_gateway::{Gateway, Patience, Ways};
+use rswarm_routes::Route;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+
+/// A gateway on one port without TLS, with one route for all hosts. It ends with the test's runtime.
+struct Proxy {
+    gateway: Arc<Gateway>,
+    address: SocketAddr,
+}
+
+async fn soon<T>(what: impl Future<Output = T>) -> T {
+    tokio::time::timeout(Duration::from_secs(60), what).await.expect("in time")
+}
+
+impl Proxy {
+    /// Starts a gateway for a route with these options, and a task that handles each connection with `task`.
+    async fn start<F>(
+        options: &[&str],
+        patience: Patience,
+        task: impl Fn(TcpStream) -> F + Send + 'static,
+    ) -> Self
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
+        let mut route =
+            Route::new("*".parse().expect("a rule"), listener.local_addr().expect("an address").port());
+        let options: Vec<String> = options.iter().map(ToString::to_string).collect();
+        rswarm_routes::options::apply(&options, &mut route).expect("valid options");
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                tokio::spawn(task(stream));
+            }
+        });
+        let tasks = vec![Task { network: 1, address: Ipv4Addr::LOCALHOST }];
+        let service = Service { name: "web".into(), routes: vec![route], tasks, ..Service::default() };
+        let gateway = Gateway::new(Ways::Direct, patience);
+        gateway.apply(&Table { services: vec![service], ..Table::default() });
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
+        let address = listener.local_addr().expect("an address");
+        tokio::spawn(gateway.clone().serve(listener, false, Default::default()));
+        Self { gateway, address }
+    }
+
+    /// A gateway whose task sends the head of each request back.
+    async fn echoing(options: &[&str]) -> Self {
+        Self::start(options, Patience::default(), async |mut stream| {
+            let head = head(&mut stream).await;
+            stream
+                .write_all(
+                    format!(
+                        "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{head}",
+                        head.len()
+                    )
+                    .as_bytes(),
+                )
+                .await
+        })
+        .await
+    }
+
+    async fn send(&self, bytes: &[u8]) -> TcpStream {
+        let mut stream = TcpStream::connect(self.address).await.expect("the gateway listens");
+        soon(stream.write_all(bytes)).await.expect("the gateway reads");
+        stream
+    }
+
+    /// The whole response to a GET request.
+    async fn get(&self, target: &str) -> String {
+        rest(
+            self.send(
+                format!("GET {target} HTTP/1.1\r\nhost: a.test\r\nconnection: close\r\n\r\n").as_bytes(),
+            )
+            .await,
+        )
+        .await
+    }
+}
+
+/// The next head on a connection, or what there is of it.
+async fn head(stream: &mut TcpStream) -> String {
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n")
+        && let Ok(byte) = soon(stream.read_u8()).await
+    {
+        head.push(byte);
+    }
+    String::from_utf8_lossy(&head).into_owned()
+}
+
+/// Everything until the connection ends.
+async fn rest(mut stream: TcpStream) -> String {
+    let mut bytes = Vec::new();
+    let _ = soon(stream.read_to_end(&mut bytes)).await;
+    String::from_utf8_lossy(&bytes).into_owned()
+}

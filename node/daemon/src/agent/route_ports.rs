@@ -1,0 +1,113 @@
+//! The ports of containers that matter to HTTP routes: the one that the image exposes, and those that routes lead to and
+//! nothing listens on. Sockets are read from `/proc`, so applications see no connections from this check.
+
+use super::session::Outbox;
+use super::task_runner::container_id;
+use rswarm_containers::executor::{Executor, State};
+use rswarm_control::assignment::Assignment;
+use rswarm_control::ids::{ServiceId, TaskId};
+use rswarm_control::state::Report;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, BufRead};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// The label of a container with the default port of its routes: 80 if the image exposes that, or else its lowest TCP port.
+const EXPOSED_LABEL: &str = "rswarm.exposed-port";
+/// A port is reported when it is closed in two polls in a row.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The ports to which gateways connect, by service.
+pub(super) type TargetPorts = BTreeMap<ServiceId, BTreeSet<u16>>;
+
+/// The label for an image that exposes these ports, such as `80/tcp`.
+pub(super) fn label(exposed: &[String]) -> Option<(String, String)> {
+    let tcp = exposed.iter().filter_map(|port| port.strip_suffix("/tcp").unwrap_or(port).parse::<u16>().ok());
+    tcp.min_by_key(|port| (*port != 80, *port)).map(|port| (EXPOSED_LABEL.to_owned(), port.to_string()))
+}
+
+/// Adds the exposed port of the task's container to a report.
+pub(super) fn complete(executor: &Executor, report: Report) -> Report {
+    let container = executor.inspect(&container_id(report.task)).ok();
+    let port = container.and_then(|container| container.labels.get(EXPOSED_LABEL)?.parse().ok());
+    Report { exposed_port: port.unwrap_or_default(), ..report }
+}
+
+/// Reports the closed ports of running tasks. A port that has been open once is not checked again. Never returns.
+pub(super) async fn watch(
+    executor: Arc<Executor>,
+    assignment: watch::Receiver<Arc<Assignment>>,
+    targets: watch::Receiver<TargetPorts>,
+    outbox: Outbox,
+) {
+    let (mut open, mut was_closed) = (BTreeSet::<(TaskId, u16)>::new(), BTreeSet::new());
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let (assignment, targets) = (assignment.borrow().clone(), targets.borrow().clone());
+        open.retain(|(task, _)| assignment.tasks.contains_key(task));
+        let mut closed = BTreeSet::new();
+        for task in assignment.tasks.values().filter(|task| task.is_wanted()) {
+            let ports = targets.get(&task.service).into_iter().flatten().map(|port| (task.id, *port));
+            let unconfirmed: Vec<_> = ports.filter(|port| !open.contains(port)).collect();
+            if !unconfirmed.is_empty()
+                && let Some(listening) = listening_ports(&executor, task.id).await
+            {
+                for port in unconfirmed {
+                    if listening.contains(&port.1) { &mut open } else { &mut closed }.insert(port);
+                }
+            }
+        }
+        let mut reported: BTreeMap<TaskId, Vec<u32>> = BTreeMap::new();
+        for (task, port) in closed.intersection(&was_closed) {
+            reported.entry(*task).or_default().push((*port).into());
+        }
+        outbox.set_closed_ports(reported);
+        was_closed = closed;
+    }
+}
+
+async fn listening_ports(executor: &Executor, task: TaskId) -> Option<BTreeSet<u16>> {
+    let State::Running(running) = executor.inspect(&container_id(task)).ok()?.state else { return None };
+    let read = move || {
+        let table =
+            |name| std::fs::File::open(format!("/proc/{}/net/{name}", running.pid)).map(io::BufReader::new);
+        let mut ports = listeners(table("tcp").ok()?);
+        ports.extend(table("tcp6").map(listeners).unwrap_or_default());
+        Some(ports)
+    };
+    tokio::task::spawn_blocking(read).await.ok()?
+}
+
+/// The ports in `/proc/net/tcp` or `tcp6` on which something listens beyond loopback. The kernel lists listeners first.
+fn listeners(table: impl BufRead) -> BTreeSet<u16> {
+    let sockets = table.lines().map_while(Result::ok).skip(1).map_while(|line| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let (address, port) = fields.get(1).filter(|_| fields.get(3) == Some(&"0A"))?.split_once(':')?;
+        let is_loopback = address.ends_with("7F") && (address.len() == 8 || address.contains("FFFF0000"))
+            || address == "00000000000000000000000001000000";
+        Some(u16::from_str_radix(port, 16).ok().filter(|_| !is_loopback))
+    });
+    sockets.flatten().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_listeners_beyond_loopback_count() {
+        let table = "sl local_address rem_address st
+            0: 00000000:0050 00000000:0000 0A
+            1: 0100007F:1F90 00000000:0000 0A
+            2: 00000000000000000000000000000000:01BB 00000000000000000000000000000000:0000 0A
+            3: 0200000A:0051 0100000A:9C40 01";
+        assert_eq!(listeners(table.as_bytes()), [80, 443].into());
+    }
+
+    #[test]
+    fn the_lowest_tcp_port_of_an_image_is_its_default() {
+        let ports = ["8080/tcp", "53/udp", "443"].map(str::to_owned);
+        assert_eq!(label(&ports).map(|(_, port)| port).as_deref(), Some("443"));
+    }
+}

@@ -1,0 +1,125 @@
+//! Lists HTTP routes with their status.
+
+use super::certificates;
+use crate::{clock, host_certificates};
+use rswarm_control::certificates::Issuer;
+use rswarm_control::http;
+use rswarm_control::model::{Service, Settings};
+use rswarm_control::route_status::{CertificateStatus, Inspector, RouteProblem, cluster_warnings};
+use rswarm_control::state::State;
+use rswarm_proto::convert::Invalid;
+use rswarm_proto::v1 as pb;
+use rswarm_proto::v1::list_routes_request::Probe;
+use rswarm_proto::v1::list_routes_response::Warning;
+use rswarm_routes::{Request, Route};
+use std::collections::BTreeSet;
+use tonic::Status;
+
+/// Applies the parts of a request that are about HTTP.
+pub(super) fn apply(settings: &mut Settings, request: &pb::UpdateClusterRequest) -> Result<(), Status> {
+    let invalid = |error: Invalid| Status::invalid_argument(error.to_string());
+    settings.http_labels = request.http_labels.unwrap_or(settings.http_labels);
+    if let Some(acme) = &request.acme {
+        settings.acme = certificates::wanted(acme.clone());
+    }
+    if let Some(gateways) = &request.gateways {
+        settings.gateways = gateways.clone().try_into().map_err(invalid)?;
+    }
+    if let Some(http) = &request.http {
+        settings.http = http.clone().try_into().map_err(invalid)?;
+    }
+    Ok(())
+}
+
+pub(super) fn list(state: &State, request: &pb::ListRoutesRequest) -> Result<pb::ListRoutesResponse, Status> {
+    let cluster = state.cluster().ok_or_else(|| Status::unavailable("the cluster is not initialised"))?;
+    let mut settings = cluster.settings.clone();
+    if let Some(preview) = &request.preview {
+        apply(&mut settings, preview)?;
+        let update =
+            rswarm_control::admission::Request::UpdateSettings { version: None, settings: settings.clone() };
+        rswarm_control::admission::admit(state, &update, state.clock()).map_err(super::control::refused)?;
+    }
+    let (all, (usable, _)) = (http::all_with(state, &settings), host_certificates::all(state));
+    let inspector = Inspector::new(state, &settings, &all, &usable, clock::now());
+    if let Some(probe) = &request.probe {
+        return Ok(explain(state, &inspector, probe));
+    }
+    let before = if request.preview.is_some() { http::all(state) } else { Vec::new() };
+    let before = before.iter().flat_map(|routed| routed.routes.iter().map(|route| (routed.service, route)));
+    let served: BTreeSet<_> = before.filter_map(|(service, route)| identity(service, route)).collect();
+    let routes = all.iter().flat_map(|routed| routed.routes.iter().map(|route| (routed.service, route)));
+    let routes = routes.map(|(service, route)| pb::RouteStatus {
+        is_new: request.preview.is_some() && identity(service, route).is_some_and(|it| !served.contains(&it)),
+        ..status(state, service, route, inspector.route_certificate(route), inspector.problem(service, route))
+    });
+    let warnings = cluster_warnings(state, &settings, &all, request.preview.is_some());
+    let warnings = warnings.into_iter().map(|(service, text)| Warning { service, text }).collect();
+    Ok(pb::ListRoutesResponse { routes: routes.collect(), warnings, is_redirected: false })
+}
+
+/// What identifies a route that serves requests.
+fn identity<'a>(
+    service: &'a Service,
+    route: &'a Route,
+) -> Option<(&'a str, Option<&'a str>, &'a rswarm_routes::Rule)> {
+    let router = route.router.as_ref().map(|router| router.name.as_str());
+    route.blocked().is_none().then_some((&service.spec.name, router, &route.rule))
+}
+
+fn explain(state: &State, inspector: &Inspector<'_>, probe: &Probe) -> pb::ListRoutesResponse {
+    let headers = |name: &str| {
+        let pairs = probe.headers.iter().filter_map(|header| header.split_once(':'));
+        pairs
+            .filter(|(known, _)| known.trim().eq_ignore_ascii_case(name))
+            .map(|(_, value)| value.trim().into())
+            .collect()
+    };
+    let get = Request::get(probe.is_tls, &probe.host, &probe.path);
+    let peer = probe.client_ip.parse().unwrap_or(get.peer);
+    let request = Request { query: &probe.query, method: &probe.method, peer, headers: &headers, ..get };
+    let routes = inspector.explain(&request).map(|found| {
+        let certificate = found.uses_tls.then(|| inspector.certificate(&probe.host));
+        (status(state, found.service, found.route, certificate, found.problem), found.is_redirected)
+    });
+    let (route, is_redirected) = routes.unzip();
+    pb::ListRoutesResponse {
+        routes: Vec::from_iter(route),
+        warnings: Vec::new(),
+        is_redirected: is_redirected == Some(true),
+    }
+}
+
+fn status(
+    state: &State,
+    service: &Service,
+    route: &Route,
+    certificate: Option<CertificateStatus<'_>>,
+    problem: Option<RouteProblem>,
+) -> pb::RouteStatus {
+    let certificate = certificate.map(|status| {
+        let failure = status.managed.and_then(|managed| managed.failure.as_ref());
+        pb::route_status::Certificate {
+            expires_at_ms: status.served.map_or(0, |served| served.valid.end.saturating_mul(1000)),
+            renew_at_ms: status.renews_at().map_or(0, |at| at.0),
+            is_ordered: status.managed.is_some_and(|managed| managed.order.is_some()),
+            is_internal: status.managed.is_some_and(|managed| managed.issuer == Issuer::Internal.id(state)),
+            failure: failure.map(|failure| failure.words.clone()).unwrap_or_default(),
+            retry_at_ms: failure.map_or(0, |failure| failure.next_at().0),
+        }
+    });
+    pb::RouteStatus {
+        address: route.rule.to_string(),
+        condition: route.router.as_ref().map(|router| router.condition_text.clone()).unwrap_or_default(),
+        service: service.spec.name.clone(),
+        port: route.target.port.into(),
+        http: route.entry_points.accept(false),
+        https: route.entry_points.accept(true),
+        steps: route.middlewares.iter().map(ToString::to_string).collect(),
+        is_restricted: route.restricts_access(),
+        problem: problem.map(|problem| problem.to_string()).unwrap_or_default(),
+        certificate,
+        from_labels: route.router.is_some(),
+        is_new: false,
+    }
+}

@@ -1,0 +1,56 @@
+//! Puts the passwords and maintenance pages of routes into the gateway's table. They arrive with the assignment, so that
+//! they are never written to the node's disk with its table.
+
+use rswarm_control::assignment::RouteFiles;
+use rswarm_control::ids::PayloadId;
+use rswarm_gateway::table::Service;
+use rswarm_routes::{Middleware, htpasswd};
+use std::collections::BTreeMap;
+
+/// The last known text of each file. An assignment may drop a file before the table drops its route.
+#[derive(Default)]
+pub(super) struct FileCache {
+    passwords: BTreeMap<String, String>,
+    pages: BTreeMap<String, String>,
+}
+
+impl FileCache {
+    /// Fills in the middlewares of these services. A route whose passwords have not arrived is blocked.
+    pub(super) fn fill(
+        &mut self,
+        services: &mut [Service],
+        files: &RouteFiles,
+        read: &dyn Fn(PayloadId) -> Option<String>,
+    ) {
+        let mut former = std::mem::take(self);
+        let load = |name: &String,
+                    ids: &BTreeMap<String, PayloadId>,
+                    former: &mut BTreeMap<_, _>,
+                    now: &mut BTreeMap<String, String>| {
+            if !now.contains_key(name) {
+                let text = ids.get(name).and_then(|id| read(*id)).or_else(|| former.remove(name))?;
+                now.insert(name.clone(), text);
+            }
+            now.get(name).cloned()
+        };
+        let routes = services.iter_mut().flat_map(|service| &mut service.routes);
+        for middleware in routes.flat_map(|route| &mut route.middlewares) {
+            match middleware {
+                Middleware::BasicAuth(auth) => {
+                    let Some(name) = &auth.secret else { continue };
+                    let file = load(name, &files.passwords, &mut former.passwords, &mut self.passwords);
+                    match htpasswd::parse(&file.unwrap_or_default()) {
+                        Ok(users) => auth.users = users,
+                        Err(reason) => *middleware = Middleware::Blocked(format!("secret {name}: {reason}")),
+                    }
+                }
+                Middleware::Maintenance(page) => {
+                    let Some(name) = &page.config else { continue };
+                    page.html =
+                        load(name, &files.pages, &mut former.pages, &mut self.pages).unwrap_or_default();
+                }
+                _ => {}
+            }
+        }
+    }
+}

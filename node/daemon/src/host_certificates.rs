@@ -1,0 +1,51 @@
+//! Parses the certificates that gateways serve, which the control plane sees only as bytes.
+
+use crate::clock;
+use crate::identity::ca;
+use anyhow::{Context as _, Result, ensure};
+use rswarm_control::admission::Refused;
+use rswarm_control::certificates;
+use rswarm_control::model::ORDERED_LABEL;
+use rswarm_control::route_status::HostsCertificate;
+use rswarm_control::state::{Change, State};
+
+/// The certificates that gateways can use, and the secrets of the others with the reason.
+pub fn all(state: &State) -> (Vec<HostsCertificate>, Vec<(String, String)>) {
+    let (mut usable, mut unusable) = (Vec::new(), Vec::new());
+    for content in state.contents().filter(|content| content.is_certificate()) {
+        let Some(payload) = state.payload(content.current().1.payload) else { continue };
+        let is_renewed = content.labels.contains_key(ORDERED_LABEL);
+        // Loading a key is slow, and the cluster has made those of its own certificates.
+        match parse(&content.name, &payload.bytes.0, is_renewed, !is_renewed) {
+            Ok(certificate) => usable.push(certificate),
+            Err(error) => unusable.push((content.name.clone(), format!("{error:#}"))),
+        }
+    }
+    (usable, unusable)
+}
+
+/// Rejects changes that would store a certificate that gateways cannot use.
+pub fn check(state: &State, changes: &[Change]) -> Result<(), Refused> {
+    for (name, bytes, is_renewed) in certificates::stored_by(state, changes) {
+        let checked = parse(name, bytes, is_renewed, true).and_then(|certificate| {
+            ensure!(is_renewed || certificate.valid.end > clock::now().0 / 1000, "it has expired");
+            Ok(())
+        });
+        checked.map_err(|error| {
+            Refused::Invalid(format!(
+                "secret {name} is not a usable certificate: {error:#}; it must hold the certificate, its chain and its \
+                 private key, as in `cat fullchain.pem key.pem`"
+            ))
+        })?;
+    }
+    Ok(())
+}
+
+fn parse(secret: &str, bytes: &[u8], is_renewed: bool, checks_key: bool) -> Result<HostsCertificate> {
+    let pem = str::from_utf8(bytes).ok().context("it is not PEM")?;
+    let hosts = rswarm_gateway::certificate_names(pem)?;
+    if checks_key {
+        rswarm_gateway::check_key_pair(pem)?;
+    }
+    Ok(HostsCertificate { secret: secret.to_owned(), hosts, valid: ca::validity(pem)?, is_renewed })
+}

@@ -1,0 +1,102 @@
+//! The cluster's ACME account: one for each CA, kept in a secret.
+
+use super::https::Https;
+use super::{Orders, labelled};
+use anyhow::{Context as _, Result};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use instant_acme::{Account, AccountCredentials, ExternalAccountKey, NewAccount};
+use rswarm_control::model::{Acme, Content, ContentKind, Labels};
+use rswarm_control::state::State;
+use std::sync::Arc;
+
+/// The label of the account's secret. Its value is the CA's directory URL.
+const SERVER_LABEL: &str = "rswarm.acme.account";
+/// The labels with the contact address that the CA has, and with the key id to which the account is bound.
+const EMAIL_LABEL: &str = "rswarm.acme.email";
+const EAB_LABEL: &str = "rswarm.acme.eab-kid";
+
+/// The account could not be registered.
+#[derive(Debug, thiserror::Error)]
+#[error("ACME account registration failed")]
+pub(super) struct RegistrationFailed;
+
+/// An account that is registered, and not stored yet. A failed write must not register another.
+pub(super) struct Unstored {
+    acme: Acme,
+    credentials: Vec<u8>,
+}
+
+impl Orders {
+    /// The account at a CA, which is registered if there is none. The CA no longer knows the one with the id `lost`.
+    pub(super) async fn account(&self, acme: &Acme, https: &Https, lost: Option<&str>) -> Result<Account> {
+        let mut unstored = self.account.lock().await;
+        let state = self.cluster.state();
+        let secret = labelled(&state, SERVER_LABEL, &acme.server);
+        let is_bound =
+            |it: &&Arc<Content>| acme.eab_kid.is_empty() || it.labels.get(EAB_LABEL) == Some(&acme.eab_kid);
+        if let Some(secret) = secret.filter(is_bound) {
+            let stored = state.payload(secret.current().1.payload).context("the ACME account is gone")?;
+            let account = open(&stored.bytes.0, https).await?;
+            if lost != Some(account.id()) {
+                return Ok(account);
+            }
+        }
+        let credentials = match unstored.take().filter(|unstored| unstored.acme == *acme) {
+            Some(unstored) => unstored.credentials,
+            None => register(&state, acme, https).await.context(RegistrationFailed)?,
+        };
+        *unstored = Some(Unstored { acme: acme.clone(), credentials: credentials.clone() });
+        let mut labels = Labels::from([
+            (SERVER_LABEL.into(), acme.server.clone()),
+            (EMAIL_LABEL.into(), acme.email.clone()),
+        ]);
+        labels.extend((!acme.eab_kid.is_empty()).then(|| (EAB_LABEL.into(), acme.eab_kid.clone())));
+        self.store(secret, "acme-account", labels, credentials.clone()).await?;
+        *unstored = None;
+        open(&credentials, https).await
+    }
+
+    /// Sends a changed contact address to the CA.
+    pub(super) async fn update_contact(&self, acme: &Acme) -> Result<()> {
+        let state = self.cluster.state();
+        let secret = labelled(&state, SERVER_LABEL, &acme.server);
+        let Some(secret) = secret.filter(|it| it.labels.get(EMAIL_LABEL) != Some(&acme.email)) else {
+            return Ok(());
+        };
+        let stored = state.payload(secret.current().1.payload).context("the ACME account is gone")?;
+        let account = open(&stored.bytes.0, &Https::new()?).await?;
+        account.update_contacts(&[&format!("mailto:{}", acme.email)]).await?;
+        let mut labels = secret.labels.clone();
+        labels.insert(EMAIL_LABEL.into(), acme.email.clone());
+        self.store(Some(secret), "", labels, stored.bytes.0.to_vec()).await.map(drop)
+    }
+}
+
+async fn open(credentials: &[u8], https: &Https) -> Result<Account> {
+    let credentials: AccountCredentials =
+        serde_json::from_slice(credentials).context("the ACME account is damaged")?;
+    let builder = Account::builder_with_http(Box::new(https.clone()));
+    builder.from_credentials(credentials).await.context("cannot reach the CA")
+}
+
+async fn register(state: &State, acme: &Acme, https: &Https) -> Result<Vec<u8>> {
+    let binding = (!acme.eab_kid.is_empty()).then(|| binding(state, acme)).transpose()?;
+    let contact = format!("mailto:{}", acme.email);
+    let new = NewAccount { contact: &[&contact], terms_of_service_agreed: true, only_return_existing: false };
+    let builder = Account::builder_with_http(Box::new(https.clone()));
+    let (_, credentials) = builder.create(&new, acme.server.clone(), binding.as_ref()).await?;
+    Ok(serde_json::to_vec(&credentials)?)
+}
+
+/// The key for external account binding. CAs hand it out in base64url, and some with padding or in plain base64.
+fn binding(state: &State, acme: &Acme) -> Result<ExternalAccountKey> {
+    let name = &acme.eab_secret;
+    let secret = state.content_named(ContentKind::Secret, name);
+    let text = secret
+        .and_then(|it| super::text(state, it.current().1.payload))
+        .with_context(|| format!("no such secret: {name}"))?;
+    let key = URL_SAFE_NO_PAD.decode(text.trim().trim_end_matches('=').replace('+', "-").replace('/', "_"));
+    let key = key.ok().with_context(|| format!("secret {name} is not an HMAC key in base64"))?;
+    Ok(ExternalAccountKey::new(acme.eab_kid.clone(), &key))
+}

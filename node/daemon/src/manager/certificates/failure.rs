@@ -1,0 +1,84 @@
+//! Classifies the errors of an order. Only a decision of the CA counts against a host.
+
+use super::account::RegistrationFailed;
+use super::proof::Refused;
+use crate::manager::cluster::WriteError;
+use instant_acme::{Error, Problem};
+use rswarm_control::certificates::Setback;
+use std::time::Duration;
+
+/// The parts by which Let's Encrypt's messages name a limit of the whole account. RFC 8555 has no field for the scope.
+const ACCOUNT_LIMITS: [&str; 2] = ["new-orders-per-account", "too many new orders"];
+
+/// The setback to record; `None` for an error of the cluster itself, after which the order is simply tried again. `pause`
+/// is the `Retry-After` of the CA's last response.
+pub(super) fn setback(error: &anyhow::Error, pause: Option<Duration>) -> Option<Setback> {
+    if error.downcast_ref::<WriteError>().is_some_and(|it| !matches!(it, WriteError::Refused(_))) {
+        return None;
+    }
+    let mut setback = Setback { words: format!("{error:#}"), pause, ..Setback::default() };
+    match error.downcast_ref::<Error>() {
+        Some(Error::Api(problem)) if is(problem, "rateLimited") || problem.status == Some(429) => {
+            let detail = problem.detail.as_deref().unwrap_or_default();
+            setback.for_all =
+                error.is::<RegistrationFailed>() || ACCOUNT_LIMITS.iter().any(|it| detail.contains(it));
+        }
+        Some(Error::Api(problem)) if !is(problem, "badNonce") && !is(problem, "serverInternal") => {
+            setback.is_final = true;
+            if is(problem, "externalAccountRequired") {
+                setback.words += "; give --acme-eab-kid and --acme-eab-secret to `rswarm http enable`";
+            }
+        }
+        Some(Error::Api(_) | Error::Other(_) | Error::Json(_)) => {
+            (setback.is_transient, setback.for_all) = (true, true)
+        }
+        _ => setback.is_final = error.is::<Refused>(),
+    }
+    Some(setback)
+}
+
+/// Whether the CA does not know the account, or no longer accepts it.
+pub(super) fn has_lost_account(error: &anyhow::Error) -> bool {
+    let is_deactivated = |it: &Problem| {
+        is(it, "unauthorized") && it.detail.as_ref().is_some_and(|it| it.contains("deactivated"))
+    };
+    matches!(error.downcast_ref(), Some(Error::Api(problem)) if is(problem, "accountDoesNotExist") || is_deactivated(problem))
+}
+
+fn is(problem: &Problem, kind: &str) -> bool {
+    problem.r#type.as_deref().and_then(|it| it.strip_prefix("urn:ietf:params:acme:error:")) == Some(kind)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_limits_of_the_account_and_outages_pause_all_orders() {
+        for (kind, detail, for_all, is_transient, is_final) in [
+            ("rateLimited", "too many certificates (50) already issued for \"a.test\"", false, false, false),
+            ("rateLimited", "too many new orders (300) from this account", true, false, false),
+            ("serverInternal", "down for maintenance", true, true, false),
+            ("rejectedIdentifier", "forbidden", false, false, true),
+        ] {
+            let problem =
+                serde_json::json!({ "type": format!("urn:ietf:params:acme:error:{kind}"), "detail": detail });
+            let error = Error::Api(serde_json::from_value(problem).expect("a problem"));
+            let found = setback(&anyhow::Error::new(error).context("x"), Some(Duration::from_secs(9)))
+                .expect("a setback");
+            assert_eq!(
+                (found.for_all, found.is_transient, found.is_final),
+                (for_all, is_transient, is_final),
+                "{detail}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_lost_quorum_does_not_count_against_a_host() {
+        assert_eq!(
+            setback(&anyhow::Error::new(WriteError::Timeout).context("cannot record the order"), None),
+            None
+        );
+    }
+}

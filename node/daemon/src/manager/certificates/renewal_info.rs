@@ -1,0 +1,94 @@
+//! Polls the CA for when to renew each certificate (ARI, RFC 9773). A CA that has to revoke certificates moves that time
+//! forward.
+
+use super::https::Https;
+use super::{ORDER, Orders};
+use crate::clock;
+use crate::identity::ca;
+use anyhow::{Context as _, Result};
+use instant_acme::{Account, CertificateIdentifier};
+use rswarm_control::certificates::{self, Issuer};
+use rswarm_control::model::{Acme, HostCertificate};
+use rswarm_control::time::Timestamp;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// How often the certificates and the account are looked at.
+const TICK: Duration = Duration::from_secs(2);
+/// The bounds of the CA's `Retry-After`. The upper one also applies to a CA without renewal information.
+const POLL_INTERVAL: Range<Duration> = Duration::from_secs(60)..Duration::from_secs(6 * 3600);
+/// The pause after the CA could not be reached.
+const RETRY: Duration = Duration::from_secs(600);
+
+/// The window in which the CA advises to renew a certificate, in seconds since the epoch, and when to ask again.
+pub(super) async fn fetch(account: &Account, pem: &str) -> Option<(Range<u64>, Duration)> {
+    let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
+    let id = CertificateIdentifier::try_from(&certificate).ok()?;
+    let (info, retry_after) = account.renewal_info(&id).await.ok()?;
+    let seconds = |at: i64| u64::try_from(at).unwrap_or(0);
+    let window = info.suggested_window;
+    Some((seconds(window.start.unix_timestamp())..seconds(window.end.unix_timestamp()), retry_after))
+}
+
+impl Orders {
+    /// Keeps renewal times and the account's contact up to date, as long as it is polled.
+    pub(super) async fn follow_ca(&self) {
+        // By the host and the time at which its certificate was issued.
+        let mut next_polls: BTreeMap<(String, Timestamp), Instant> = BTreeMap::new();
+        let mut failed: Option<(Acme, Instant)> = None;
+        loop {
+            sleep(TICK).await;
+            let state = self.cluster.state();
+            let Some(acme) = state.cluster().and_then(|cluster| cluster.settings.acme.as_ref()) else {
+                continue;
+            };
+            let has_failed = failed.as_ref().is_some_and(|(with, at)| with == acme && at.elapsed() < RETRY);
+            if has_failed || certificates::is_closed(&state, clock::after(state.clock())) {
+                continue;
+            }
+            let is_polled = |it: &&HostCertificate| {
+                let is_ours = it.issuer.is_empty() || it.issuer == acme.server;
+                it.order.is_none()
+                    && it.secret.is_some()
+                    && is_ours
+                    && certificates::issuer_of(&state, &it.host) == Some(Issuer::Acme(acme))
+            };
+            next_polls.retain(|_, at| *at > Instant::now());
+            let keys = state
+                .certificates()
+                .map(AsRef::as_ref)
+                .filter(is_polled)
+                .map(|it| (it.host.clone(), it.issued_at));
+            let due: Vec<_> = keys.filter(|key| !next_polls.contains_key(key)).collect();
+            let polled = async {
+                for key in due {
+                    let interval = self.poll(acme, &key.0).await?;
+                    next_polls
+                        .insert(key, Instant::now() + interval.clamp(POLL_INTERVAL.start, POLL_INTERVAL.end));
+                }
+                self.update_contact(acme).await.context("cannot update the contact of the ACME account")
+            };
+            if let Ok(Err(error)) = timeout(ORDER, polled).await {
+                tracing::warn!("the CA is asked again in {} min: {error:#}", RETRY.as_secs() / 60);
+                failed = Some((acme.clone(), Instant::now()));
+            }
+        }
+    }
+
+    /// Moves a certificate's renewal into the CA's window, and returns when to ask again.
+    async fn poll(&self, acme: &Acme, host: &str) -> Result<Duration> {
+        let Some(pem) = self.certificate(host) else { return Ok(POLL_INTERVAL.end) };
+        let account = self.account(acme, &Https::new()?, None).await?;
+        let Some((window, retry_after)) = fetch(&account, &pem).await else { return Ok(POLL_INTERVAL.end) };
+        let renew_at = certificates::renewal(host, &ca::validity(&pem)?, Some(&window));
+        let is_other = self.cluster.state().certificate(host).is_some_and(|known| known.renew_at != renew_at);
+        if is_other && self.certificate(host) == Some(pem) {
+            self.record(host, |known, _| HostCertificate { renew_at, ..known }).await?;
+        }
+        Ok(retry_after)
+    }
+}

@@ -1,0 +1,94 @@
+//! The cluster's own CA for private hostnames. Its root is constrained to private domains, so trusting it does not let the
+//! cluster impersonate public sites.
+
+use super::cluster::Cluster;
+use crate::clock;
+use anyhow::{Context as _, Result, bail};
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, GeneralSubtree,
+    IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints,
+};
+use rswarm_control::admission::{Answer, ContentSpec, Request};
+use rswarm_control::certificates::{self, INTERNAL_CA_SECRET, PRIVATE_DOMAINS};
+use rswarm_control::model::{ContentKind, Opaque};
+use std::time::{Duration, UNIX_EPOCH};
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+const ROOT_DAYS: u32 = 20 * 365;
+const LEAF_DAYS: u32 = 90;
+/// How long before its issuance a certificate is valid, for clients whose clocks are behind.
+const BACKDATE: Duration = Duration::from_secs(3600);
+const KEY_BEGIN: &str = "-----BEGIN PRIVATE KEY-----";
+
+/// The root certificate and its key, in PEM.
+pub struct Root {
+    /// The certificate.
+    pub cert_pem: String,
+    key_pem: String,
+}
+
+impl Root {
+    /// The cluster's root, which the first call creates.
+    pub async fn of(cluster: &Cluster) -> Result<Self> {
+        if certificates::internal_ca(&cluster.state()).is_none() {
+            let created = create(cluster).await;
+            // Another caller may have been faster.
+            if certificates::internal_ca(&cluster.state()).is_none() {
+                created?;
+            }
+        }
+        let state = cluster.state();
+        let payload = certificates::internal_ca(&state).and_then(|it| state.payload(it.current().1.payload));
+        let pem = payload.and_then(|payload| str::from_utf8(&payload.bytes.0).ok());
+        let at = pem.and_then(|pem| Some(pem.split_at(pem.find(KEY_BEGIN)?)));
+        let (cert, key) =
+            at.with_context(|| format!("secret {INTERNAL_CA_SECRET} is not a certificate and a PKCS#8 key"))?;
+        Ok(Self { cert_pem: cert.to_owned(), key_pem: key.to_owned() })
+    }
+
+    /// A certificate for a host, followed by its key.
+    pub fn issue(&self, host: &str) -> Result<String> {
+        let root_key =
+            KeyPair::from_pem(&self.key_pem).context("the key of the cluster's CA is not valid")?;
+        let issuer =
+            Issuer::from_ca_cert_pem(&self.cert_pem, root_key).context("the cluster's CA is not valid")?;
+        let mut params = params(vec![host.to_owned()], "rswarm gateway", LEAF_DAYS)?;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        params.use_authority_key_identifier_extension = true;
+        let key = KeyPair::generate()?;
+        Ok(format!("{}{}", params.signed_by(&key, &issuer)?.pem(), key.serialize_pem()))
+    }
+}
+
+async fn create(cluster: &Cluster) -> Result<()> {
+    let id = cluster.state().cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default();
+    let mut params = params(Vec::new(), &format!("rswarm internal CA {id}"), ROOT_DAYS)?;
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    let permitted_subtrees = PRIVATE_DOMAINS.map(|domain| GeneralSubtree::DnsName(domain.to_owned())).into();
+    let addresses = ["0.0.0.0/0", "::/0"].into_iter().filter_map(|all| all.parse().ok());
+    let excluded_subtrees = addresses.map(GeneralSubtree::IpAddress).collect();
+    params.name_constraints = Some(NameConstraints { permitted_subtrees, excluded_subtrees });
+    let key = KeyPair::generate()?;
+    let pem = format!("{}{}", params.self_signed(&key)?.pem(), key.serialize_pem());
+    let (Answer::Payload(payload), _) =
+        cluster.admit(&Request::AddPayload(Opaque(pem.into_bytes().into()))).await?
+    else {
+        bail!("the root certificate was not stored");
+    };
+    let (name, labels) =
+        (INTERNAL_CA_SECRET.to_owned(), [(INTERNAL_CA_SECRET.to_owned(), String::new())].into());
+    let secret = ContentSpec { kind: ContentKind::Secret, name, labels, template: false, payload };
+    cluster.admit(&Request::CreateContent(secret)).await?;
+    Ok(())
+}
+
+fn params(hosts: Vec<String>, name: &str, days: u32) -> Result<CertificateParams> {
+    let mut params = CertificateParams::new(hosts).context("the hostname is not valid")?;
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, name);
+    let now = UNIX_EPOCH + Duration::from_millis(clock::now().0);
+    (params.not_before, params.not_after) = ((now - BACKDATE).into(), (now + DAY * days).into());
+    Ok(params)
+}

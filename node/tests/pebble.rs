@@ -1,0 +1,231 @@
+//! Certificates from Pebble, the ACME test server of Let's Encrypt. Needs root, `pebble` and `pebble-challtestsrv`.
+
+mod room;
+mod tls;
+
+use room::{Node, Room};
+use serde_json::json;
+use std::process::{Child, Command, Stdio};
+
+/// The HMAC key of the account `kid`, in base64url.
+const EAB_KEY: &str = "c2VjcmV0LWtleS1mb3ItdGhlLXRlc3RzLW9mLXJzd2FybQ";
+
+/// A process that ends with the test.
+struct Process(Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// A network in which every name resolves to this machine, and the certificate of Pebble's own API.
+struct Lab {
+    dns: Option<Process>,
+    api_pem: String,
+    room: Room,
+}
+
+/// A running CA.
+struct Pebble {
+    _process: Process,
+    port: u16,
+    root: String,
+}
+
+impl Lab {
+    fn new() -> Self {
+        let room = Room::open().expect("this test needs root");
+        let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).expect("a certificate");
+        std::fs::write(room.path("api.pem"), made.cert.pem()).expect("a file");
+        std::fs::write(room.path("api.key"), made.signing_key.serialize_pem()).expect("a file");
+        let mut lab = Self { dns: None, api_pem: made.cert.pem(), room };
+        lab.resolve_to("127.0.0.1");
+        lab
+    }
+
+    fn spawn(&self, command: &mut Command) -> Process {
+        let spawned = self.room.netns.run(|| command.stdout(Stdio::null()).stderr(Stdio::null()).spawn());
+        Process(spawned.expect("the namespace is there").expect("Pebble is installed"))
+    }
+
+    /// Lets all names resolve to an address, or to none.
+    fn resolve_to(&mut self, address: &str) {
+        self.dns = None;
+        let mut command = Command::new("pebble-challtestsrv");
+        command.args(["-defaultIPv4", address, "-defaultIPv6=", "-http01=", "-https01=", "-tlsalpn01="]);
+        self.dns =
+            Some(self.spawn(command.args(["-dns01", "127.0.0.1:8053", "-management", "127.0.0.1:8055"])));
+    }
+
+    /// Starts a CA. With a delay, it takes up to that many seconds for each validation.
+    fn pebble(&self, port: u16, requires_binding: bool, delay: u32) -> Pebble {
+        let config = json!({ "pebble": {
+            "listenAddress": format!("127.0.0.1:{port}"),
+            "managementListenAddress": format!("127.0.0.1:{}", port + 1),
+            "certificate": self.room.path("api.pem"),
+            "privateKey": self.room.path("api.key"),
+            "httpPort": 80,
+            "tlsPort": 443,
+            "externalAccountBindingRequired": requires_binding,
+            "externalAccountMACKeys": { "kid": EAB_KEY },
+        }});
+        let file = self.room.path(&format!("pebble-{port}.json"));
+        std::fs::write(&file, config.to_string()).expect("a file");
+        let mut command = Command::new("pebble");
+        command
+            .args(["-strict", "-dnsserver", "127.0.0.1:8053", "-config"])
+            .arg(file)
+            .env("PEBBLE_AUTHZREUSE", "0");
+        command.env(
+            if delay == 0 { "PEBBLE_VA_NOSLEEP" } else { "PEBBLE_VA_SLEEPTIME" },
+            delay.max(1).to_string(),
+        );
+        let process = self.spawn(&mut command);
+        let deadline = std::time::Instant::now() + room::PATIENCE;
+        loop {
+            if let Some(response) =
+                tls::request(&self.room, &self.api_pem, ("localhost", port + 1), "/roots/0")
+            {
+                return Pebble { _process: process, port, root: response.rest };
+            }
+            assert!(std::time::Instant::now() < deadline, "Pebble does not start");
+            std::thread::sleep(std::time::Duration::from_millis(50));
+        }
+    }
+
+    /// Managers that trust Pebble's API. All have this network's ports, so only the last serves HTTP.
+    fn cluster(&self, managers: u8) -> Vec<Node<'_>> {
+        let mut nodes: Vec<Node<'_>> = Vec::new();
+        for number in 1..=managers {
+            let (mut node, address) = (self.room.machine(&format!("n{number}")), format!("127.0.0.{number}"));
+            node.start_with(|command| command.env("SSL_CERT_FILE", self.room.path("api.pem")));
+            match nodes.first() {
+                None => node.init(&address).done(),
+                Some(first) => node.join(&first.token("manager"), "127.0.0.1", &address).done(),
+            };
+            if number < managers {
+                node.rswarm(&["node", "update", "--http=false", &node.node_id()]).done();
+            }
+            nodes.push(node);
+        }
+        nodes
+    }
+
+    /// The certificate of a host, if it is from this CA.
+    fn served(&self, ca: &Pebble, host: &str) -> Option<Vec<u8>> {
+        tls::get(&self.room, &ca.root, host)
+            .filter(|it| it.status.starts_with("HTTP/1.1 "))
+            .map(|it| it.certificate)
+    }
+}
+
+fn enable(node: &Node<'_>, ca: &Pebble, options: &[&str]) {
+    let directory = format!("https://localhost:{}/dir", ca.port);
+    node.rswarm(
+        &[&["http", "enable", "--acme-email", "ops@example.com", "--acme-server", &directory], options]
+            .concat(),
+    )
+    .done();
+}
+
+fn serve(node: &Node<'_>, host: &str) {
+    node.rswarm(&[
+        "service",
+        "create",
+        "-d",
+        "--name",
+        &host.replace('.', "-"),
+        "--http",
+        host,
+        "rswarm/demo",
+    ])
+    .done();
+}
+
+#[test]
+fn another_ca_reissues_certificates_and_the_former_ones_are_served_until_then() {
+    let lab = Lab::new();
+    let (staging, node) = (lab.pebble(14_000, false, 0), lab.cluster(1).remove(0));
+    enable(&node, &staging, &[]);
+    serve(&node, "a.test");
+    node.until("the first CA issues", |_| lab.served(&staging, "a.test").is_some());
+    let production = lab.pebble(14_010, true, 0);
+    enable(&node, &production, &[]);
+    node.until("the missing binding is reported", |node| {
+        node.rswarm(&["status"]).out.contains("--acme-eab-kid")
+    });
+    assert!(lab.served(&staging, "a.test").is_some());
+    let key = lab.room.path("eab");
+    std::fs::write(&key, format!("{EAB_KEY}\n")).expect("a file");
+    node.rswarm(&["secret", "create", "eab", key.to_str().expect("a readable path")]).done();
+    enable(&node, &production, &["--acme-eab-kid", "kid", "--acme-eab-secret", "eab"]);
+    node.until("the second CA issues", |_| lab.served(&production, "a.test").is_some());
+    let first = lab.served(&production, "a.test");
+    node.rswarm(&["secret", "rm", "acme-a.test"]).done();
+    node.until("a removed certificate is replaced", |_| {
+        lab.served(&production, "a.test").is_some_and(|it| Some(it) != first)
+    });
+}
+
+#[test]
+fn a_ca_that_has_lost_its_accounts_gets_a_new_one() {
+    let lab = Lab::new();
+    let (former, node) = (lab.pebble(14_000, false, 0), lab.cluster(1).remove(0));
+    enable(&node, &former, &[]);
+    serve(&node, "a.test");
+    node.until("the CA issues", |_| lab.served(&former, "a.test").is_some());
+    drop(former);
+    let rebuilt = lab.pebble(14_000, false, 0);
+    serve(&node, "b.test");
+    node.until("the rebuilt CA issues", |_| lab.served(&rebuilt, "b.test").is_some());
+    node.rswarm(&["http", "renew", "a.test"]).done();
+    node.until("the renewed certificate is served", |_| lab.served(&rebuilt, "a.test").is_some());
+}
+
+#[test]
+fn a_failed_order_is_explained_and_retried_on_request() {
+    let mut lab = Lab::new();
+    lab.resolve_to("");
+    let dns = lab.dns.take();
+    let (ca, node) = (lab.pebble(14_000, false, 0), lab.cluster(1).remove(0));
+    enable(&node, &ca, &[]);
+    serve(&node, "a.test");
+    node.until("the failure is listed", |node| {
+        node.rswarm(&["http", "ls"]).out.contains("validation failed")
+    });
+    node.rswarm(&["http", "renew"]).refused(1, &["a.test: validation failed"]);
+    let mut stream = lab
+        .room
+        .netns
+        .run(|| std::net::TcpStream::connect("127.0.0.1:8055"))
+        .expect("a namespace")
+        .expect("it listens");
+    let body = r#"{"ip":"127.0.0.1"}"#;
+    let request = format!("POST /set-default-ipv4 HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    std::io::Write::write_all(&mut stream, request.as_bytes()).expect("it is open");
+    assert!(std::io::read_to_string(stream).is_ok_and(|response| response.contains(" 200 ")));
+    assert!(node.rswarm(&["http", "renew"]).done().contains("a.test: issued"));
+    node.until("the certificate is served", |_| lab.served(&ca, "a.test").is_some());
+    drop(dns);
+}
+
+#[test]
+fn orders_survive_the_loss_of_the_leader_without_a_backoff_or_a_second_account() {
+    let lab = Lab::new();
+    let (ca, mut nodes) = (lab.pebble(14_000, false, 4), lab.cluster(3));
+    enable(&nodes[0], &ca, &[]);
+    let hosts = ["a.test", "b.test", "c.test"];
+    let routes = hosts.map(|host| format!("--http={host}"));
+    let create =
+        ["service", "create", "-d", "--name", "web"].into_iter().chain(routes.iter().map(String::as_str));
+    nodes[0].rswarm(&create.chain(["rswarm/demo"]).collect::<Vec<_>>()).done();
+    nodes[0].until("an order is in progress", |node| node.rswarm(&["http", "ls"]).out.contains("ordered"));
+    nodes[0].child.as_mut().expect("it runs").kill().expect("it is ours");
+    for host in hosts {
+        nodes[2].until("the next leader obtains it", |_| lab.served(&ca, host).is_some());
+    }
+    let secrets = nodes[2].rswarm(&["secret", "ls", "--format", "{{.Name}}"]).done();
+    assert_eq!(secrets.matches("acme-account").count(), 1, "{secrets}");
+}
