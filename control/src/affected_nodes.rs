@@ -103,7 +103,9 @@ pub fn between(before: &State, after: &State) -> AffectedNodes {
     if !before.shares_contents_with(after) && of_nodes(before) != of_nodes(after) {
         return AffectedNodes::Everyone;
     }
-    if gateway_settings(before) != gateway_settings(after) || RouteFiles::of(before) != RouteFiles::of(after)
+    if gateway_settings(before) != gateway_settings(after)
+        || (!before.shares_contents_with(after) || !before.http_references().eq(after.http_references()))
+            && RouteFiles::of(before) != RouteFiles::of(after)
     {
         return AffectedNodes::Everyone;
     }

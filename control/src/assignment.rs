@@ -47,12 +47,17 @@ pub struct RouteFiles {
     pub passwords: BTreeMap<String, PayloadId>,
     /// The maintenance pages.
     pub pages: BTreeMap<String, PayloadId>,
+    /// The certificates that users have added.
+    pub own_certificates: BTreeSet<PayloadId>,
 }
 
 impl RouteFiles {
     /// Those of all routes.
     pub(crate) fn of(state: &State) -> Self {
-        let mut files = Self::default();
+        let certificates = state.contents_of(ContentKind::Secret).filter(|it| it.is_certificate());
+        let own = certificates.filter(|it| !it.labels.contains_key(crate::model::ORDERED_LABEL));
+        let mut files =
+            Self { own_certificates: own.map(|it| it.current().1.payload).collect(), ..Self::default() };
         for reference in state.http_references() {
             let HttpReference::File(kind, name) = reference else { continue };
             let into = if *kind == ContentKind::Secret { &mut files.passwords } else { &mut files.pages };

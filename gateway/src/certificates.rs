@@ -29,6 +29,9 @@ pub(crate) struct Certificates {
     /// Those from which `hosts` was made.
     told: Mutex<Vec<Certificate>>,
     hosts: ArcSwap<Names>,
+    /// The same for the certificates that users have added.
+    own_sources: Mutex<Vec<Certificate>>,
+    own: ArcSwap<Names>,
     checks: ArcSwap<Names>,
     default: ArcSwapOption<CertifiedKey>,
 }
@@ -39,12 +42,12 @@ type Join = fn(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) -> Result<C
 impl Certificates {
     /// Replaces all certificates. One that cannot be used is reported and left out.
     pub(crate) fn replace(&self, certificates: &[Certificate]) {
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
-        // Most tables are news about tasks, which must not wait for thousands of keys.
-        if *told != certificates {
-            self.hosts.store(Arc::new(Names::new(certificates, join)));
-            *told = certificates.to_vec();
-        }
+        Names::update(&self.hosts, &self.told, certificates);
+    }
+
+    /// Replaces the certificates that users have added.
+    pub(crate) fn replace_own(&self, certificates: &[Certificate]) {
+        Names::update(&self.own, &self.own_sources, certificates);
     }
 
     /// Replaces the certificates for authorities that check a host.
@@ -61,8 +64,14 @@ impl Certificates {
 
     /// Whether two hosts have the same certificate.
     pub(crate) fn are_shared(&self, one: &str, other: &str) -> bool {
-        let hosts = self.hosts.load();
-        hosts.find(one).zip(hosts.find(other)).is_some_and(|(one, other)| Arc::ptr_eq(&one, &other))
+        self.find(one).zip(self.find(other)).is_some_and(|(one, other)| Arc::ptr_eq(&one, &other))
+    }
+
+    /// The certificate for a host.
+    fn find(&self, host: &str) -> Option<Arc<CertifiedKey>> {
+        let own = self.own.load().find(host);
+        let found = own.clone().filter(|(until, _)| *until > now()).or_else(|| self.hosts.load().find(host));
+        found.or(own).map(|(_, key)| key)
     }
 
     /// The settings for clients' connections.
@@ -80,6 +89,15 @@ impl Certificates {
 }
 
 impl Names {
+    fn update(names: &ArcSwap<Self>, sources: &Mutex<Vec<Certificate>>, certificates: &[Certificate]) {
+        let mut sources = sources.lock().unwrap_or_else(PoisonError::into_inner);
+        // Most tables only change tasks, which must not wait for thousands of keys.
+        if *sources != certificates {
+            names.store(Arc::new(Self::new(certificates, join)));
+            *sources = certificates.to_vec();
+        }
+    }
+
     /// Of several certificates for a host, the one that is valid for longest counts.
     fn new(certificates: &[Certificate], join: Join) -> Self {
         let usable = certificates.iter().filter_map(|certificate| {
@@ -99,13 +117,12 @@ impl Names {
     }
 
     /// The certificate for a host. That of its domain may outlive its own.
-    fn find(&self, host: &str) -> Option<Arc<CertifiedKey>> {
+    fn find(&self, host: &str) -> Option<(i64, Arc<CertifiedKey>)> {
         let Self(names) = self;
         let host = host.to_ascii_lowercase();
         let of_domain = || names.get(&format!("{WILDCARD}{}", host.split_once('.')?.1));
         let own = names.get(&host);
-        let found = own.filter(|(until, _)| *until > now()).or_else(of_domain).or(own);
-        found.map(|(_, key)| key.clone())
+        own.filter(|(until, _)| *until > now()).or_else(of_domain).or(own).cloned()
     }
 }
 
@@ -118,9 +135,9 @@ fn now() -> i64 {
 impl ResolvesServerCert for Certificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let is_check = hello.alpn().is_some_and(|mut protocols| protocols.any(|protocol| protocol == CHECK));
-        let names = if is_check { &self.checks } else { &self.hosts };
         match hello.server_name() {
-            Some(host) => names.load().find(host),
+            Some(host) if is_check => self.checks.load().find(host).map(|(_, key)| key),
+            Some(host) => self.find(host),
             None => self.default.load_full().filter(|_| !is_check),
         }
     }
@@ -149,7 +166,7 @@ fn join(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Res
         rustls::Error::InconsistentKeys(_) => {
             anyhow::anyhow!("the private key does not match the first certificate")
         }
-        error => anyhow::anyhow!("the certificate or its key is not supported: {error}"),
+        _ => anyhow::anyhow!("its key is not RSA of 2048 bits or more, P-256, P-384 or Ed25519"),
     })
 }
 
@@ -208,7 +225,7 @@ mod tests {
     fn a_host_has_its_own_certificate_or_that_of_its_domain() {
         let certificates = Certificates::default();
         certificates.replace(&[certificate(&["a.test", "*.a.test"]), certificate(&["B.test", "b.a.test"])]);
-        let of = |host: &str| certificates.hosts.load().find(host).map(|key| key.cert[0].to_vec());
+        let of = |host: &str| certificates.find(host).map(|key| key.cert[0].to_vec());
         assert!(of("a.test").is_some() && of("c.a.test") == of("a.test"));
         assert_eq!(of("b.a.test"), of("b.test"));
         assert_ne!(of("b.a.test"), of("a.test"));
@@ -222,7 +239,7 @@ mod tests {
         let (certificates, certificate) = (Certificates::default(), certificate(&["a.test"]));
         let read = |told: &[Certificate]| {
             certificates.replace(told);
-            certificates.hosts.load().find("a.test")
+            certificates.find("a.test")
         };
         let first = read(std::slice::from_ref(&certificate)).expect("a certificate");
         let second = read(std::slice::from_ref(&certificate)).expect("a certificate");
@@ -242,7 +259,7 @@ mod tests {
         }
         let certificates = Certificates::default();
         certificates.replace(&[mixed, good]);
-        assert!(certificates.hosts.load().find("a.test").is_some());
+        assert!(certificates.find("a.test").is_some());
     }
 
     /// A certificate until this year, also in DER.
@@ -263,7 +280,7 @@ mod tests {
         {
             let certificates = Certificates::default();
             certificates.replace(&told);
-            let found = certificates.hosts.load().find("a.test").expect("a certificate");
+            let found = certificates.find("a.test").expect("a certificate");
             assert_eq!(found.cert[0].to_vec(), *expected);
         }
     }
@@ -274,8 +291,22 @@ mod tests {
         for both in [[short.clone(), long.clone()], [long, short]] {
             let certificates = Certificates::default();
             certificates.replace(&both);
-            let found = certificates.hosts.load().find("a.test").expect("a certificate");
+            let found = certificates.find("a.test").expect("a certificate");
             assert_eq!(found.cert[0].to_vec(), expected);
+        }
+    }
+
+    #[test]
+    fn a_users_certificate_takes_precedence_while_it_is_valid() {
+        let managed = valid_until(2200, "a.test");
+        for (own, is_served) in [(valid_until(2100, "*.test"), true), (valid_until(2020, "a.test"), false)] {
+            let certificates = Certificates::default();
+            certificates.replace(std::slice::from_ref(&managed.1));
+            certificates.replace_own(&[own.1]);
+            assert_eq!(
+                certificates.find("a.test").expect("a certificate").cert[0].to_vec() == own.0,
+                is_served
+            );
         }
     }
 
@@ -289,6 +320,6 @@ mod tests {
         let certificates = Certificates::default();
         certificates.replace_checks(&[check]);
         assert!(certificates.checks.load().find("a.test").is_some());
-        assert!(certificates.hosts.load().find("a.test").is_none());
+        assert!(certificates.find("a.test").is_none());
     }
 }

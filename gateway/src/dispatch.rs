@@ -71,6 +71,7 @@ impl Gateway {
             return Ok(reply(StatusCode::OK, TEXT, format!("{text}\n")));
         }
         let upgrade = Upgrade::take(&mut request);
+        let (mut request, upload) = self.with_client_body(client, request);
         let target = request.uri().path_and_query().cloned().unwrap_or(PathAndQuery::from_static("/"));
         let arrival = Arrival { peer: client.address.ip(), port: client.port, is_tls: client.is_tls };
         let origin = Origin::new(arrival, &authority, request.headers(), &view.settings);
@@ -95,7 +96,9 @@ impl Gateway {
             find_route(view, &routed, &origin, &request)?
         };
         client.activity.set_send_timeout(route.timeouts.idle);
-        let (request, upload) = self.with_client_body(client, route, request);
+        if let Some((upload, timeout)) = upload.as_ref().zip(route.timeouts.idle) {
+            upload.idle_timeout.get_or_init(|| timeout);
+        }
         let mut exchange = Exchange {
             gateway: self,
             view,
@@ -157,7 +160,6 @@ impl Gateway {
     fn with_client_body(
         &self,
         client: &Client,
-        route: &Route,
         request: Request<Incoming>,
     ) -> (Request<Body>, Option<Arc<Upload>>) {
         let (mut head, body) = request.into_parts();
@@ -172,8 +174,7 @@ impl Gateway {
             return (Request::from_parts(head, empty()), None);
         }
         let connection = (head.version < Version::HTTP_2).then(|| client.activity.clone());
-        let idle_timeout = route.timeouts.idle.unwrap_or(self.patience.within);
-        let (body, upload) = ClientBody::new(body, connection, idle_timeout, expects);
+        let (body, upload) = ClientBody::new(body, connection, self.patience.within, expects);
         (Request::from_parts(head, body.boxed_unsync()), Some(upload))
     }
 }
@@ -183,7 +184,7 @@ fn find_route<'v>(
     view: &'v View,
     routed: &rswarm_routes::Request<'_>,
     origin: &Origin<'_>,
-    request: &Request<Incoming>,
+    request: &Request<Body>,
 ) -> Result<(&'v Service, &'v Route), EarlyResponse> {
     match view.find(routed) {
         Some(_) if view.is_ambiguous(routed) => {

@@ -102,11 +102,11 @@ impl<'a> Exchange<'a> {
     /// Takes the request, in the form that the task gets.
     fn upstream_request(&mut self, route: &Route) -> Result<Request<Body>, EarlyResponse> {
         let mut request = std::mem::replace(&mut self.request, Request::new(empty()));
-        let uri = request.uri();
+        let (uri, path) = (request.uri(), if self.path.is_empty() { "/" } else { &self.path });
         let target = match (uri.path_and_query(), uri.query()) {
-            (Some(same), _) if same.as_str().starts_with('/') && same.path() == self.path => Ok(same.clone()),
-            (_, Some(query)) => format!("{}?{query}", self.path).parse::<PathAndQuery>(),
-            (_, None) => self.path.parse(),
+            (Some(same), _) if same.as_str().starts_with('/') && same.path() == path => Ok(same.clone()),
+            (_, Some(query)) => format!("{path}?{query}").parse::<PathAndQuery>(),
+            (_, None) => path.parse(),
         };
         let target = target.map_err(|_| Box::new(error(StatusCode::BAD_REQUEST, "the path is not valid")))?;
         forward::address(&mut request, route.target, self.host, target);

@@ -72,6 +72,7 @@ impl Gateway {
     /// Replaces the table. Requests that are being answered, and tunnels, go on with their tasks.
     pub fn apply(&self, table: &Table) {
         self.certificates.replace(&table.certificates);
+        self.certificates.replace_own(&table.own_certificates);
         self.certificates.replace_checks(&table.checks);
         self.certificates.set_default(table.default_certificate.as_ref());
         self.view.store(Arc::new(View::new(table, &self.view())));

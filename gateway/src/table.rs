@@ -12,6 +12,8 @@ pub struct Table {
     pub services: Vec<Service>,
     /// The certificates.
     pub certificates: Vec<Certificate>,
+    /// Those that users have added, which take precedence while they are valid.
+    pub own_certificates: Vec<Certificate>,
     /// The answers for authorities that check over HTTP whether a host leads here.
     pub answers: Vec<Answer>,
     /// The certificates for authorities that check this in a TLS handshake.

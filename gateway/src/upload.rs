@@ -16,8 +16,8 @@ use tokio_util::sync::CancellationToken;
 
 /// How long a body is held back for a task that does not respond to `Expect: 100-continue`. Go waits as long.
 const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the rest of a rejected body is read. Closing at once would reset the connection before the client has read the
-/// response.
+/// How long the rest of a rejected body is read. Stopping at once would reset the connection or the stream before the
+/// client has read the response.
 const LINGER: Duration = Duration::from_secs(10);
 
 /// Why a body did not arrive whole.
@@ -33,6 +33,8 @@ pub(crate) enum UploadError {
 pub(crate) struct Upload {
     limit: AtomicU64,
     error: OnceLock<UploadError>,
+    /// The idle timeout of the route, if it has its own.
+    pub(crate) idle_timeout: OnceLock<Duration>,
     /// Cancelled when the task wants the body.
     pub(crate) wanted: CancellationToken,
     /// Cancelled when no more of it will be sent.
@@ -71,7 +73,13 @@ impl ClientBody {
         expects_continue: bool,
     ) -> (Self, Arc<Upload>) {
         let (wanted, sent) = (CancellationToken::new(), CancellationToken::new());
-        let upload = Arc::new(Upload { limit: u64::MAX.into(), error: OnceLock::new(), wanted, sent });
+        let upload = Arc::new(Upload {
+            limit: u64::MAX.into(),
+            error: OnceLock::new(),
+            idle_timeout: OnceLock::new(),
+            wanted,
+            sent,
+        });
         let gate = expects_continue.then(|| {
             let wanted = upload.wanted.clone();
             Box::pin(async move { drop(timeout(CONTINUE_TIMEOUT, wanted.cancelled()).await) }) as _
@@ -98,7 +106,7 @@ impl ClientBody {
     }
 
     fn poll_idle(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let at = Instant::now() + self.idle_timeout;
+        let at = Instant::now() + *self.upload.idle_timeout.get().unwrap_or(&self.idle_timeout);
         let deadline = self.deadline.get_or_insert_with(|| Box::pin(sleep_until(at)));
         // Time in which the task does not read is not the client's.
         if !std::mem::replace(&mut self.is_waiting, true) {
@@ -130,6 +138,7 @@ impl HttpBody for ClientBody {
             }
         };
         if frame.as_ref().is_none_or(Frame::is_trailers) || body.is_end_stream() {
+            self.body = None;
             self.connection.take().inspect(|connection| connection.end_body());
             self.upload.sent.cancel();
         }
@@ -153,17 +162,19 @@ impl HttpBody for ClientBody {
 impl Drop for ClientBody {
     fn drop(&mut self) {
         self.upload.sent.cancel();
+        let (Some(mut body), connection) = (self.body.take(), self.connection.take()) else { return };
+        // An HTTP/1 client that has stalled, or waits for 100 Continue, sends nothing that could cause a reset.
         let is_sending =
             self.gate.is_none() && self.upload.error().is_none_or(|it| it == UploadError::TooLarge);
-        let (Some(mut body), Some(connection)) = (self.body.take(), self.connection.take()) else { return };
-        let Some(runtime) = tokio::runtime::Handle::try_current().ok().filter(|_| is_sending) else { return };
+        let runtime = tokio::runtime::Handle::try_current().ok();
+        let Some(runtime) = runtime.filter(|_| is_sending || connection.is_none()) else { return };
         runtime.spawn(timeout(LINGER, async move {
             while let Some(frame) = body.frame().await {
                 if frame.is_err() {
                     return;
                 }
             }
-            connection.end_body();
+            connection.inspect(|connection| connection.end_body());
         }));
     }
 }

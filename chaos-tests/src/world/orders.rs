@@ -227,7 +227,9 @@ impl World {
                 let expires_at = Timestamp(certificate.valid.end * 1_000);
                 Taken::Wrote(vec![known.issue(secret, expires_at, renew_at, at).change()], None)
             }
-            Step::Fail(setback) => Taken::Wrote(vec![known.fail(&setback, at).change()], None),
+            Step::Fail(setback) => {
+                Taken::Wrote(vec![known.fail(&setback, at).at_level(state.level()).change()], None)
+            }
             Step::Forget => match known.secret.filter(|secret| state.content(*secret).is_some()) {
                 Some(secret) => {
                     let (kind, content) = (ContentKind::Secret, secret.to_string());

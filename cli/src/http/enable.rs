@@ -87,13 +87,7 @@ impl Enable {
                 writeln!(cx.out, "The hosts of routes get certificates. `rswarm http ls` shows them.")?;
             }
         }
-        let problems = preview
-            .routes
-            .iter()
-            .filter(|route| !self.dry_run && route.steps.iter().any(|it| *it == route.problem));
-        let problems = problems.map(|it| format!("service {}: {} is {}", it.service, it.address, it.problem));
-        let mut warnings: Vec<String> =
-            preview.warnings.iter().map(|it| it.text.clone()).chain(problems).collect();
+        let mut warnings: Vec<String> = preview.warnings.into_iter().map(|warning| warning.text).collect();
         warnings.dedup();
         if cluster.http.is_none() && !self.no_labels {
             warnings.push(
@@ -192,11 +186,12 @@ impl Disable {
         let http =
             super::cluster(&mut client).await?.http.map(|http| pb::HttpSettings { internal_ca: 0, ..http });
         let (http_labels, acme) = (Some(false), Some(pb::Acme::default()));
-        settings::change(
-            &mut client,
-            pb::UpdateClusterRequest { http_labels, acme, http, ..Default::default() },
-        )
-        .await?;
+        let request = pb::UpdateClusterRequest { http_labels, acme, http, ..Default::default() };
+        let preview =
+            ls::routes(&mut client, pb::ListRoutesRequest { preview: Some(request.clone()), probe: None })
+                .await?;
+        settings::change(&mut client, request).await?;
+        cx.warn(&preview.warnings.into_iter().map(|warning| warning.text).collect::<Vec<_>>())?;
         writeln!(cx.out, "Traefik labels are disabled, and certificates are no longer obtained or renewed.")?;
         Ok(())
     }

@@ -41,7 +41,7 @@ impl HttpOptions {
 }
 
 impl HttpChanges {
-    /// Warnings about routes and options that the service does not have, and about options that a replaced route loses.
+    /// Warnings about routes and options that the service does not have.
     pub fn absent(&self, spec: &ServiceSpec) -> Vec<String> {
         let routes = &spec.endpoint.http;
         let mut warnings =
@@ -49,14 +49,6 @@ impl HttpChanges {
         warnings.extend(absent("--http-option-rm", &self.http_option_rm, |gone| {
             routes.iter().flat_map(|route| &route.options).any(|option| is_meant(gone, option))
         }));
-        for added in &self.http_add {
-            let former =
-                routes.iter().filter(|route| route.place() == added.place()).flat_map(|route| &route.options);
-            let lost = former.filter(|option| !added.options.iter().any(|it| is_meant(split(option).0, it)));
-            warnings.extend(
-                lost.map(|option| format!("route {} no longer has the option {option}", added.place())),
-            );
-        }
         warnings
     }
 
@@ -140,11 +132,7 @@ mod tests {
         let options = ["--http-option-add", "allow=::1", "--http-option-add", "maintenance"];
         assert_eq!(change(&options), ("a.test=82,allow=::1,maintenance".into(), 0));
         assert_eq!(change(&["--http-option-rm", "maintenance"]), ("a.test=82,allow=::1".into(), 0));
-        assert_eq!(
-            change(&["--http-add", "a.test"]),
-            ("a.test".into(), 1),
-            "it warns of the lost allow list"
-        );
+        assert_eq!(change(&["--http-add", "a.test"]), ("a.test".into(), 0));
         assert!(Args::try_parse_from(["x", "--http-add", "http://a.test"]).is_err());
     }
 }

@@ -77,7 +77,17 @@ pub(super) fn check_settings(state: &State, settings: &Settings, before: &Settin
     {
         return invalid("a timeout must be between 1ms and 8760h");
     }
-    settings.http.labels.as_ref().map_or(Ok(()), check_label_settings)
+    let Some(new) = &settings.http.labels else { return Ok(()) };
+    check_label_settings(new)?;
+    // A default middleware that cannot be used would block every router.
+    let former = before.http.labels.as_ref().map(|it| &it.default_middlewares[..]).unwrap_or_default();
+    let all: Vec<_> = state.services().map(|service| http::labels_of(settings, &service.spec)).collect();
+    let shared = labels::shared(&all);
+    let mut added = new.default_middlewares.iter().filter(|name| !former.contains(name));
+    match added.find_map(|name| labels::check_middleware(name, &shared)) {
+        Some(reason) => invalid(format!("default {reason}; deploy the service that defines it first")),
+        None => Ok(()),
+    }
 }
 
 fn is_out_of_range(timeout: std::time::Duration) -> bool {

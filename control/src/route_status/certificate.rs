@@ -32,14 +32,19 @@ pub struct CertificateStatus<'a> {
     pub problem: Option<String>,
 }
 
-/// For each name, the certificate that is valid for longest.
-pub(super) struct Index<'a>(BTreeMap<&'a str, &'a HostsCertificate>);
+/// For each name, the certificates that are valid for longest: of those that users have added, and of the others.
+pub(super) struct Index<'a>(BTreeMap<(bool, &'a str), &'a HostsCertificate>);
 
 impl<'a> Index<'a> {
     pub(super) fn new(all: &'a [HostsCertificate]) -> Self {
         let mut sorted: Vec<&HostsCertificate> = all.iter().collect();
         sorted.sort_by_key(|certificate| certificate.valid.end);
-        Self(sorted.into_iter().flat_map(|it| it.hosts.iter().map(move |host| (host.as_str(), it))).collect())
+        Self(
+            sorted
+                .into_iter()
+                .flat_map(|it| it.hosts.iter().map(move |host| ((it.is_renewed, host.as_str()), it)))
+                .collect(),
+        )
     }
 }
 
@@ -48,8 +53,13 @@ impl<'a> Inspector<'a> {
     pub fn certificate(&self, host: &str) -> CertificateStatus<'a> {
         let seconds = self.now.0 / 1000;
         let wildcard = host.split_once('.').map(|(_, domain)| format!("*.{domain}")).unwrap_or_default();
-        let (own, of_domain) = (self.certificates.0.get(host), self.certificates.0.get(wildcard.as_str()));
-        let served = own.filter(|it| it.valid.end > seconds).or(of_domain).or(own).copied();
+        let is_valid = |it: &&HostsCertificate| it.valid.end > seconds;
+        let [own, renewed] = [false, true].map(|is_renewed| {
+            let [exact, of_domain] =
+                [host, &wildcard].map(|name| self.certificates.0.get(&(is_renewed, name)).copied());
+            exact.filter(is_valid).or(of_domain).or(exact)
+        });
+        let served = own.filter(is_valid).or(renewed).or(own);
         let issuer = certificates::issuer(self.state, self.settings, host);
         let records = [host, &wildcard].into_iter().filter_map(|name| self.state.certificate(name));
         let mut records = records.map(AsRef::as_ref).filter(|_| issuer.is_ok());
@@ -74,6 +84,15 @@ impl<'a> Inspector<'a> {
     /// The certificate of a route; `None` if it takes no HTTPS requests, or is for no particular host.
     pub fn route_certificate(&self, route: &Route) -> Option<CertificateStatus<'a>> {
         certificates::name_of(route).map(|name| self.certificate(&name))
+    }
+
+    /// Why a request for this host on this route cannot use HTTPS. Only the host of the route is ordered.
+    pub(super) fn request_certificate_problem(&self, host: &str, route: &Route) -> Option<String> {
+        let problem = self.certificate(host).problem?;
+        Some(match certificates::name_of(route) {
+            Some(name) => self.certificate(&name).problem.unwrap_or(problem),
+            None => format!("no certificate: no route names {host}, so none is requested"),
+        })
     }
 
     /// A route that also works without TLS needs a certificate only if one is expected.

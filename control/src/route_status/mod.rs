@@ -1,19 +1,21 @@
-//! What a visitor experiences on each route: whether it is blocked or outranked, has a certificate, and leads to a task that
+//! The status of each route as a visitor experiences it: whether it is blocked or outranked, has a certificate, and leads to a task that
 //! listens. `rswarm http ls`, `http why`, `status` and deployments all report from here.
 
 mod certificate;
+mod exposure;
 #[cfg(test)]
 mod tests;
 mod warnings;
 
 pub use certificate::{CertificateStatus, HostsCertificate};
+pub use exposure::of_settings as settings_warnings;
 pub use warnings::{cluster_warnings, service_warnings};
 
 use crate::http::{self, PORTS, Routed};
 use crate::model::{ContentKind, Protocol, Service, Settings, Task};
 use crate::state::State;
 use crate::time::Timestamp;
-use rswarm_routes::{EntryPoints, HostRule, Middleware, PathMatch, Request, Route, Router};
+use rswarm_routes::{EntryPoints, HostRule, Middleware, PathMatch, Redirect, Request, Route, Router};
 
 /// Why a route does not work.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
@@ -27,6 +29,15 @@ pub enum RouteProblem {
     /// Another service gets its requests.
     #[error("a route of service {0} takes precedence")]
     Outranked(String),
+    /// It should protect requests that an open router gets.
+    #[error("it protects nothing, because the open {0} takes precedence; give it a higher priority")]
+    Bypassed(String),
+    /// It redirects to itself.
+    #[error("it redirects to itself; https:// before the host redirects HTTP to HTTPS")]
+    RedirectLoop,
+    /// It rejects one particular request.
+    #[error("the request gets {0}")]
+    Rejected(&'static str),
     /// The service has no ready task, though it should.
     #[error("no task of {0} is ready")]
     NoReadyTask(String),
@@ -103,8 +114,7 @@ impl<'a> Inspector<'a> {
 
     /// The first problem of a route.
     pub fn problem(&self, service: &Service, route: &Route) -> Option<RouteProblem> {
-        let outranked =
-            || self.outranking(service, route).map(|it| RouteProblem::Outranked(it.spec.name.clone()));
+        let outranked = || self.ranking_problem(service, route);
         let certificate = || self.certificate_problem(route).map(RouteProblem::Certificate);
         let ports = [false, true]
             .into_iter()
@@ -129,10 +139,12 @@ impl<'a> Inspector<'a> {
         let (service, route) = last.or(first)?;
         let port = [request.is_tls, uses_tls].into_iter().find_map(|tls| self.port_problem(tls));
         let dead_end = last.is_none().then_some(RouteProblem::NoHttpsRoute);
-        let certificate =
-            || self.certificate(request.host).problem.filter(|_| uses_tls).map(RouteProblem::Certificate);
+        let certificate = || self.request_certificate_problem(request.host, route).filter(|_| uses_tls);
         let problem = port.or(dead_end).or_else(|| self.configuration_problem(route));
-        let problem = problem.or_else(certificate).or_else(|| self.upstream_problem(service, route));
+        let problem = problem.or_else(|| certificate().map(RouteProblem::Certificate));
+        let problem = problem.or_else(|| self.rejection(&Request { is_tls: uses_tls, ..*request }, route));
+        let problem =
+            problem.or_else(|| self.redirect_loop(route)).or_else(|| self.upstream_problem(service, route));
         let is_redirected = uses_tls && !request.is_tls && !route.redirects_to_https();
         Some(Explanation { service, route, uses_tls, is_redirected, problem })
     }
@@ -166,27 +178,73 @@ impl<'a> Inspector<'a> {
             .then_some(RouteProblem::Maintenance)
     }
 
-    /// The other service that gets even the plainest requests for this route, on all of its ports.
-    fn outranking(&self, service: &Service, route: &Route) -> Option<&'a Service> {
-        let host = match &route.rule.host {
-            HostRule::Name(name) => name.clone(),
-            HostRule::Wildcard(domain) => format!("-.{domain}"),
-            HostRule::Any => "-".to_owned(),
-            HostRule::Pattern(_) => return None,
+    /// The problem of a route that loses even its plainest requests to another, on all of its ports.
+    fn ranking_problem(&self, service: &Service, route: &Route) -> Option<RouteProblem> {
+        let (host, path) = sample_request(route)?;
+        let priority =
+            |it: &Route| it.router.as_ref().filter(|it| !it.is_legacy).map(|it| it.effective_priority());
+        let problems = [false, true].into_iter().filter(|tls| route.entry_points.accept(*tls)).map(|tls| {
+            let (owner, winner) = *self.router.find(&Request::get(tls, &host, &path))?;
+            // The sample may not meet the route's own condition, or may just happen to meet the winner's.
+            let is_certain = winner.condition().is_none()
+                && (route.condition().is_none()
+                    || priority(winner).zip(priority(route)).is_some_and(|(it, own)| it > own));
+            let name = winner
+                .router
+                .as_ref()
+                .map_or(format!("route {}", winner.rule), |it| format!("router {}", it.name));
+            let bypassed = route.restricts_access() && !winner.restricts_access();
+            let outranked =
+                (owner.id != service.id).then(|| RouteProblem::Outranked(owner.spec.name.clone()));
+            bypassed.then_some(RouteProblem::Bypassed(name)).or(outranked).filter(|_| is_certain)
+        });
+        problems
+            .collect::<Option<Vec<_>>>()
+            .and_then(|mut all| all.pop())
+            .or_else(|| self.redirect_loop(route))
+    }
+
+    fn redirect_loop(&self, route: &Route) -> Option<RouteProblem> {
+        let url = route.middlewares.iter().find_map(|middleware| match middleware {
+            Middleware::Redirect { to: Redirect::Url { url, .. }, .. } => url.split(['?', '#']).next(),
+            _ => None,
+        })?;
+        let (own, _) = sample_request(route)?;
+        let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
+        let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+        let request = Request::get(
+            true,
+            if host.is_empty() { &own } else { host },
+            if path.is_empty() { "/" } else { path },
+        );
+        // A catch-all route may redirect to a host that is served elsewhere.
+        let is_own = route.rule.host != HostRule::Any || host.is_empty();
+        self.router
+            .find(&request)
+            .filter(|(_, it)| is_own && std::ptr::eq(*it, route))
+            .map(|_| RouteProblem::RedirectLoop)
+    }
+
+    /// Why the gateway rejects this very request. A client without an address is not checked.
+    fn rejection(&self, request: &Request<'_>, route: &Route) -> Option<RouteProblem> {
+        let peer = request.peer;
+        let rejects = |middleware: &Middleware| match middleware {
+            Middleware::IpAllowList(list) if !peer.is_unspecified() => !list
+                .strategy
+                .select(peer, peer, &[Some(peer)])
+                .is_some_and(|it| list.ranges.iter().any(|range| range.contains(it))),
+            Middleware::AllowedHosts(hosts) => {
+                !hosts.iter().any(|host| host.eq_ignore_ascii_case(request.host))
+            }
+            _ => false,
         };
-        let prefix = &route.rule.path;
-        let path =
-            if prefix.kind == PathMatch::Exact { prefix.path.clone() } else { format!("{}/~", prefix.path) };
-        let ports = [false, true]
-            .into_iter()
-            .filter(|tls| route.entry_points.accept(*tls) && route.condition().is_none());
-        let winners: Option<Vec<&Service>> = ports
-            .map(|tls| {
-                let (winner, _) = self.router.find(&Request::get(tls, &host, &path))?;
-                (winner.id != service.id).then_some(*winner)
-            })
-            .collect();
-        winners?.pop()
+        let ambiguous = self
+            .router
+            .is_ambiguous(request)
+            .then_some("400, because its path could be read as a protected one");
+        ambiguous
+            .or(route.middlewares.iter().any(rejects).then_some("403, because it is not allowed"))
+            .map(RouteProblem::Rejected)
     }
 
     fn upstream_problem(&self, service: &Service, route: &Route) -> Option<RouteProblem> {
@@ -221,4 +279,16 @@ impl<'a> Inspector<'a> {
             is_closed.then_some(RouteProblem::ClosedPort(name, port))
         }
     }
+}
+
+/// The host and the path of a request that a route's rule matches, and that no narrower rule is likely to.
+fn sample_request(route: &Route) -> Option<(String, String)> {
+    let host = match &route.rule.host {
+        HostRule::Name(name) => name.clone(),
+        HostRule::Wildcard(domain) => format!("-.{domain}"),
+        HostRule::Any => "-".to_owned(),
+        HostRule::Pattern(_) => return None,
+    };
+    let rule = &route.rule.path;
+    Some((host, if rule.kind == PathMatch::Exact { rule.path.clone() } else { format!("{}/~", rule.path) }))
 }

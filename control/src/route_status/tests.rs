@@ -183,6 +183,35 @@ fn a_route_that_another_service_outranks_is_reported() {
 }
 
 #[test]
+fn protection_that_is_bypassed_or_removed_gets_a_warning() {
+    let mut testbed = testbed();
+    set(&mut testbed, enabled(Some(LabelSettings::default())));
+    let labels = "http.routers.open.rule=Host(`a.test`) || Host(`www.a.test`) || Host(`other.a.test`)
+        http.routers.env.rule=Host(`a.test`) && PathRegexp(`^/env`)
+        http.routers.env.service=noop@internal
+        http.routers.admin.rule=Host(`b.test`) && PathPrefix(`/admin`)
+        http.routers.admin.service=noop@internal";
+    let web = testbed.service(on_container("web", labels));
+    assert!(
+        service_warnings(&testbed.state, web)[0].contains("protects nothing, because the open router open")
+    );
+
+    let site = testbed.service(native("site", &["b.test", "b.test/x,allow=::1", "c.test,redirect=/login"]));
+    assert!(service_warnings(&testbed.state, site)[0].contains("redirects to itself"));
+    let (state, disabled) = (&testbed.state, Settings::default());
+    let warnings = settings_warnings(&http::all(state), &http::all_with(state, &disabled));
+    assert!(warnings.iter().any(|(_, it)| it.contains("b.test/admin loses its protection")), "{warnings:?}");
+    let spec = native("site", &["b.test"]);
+    testbed
+        .ask(&Admit::UpdateService { service: "site".into(), version: None, spec, networks: Vec::new() })
+        .expect("an update");
+    assert_eq!(
+        service_warnings(&testbed.state, site),
+        ["service site: b.test/x is now served without allow"]
+    );
+}
+
+#[test]
 fn the_passwords_of_a_route_stay_usable_and_reach_gateways() {
     let mut testbed = testbed();
     let create =

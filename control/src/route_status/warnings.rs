@@ -1,11 +1,12 @@
 //! Warnings about routes, for deployments and for `rswarm http enable`.
 
+use super::{Inspector, RouteProblem};
 use crate::certificates;
 use crate::http::{self, Routed};
 use crate::ids::ServiceId;
 use crate::model::{ORDERED_LABEL, Service, Settings};
 use crate::state::State;
-use rswarm_routes::{EntryPoints, Middleware, Route, labels};
+use rswarm_routes::{Middleware, Route, labels};
 use std::collections::BTreeSet;
 
 /// The problems of a service's routes that will not go away by waiting.
@@ -13,24 +14,22 @@ pub fn service_warnings(state: &State, id: ServiceId) -> Vec<String> {
     let (Some(cluster), Some(service)) = (state.cluster(), state.service(id)) else { return Vec::new() };
     let settings = &cluster.settings;
     let mut warnings = Vec::from_iter(unread_labels(settings, service));
-    if !http::is_routed(state, settings, service) {
+    let had_routes = service.previous.last().is_some_and(|it| !it.spec.endpoint.http.is_empty());
+    if !had_routes && !http::is_routed(state, settings, service) {
         return warnings;
     }
-    let Some(routed) = http::all(state).into_iter().find(|routed| routed.service.id == id) else {
-        return warnings;
-    };
+    let all = http::all(state);
+    let inspector = Inspector::new(state, settings, &all, &[], state.clock());
+    warnings.extend(super::exposure::of_update(service, &inspector.router));
+    let Some(routed) = all.iter().find(|routed| routed.service.id == id) else { return warnings };
     let has_own = state.contents().any(|it| it.is_certificate() && !it.labels.contains_key(ORDERED_LABEL));
     let uncertified = routed.routes.iter().filter(|it| it.requires_tls() && !has_own).filter_map(|route| {
         let host = certificates::name_of(route).filter(|host| state.certificate(host).is_none())?;
         let reason = certificates::issuer(state, settings, &host).err()?;
         Some(format!("service {}: {host} has no certificate: {reason}", service.spec.name))
     });
-    let blocked = routed.routes.iter().filter_map(|route| {
-        let effect = if route.entry_points == EntryPoints::None { "is not served" } else { "is blocked" };
-        Some(format!("service {}: {} {effect}: {}", service.spec.name, route.rule, route.blocked()?))
-    });
-    warnings.extend(blocked.chain(uncertified).collect::<BTreeSet<_>>());
-    warnings.extend(label_warnings(&routed));
+    warnings.extend(route_warnings(&inspector, routed).chain(uncertified).collect::<BTreeSet<_>>());
+    warnings.extend(label_warnings(routed));
     warnings
 }
 
@@ -43,13 +42,28 @@ pub fn cluster_warnings(
 ) -> Vec<(String, String)> {
     let unread = state.services().filter_map(|it| Some((it.spec.name.clone(), unread_labels(settings, it)?)));
     let mut warnings: Vec<(String, String)> = unread.collect();
+    let inspector = on_enable.then(|| Inspector::new(state, settings, all, &[], state.clock()));
     for routed in all {
-        let exposure = if on_enable { exposure_warnings(settings, routed) } else { Vec::new() };
+        let routes: BTreeSet<String> = inspector.iter().flat_map(|it| route_warnings(it, routed)).collect();
+        let exposure = inspector.iter().flat_map(|_| exposure_warnings(settings, routed)).chain(routes);
         warnings.extend(
             label_warnings(routed).chain(exposure).map(|text| (routed.service.spec.name.clone(), text)),
         );
     }
     warnings
+}
+
+fn route_warnings<'a>(
+    inspector: &'a Inspector<'_>,
+    routed: &'a Routed<'_>,
+) -> impl Iterator<Item = String> + 'a {
+    routed.routes.iter().filter_map(|route| {
+        let problem = inspector
+            .configuration_problem(route)
+            .or_else(|| inspector.ranking_problem(routed.service, route));
+        let problem = problem.filter(|problem| *problem != RouteProblem::Maintenance)?;
+        Some(format!("service {}: route {}: {problem}", routed.service.spec.name, route.rule))
+    })
 }
 
 fn label_warnings<'a>(routed: &'a Routed<'_>) -> impl Iterator<Item = String> + 'a {

@@ -44,6 +44,7 @@ const ALLOWED: &[(&str, &[(&str, &str)])] = &[
             ("containers/src/executor/shim.rs", "connect try_lock"),
             ("containers/src/wall_clock.rs", "now"),
             ("docker-api/src/socket.rs", "identity listen"),
+            ("node/daemon/src/agent/payloads.rs", "gateway_file"),
             ("node/daemon/src/agent/shutdown.rs", "save_plan"),
             ("node/daemon/src/gateway/mod.rs", "end keep start"),
             ("node/daemon/src/gateway/tasks.rs", "listen"),

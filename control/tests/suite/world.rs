@@ -601,7 +601,12 @@ impl World {
         let Some(started) = self.state.task(started) else { return };
         let running = self.running().into_iter().filter(|(task, on)| *on == node && *task != started.id);
         for other in running.filter_map(|(task, _)| self.state.task(task)) {
-            let shared = other.spec.volumes().any(|name| started.spec.volumes().any(|its| its == name));
+            let writable = |task: &Task| -> Vec<String> {
+                let mounts =
+                    task.spec.mounts().filter(|it| !matches!(it, Mount::Volume { read_only: true, .. }));
+                mounts.filter_map(|mount| mount.local_volume().map(str::to_owned)).collect()
+            };
+            let shared = writable(other).iter().any(|name| writable(started).contains(name));
             let same_slot = (other.service, other.slot) == (started.service, started.slot);
             assert!(!(same_slot && shared), "{} starts while {} still writes", started.id, other.id);
         }

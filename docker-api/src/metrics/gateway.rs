@@ -54,6 +54,9 @@ mod tests {
             # TYPE rswarm_http_requests_total counter
             rswarm_http_requests_total{service="web",version="7",class="2xx"} 3
             rswarm_http_requests_total{service="web",version="7",class="5xx"} 1
+            # HELP rswarm_http_aborted_requests_total Requests that their clients gave up.
+            # TYPE rswarm_http_aborted_requests_total counter
+            rswarm_http_aborted_requests_total{service="web"} 2
             # HELP rswarm_http_request_duration_seconds Time until answers began.
             # TYPE rswarm_http_request_duration_seconds histogram
             rswarm_http_request_duration_seconds_bucket{service="web",version="7",le="0.005"} 1

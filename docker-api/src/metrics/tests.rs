@@ -48,7 +48,7 @@ pub(super) fn requests() -> pb::HttpCounts {
         classes: vec![0, 3, 0, 0, 1],
         latencies: vec![1, 2, 1],
         latency_us: 2_500_000,
-        aborted: 0,
+        aborted: 2,
     };
     pb::HttpCounts { latencies_ms: vec![5, 1_000], counts: vec![count] }
 }

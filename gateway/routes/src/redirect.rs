@@ -37,9 +37,10 @@ impl Redirect {
     }
 
     /// The location for a request, or `None` if it is already there. `target` is the path and query as the client sent
-    /// them, and `path` is the normalized path.
+    /// them, and `path` is the normalized path after any rewrite.
     pub fn location(&self, scheme: &str, host: &str, target: &str, path: &str) -> Option<String> {
-        let current = || format!("{scheme}://{host}{target}");
+        let query = target.find('?').map_or("", |at| &target[at..]);
+        let current = || format!("{scheme}://{host}{}{query}", if path.is_empty() { "/" } else { path });
         match self {
             Self::Scheme { scheme: same, .. } if same == scheme => None,
             Self::Scheme { scheme: other, port } => {
@@ -54,8 +55,7 @@ impl Redirect {
             Self::Url { prefix, url } => {
                 let rest = path.strip_prefix(prefix.trim_end_matches('/')).unwrap_or_default();
                 let base = if rest.is_empty() { url } else { url.trim_end_matches('/') };
-                let query = target.find('?').map_or("", |at| &target[at..]);
-                Some(format!("{base}{rest}{query}")).filter(|location| *location != current())
+                Some(format!("{base}{rest}{query}"))
             }
         }
     }

@@ -23,7 +23,7 @@ pub enum PathRewrite {
 /// The result of a rewrite.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rewritten {
-    /// The new path.
+    /// The new path. An empty one stands for `/`, but gets no slash after a prefix that is added next, as in Traefik.
     pub path: String,
     /// The header that tells the task what was removed or replaced.
     pub header: Option<(&'static str, String)>,
@@ -51,7 +51,8 @@ impl PathRewrite {
         if new.split('/').any(|segment| segment == "." || segment == "..") {
             return Err(Malformed::Path);
         }
-        let path = format!("/{}", address::escape(new.strip_prefix('/').unwrap_or(&new)));
+        let slash = if new.is_empty() || new.starts_with('/') { "" } else { "/" };
+        let path = format!("{slash}{}", address::escape(&new));
         Ok(Some(Rewritten { path, header }))
     }
 }
@@ -67,7 +68,7 @@ mod tests {
         let regex = PathRewrite::ReplaceRegex("^/a/(.*)".into(), "/b/$1?".into());
         for (rewrite, path, seen) in [
             (&strip, "/api/x", Ok(Some("/x"))),
-            (&strip, "/api", Ok(Some("/"))),
+            (&strip, "/api", Ok(Some(""))),
             (&strip, "/apix", Ok(Some("/x"))),
             (&strip, "/old/x", Ok(Some("/x"))),
             (&strip, "/other", Ok(None)),

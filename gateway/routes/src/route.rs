@@ -38,7 +38,9 @@ pub struct LabelRouter {
     pub rule_length: i64,
     /// The names in `tls.domains`.
     pub domains: Vec<String>,
-    /// Whether it waits for `rswarm http enable`, because earlier versions did not serve it.
+    /// Whether labels were enabled by release b9d63a4a, whose ranking then still applies.
+    pub is_legacy: bool,
+    /// Whether that release did not serve it, so that it publishes nothing until `rswarm http enable` runs again.
     pub is_held: bool,
 }
 

@@ -3,6 +3,9 @@
 //! Among native routes, the most specific host wins, and then the longest path. Among routes from labels, the highest
 //! priority wins, as in Traefik. If both kinds match, the more specific of the two winners applies. Ties go to the route
 //! that restricts access, and then to the first in the list.
+//!
+//! Release b9d63a4a ranked all routes as native ones. Until labels are enabled again, that ranking stays, and Traefik's
+//! applies only where it protects a request that would be served to everybody.
 
 use crate::{EntryPoints, HostRule, Matcher, PathMatch, PathRule, Pattern, Request, Route, address};
 use std::cmp::Reverse;
@@ -34,6 +37,9 @@ struct Entry {
     condition: Option<Matcher>,
     entry_points: EntryPoints,
     restricts_access: bool,
+    /// Some servers ignore the case of paths, so a native route protects all spellings.
+    ignores_case: bool,
+    is_legacy: bool,
     owner: usize,
 }
 
@@ -50,27 +56,28 @@ impl<T> Router<T> {
     /// A router of these routes.
     pub fn new<'a>(routes: impl IntoIterator<Item = (&'a Route, T)>) -> Self {
         let (routes, owners): (Vec<&Route>, Vec<T>) = routes.into_iter().unzip();
-        let mut order: Vec<usize> = (0..routes.len()).collect();
-        order.sort_by_key(|at| {
-            let route = routes[*at];
-            let priority =
-                route.router.as_ref().map(|it| (Reverse(it.effective_priority()), !route.restricts_access()));
-            (priority, specificity(route))
-        });
         let mut router = Self { owners, ..Self::default() };
-        for (rank, owner) in order.into_iter().enumerate() {
-            let route = routes[owner];
-            let index = if route.router.is_some() { &mut router.labeled } else { &mut router.native };
-            index.entries(&route.rule.host).push(Entry {
-                rank,
-                specificity: specificity(route),
-                path: route.rule.path.for_matching(),
-                condition: route.condition().cloned(),
-                entry_points: route.entry_points,
-                restricts_access: route.restricts_access(),
-                owner,
-            });
+        let (mut native, mut labeled) = (Vec::new(), Vec::new());
+        for (owner, route) in routes.iter().enumerate() {
+            let (entry, specificity) = (Entry::new(route, owner), specificity(route));
+            let Some(of_labels) = &route.router else {
+                native.push(((specificity, Reverse(0)), entry));
+                continue;
+            };
+            if of_labels.is_legacy && of_labels.condition.is_none() {
+                let mut entry = entry.clone();
+                if entry.path.kind == PathMatch::Prefix {
+                    entry.path.kind = PathMatch::Segments;
+                }
+                native.push(((specificity, Reverse(of_labels.priority)), entry));
+            }
+            labeled.push((
+                (Reverse(of_labels.effective_priority()), !entry.restricts_access, specificity),
+                entry,
+            ));
         }
+        router.native.fill(native, &routes);
+        router.labeled.fill(labeled, &routes);
         router
     }
 
@@ -95,6 +102,10 @@ impl<T> Router<T> {
         let path = address::for_matching(request.path);
         let request = Request { path: &path, ..*request };
         match (self.native.find(&request), self.labeled.find(&request)) {
+            (former, Some(labeled)) if labeled.is_legacy && former.is_none_or(|it| it.is_legacy) => {
+                former.map(|it| if labeled.restricts_access && !it.restricts_access { labeled } else { it })
+            }
+            (Some(native), Some(labeled)) if labeled.is_legacy && !labeled.restricts_access => Some(native),
             (Some(native), Some(labeled)) => Some(more_specific(native, labeled)),
             (native, labeled) => native.or(labeled),
         }
@@ -122,7 +133,46 @@ fn more_specific<'a>(native: &'a Entry, labeled: &'a Entry) -> &'a Entry {
     })
 }
 
+impl Entry {
+    fn new(route: &Route, owner: usize) -> Self {
+        let (mut path, restricts_access) = (route.rule.path.for_matching(), route.restricts_access());
+        let ignores_case = restricts_access && route.router.is_none();
+        if ignores_case {
+            path.path = path.path.to_lowercase();
+        }
+        Self {
+            rank: 0,
+            specificity: specificity(route),
+            path,
+            condition: route.condition().cloned(),
+            entry_points: route.entry_points,
+            restricts_access,
+            ignores_case,
+            is_legacy: route.router.as_ref().is_some_and(|router| router.is_legacy),
+            owner,
+        }
+    }
+
+    fn matches(&self, request: &Request<'_>) -> bool {
+        let matches_path = match self.ignores_case {
+            true => self.path.matches(&request.path.to_lowercase()),
+            false => self.path.matches(request.path),
+        };
+        matches_path
+            && self.entry_points.accept(request.is_tls)
+            && self.condition.as_ref().is_none_or(|condition| condition.matches(request))
+    }
+}
+
 impl HostIndex {
+    /// Adds entries in the order of their keys.
+    fn fill<K: Ord + Copy>(&mut self, mut entries: Vec<(K, Entry)>, routes: &[&Route]) {
+        entries.sort_by_key(|(key, _)| *key);
+        for (rank, (_, entry)) in entries.into_iter().enumerate() {
+            self.entries(&routes[entry.owner].rule.host).push(Entry { rank, ..entry });
+        }
+    }
+
     fn entries(&mut self, host: &HostRule) -> &mut Vec<Entry> {
         match host {
             HostRule::Name(name) => self.names.entry(name.clone()).or_default(),
@@ -139,11 +189,7 @@ impl HostIndex {
         let wildcard = host.split_once('.').and_then(|(_, domain)| self.wildcards.get(domain));
         let patterns = self.patterns.values().filter(|(pattern, _)| pattern.is_match(host));
         let lists = self.names.get(host).into_iter().chain(wildcard).chain(patterns.map(|(_, list)| list));
-        let matches = |entry: &&Entry| {
-            entry.entry_points.accept(request.is_tls)
-                && entry.path.matches(request.path)
-                && entry.condition.as_ref().is_none_or(|condition| condition.matches(request))
-        };
+        let matches = |entry: &&Entry| entry.matches(request);
         lists.chain([&self.any]).filter_map(|list| list.iter().find(matches)).min_by_key(|entry| entry.rank)
     }
 }
@@ -214,6 +260,7 @@ mod tests {
             ("/admin;x=1/users", false),
             ("/x/..;/admin", false),
             ("/%C3%BC", false),
+            ("/Admin/x", false),
             ("/group%2Fproject;v=1", true),
         ] {
             let request = Request::get(false, "a.test", path);

@@ -2,7 +2,8 @@
 
 use crate::proxies::{App, Outcome, Probe, Proxies, routes};
 use crate::room::Room;
-use rswarm_routes::{Request, Route, Router};
+use futures_util::future::join_all;
+use rswarm_routes::Route;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -180,15 +181,18 @@ pub fn explanation(
     let path = rswarm_routes::address::path(probe.target.split('?').next()?).ok()?;
     let has_blocked = routes.iter().any(|route| route.blocked().is_some());
     let is_ambiguous = path.contains(['%', ';']) && routes.iter().any(Route::restricts_access);
-    let request = Request::get(probe.is_tls, &probe.host, &path);
-    let is_respelled = path != request.path || !probe.target.starts_with(&path);
+    let backend =
+        |outcome: &Outcome| outcome.1.get("x-backend").map(|it| it.split(' ').next().map(str::to_owned));
+    let is_respelled = !probe.target.starts_with(&path) || path.contains("%2F");
     let is_redirected = ours.1.get("location") == Some(&format!("https://{}{}", probe.host, probe.target));
-    let has_route = Router::new(routes.iter().map(|route| (route, ()))).find(&request).is_some();
     match (traefik.0, ours.0) {
         (_, 503) if has_blocked => Some("what cannot be applied is blocked"),
         (404, 301 | 308) if is_redirected && !probe.is_tls => Some("HTTPS-only routes redirect"),
-        (_, 400) if is_ambiguous || has_route && path.contains('.') => Some("ambiguous paths are rejected"),
-        (theirs, ours) if theirs == ours && is_respelled => Some("paths are normalized"),
+        (_, 400) if is_ambiguous => Some("ambiguous paths are rejected"),
+        (301, 301) | (308, 308) if is_redirected => Some("redirectScheme keeps the client's path"),
+        _ if is_respelled && traefik.0 == ours.0 && backend(traefik) == backend(ours) => {
+            Some("paths are normalized")
+        }
         _ => None,
     }
 }
@@ -207,8 +211,10 @@ fn no_request_that_traefik_blocks_is_served_and_other_differences_are_documented
             let proxies =
                 Proxies::start(room.directory.path(), &apps, &entry_points, &hosts, &Value::Null).await;
             for (app, routes) in apps.iter().zip(routes(&apps, &entry_points)) {
-                for probe in (0..PROBES).map(|_| random.probe(format!("{}.test", app.name))) {
-                    let (traefik, ours) = proxies.compare(&probe).await;
+                let probes: Vec<Probe> =
+                    (0..PROBES).map(|_| random.probe(format!("{}.test", app.name))).collect();
+                let outcomes = join_all(probes.iter().map(|probe| proxies.compare(probe))).await;
+                for (probe, (traefik, ours)) in probes.into_iter().zip(outcomes) {
                     let verdict = match (traefik.is_served(), ours.is_served()) {
                         (false, true) => None,
                         (true, _) if traefik == ours => Some("both serve"),
@@ -232,7 +238,7 @@ fn no_request_that_traefik_blocks_is_served_and_other_differences_are_documented
         failures.is_empty(),
         "{} differences, such as\n{}",
         failures.len(),
-        failures[..failures.len().min(12)].join("\n")
+        failures[..failures.len().min(40)].join("\n")
     );
     assert!(counts["both serve"] > 1_000 && counts["both respond alike"] > 1_000, "{counts:?}");
 }

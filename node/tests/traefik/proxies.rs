@@ -280,7 +280,7 @@ async fn backend(listener: TcpListener, name: String, acceptor: TlsAcceptor) {
         let (name, acceptor) = (name.clone(), acceptor.clone());
         let echo = service_fn(move |request: Request<Incoming>| {
             let seen = ["x-forwarded-prefix", "x-replaced-path", "x-custom", "x-user"]
-                .map(|it| request.headers().get(it));
+                .map(|it| request.headers().get(it).filter(|value| !value.is_empty()));
             let target = request.uri().path_and_query().map_or("", |target| target.as_str());
             let response =
                 Response::builder().header("x-backend", format!("{name} {} {target}", request.method()));

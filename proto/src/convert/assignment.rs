@@ -23,7 +23,7 @@ messages! {
     }
     AssignedMove = pb::AssignedMove { generation, peer, peer_addr, finalizing, base, images }
     MoveImage = pb::MoveImage { image, digest, credential }
-    RouteFiles = pb::RouteFiles [unless default] { passwords, pages }
+    RouteFiles = pb::RouteFiles [unless default] { passwords, pages, own_certificates }
     GatewaySettings = pb::GatewaySettings [unless default] { trusted, log }
 }
 

@@ -46,4 +46,4 @@ samples! {
 }
 
 use rswarm_control::assignment::RouteFiles;
-structs! { RouteFiles { passwords, pages } }
+structs! { RouteFiles { passwords, pages, own_certificates } }

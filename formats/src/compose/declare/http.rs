@@ -14,6 +14,9 @@ pub(super) fn routes(from: &Cursor<'_>, into: &mut Draft) {
         let route = route.and_then(|route| with_cluster_names(&item, route, into));
         into.endpoint.http.extend(route);
     }
+    if let Some(misplaced) = from.get("deploy").and_then(|deploy| deploy.get("x-http")) {
+        misplaced.note("it has no effect under `deploy`; move it up, beside `image`");
+    }
     default_port(from, into);
 }
 

@@ -102,6 +102,14 @@ pub fn shared<'a>(services: impl IntoIterator<Item = &'a Labels>) -> Definitions
     shared
 }
 
+/// The reason why a middleware of the cluster cannot be used, if there is one.
+pub fn check_middleware(name: &str, shared: &Definitions) -> Option<String> {
+    let steps = middlewares::resolve(&[name.to_owned()], "", |name| shared.get(name)).middlewares;
+    steps
+        .into_iter()
+        .find_map(|step| if let Middleware::Blocked(reason) = step { Some(reason) } else { None })
+}
+
 /// The routes in a service's labels. `shared` are the middlewares of all services.
 pub fn read(labels: &Labels, context: &Context<'_>, shared: &Definitions) -> Reading {
     if is_enabled(labels) == Some(false) {
@@ -131,6 +139,7 @@ pub fn read(labels: &Labels, context: &Context<'_>, shared: &Definitions) -> Rea
         let blocked = Middleware::Blocked(format!("the labels have more than {ROUTES_MAX} routes"));
         routes.iter_mut().for_each(|route| route.middlewares = vec![blocked.clone()]);
     }
+    routers::release_restrictions(&mut routes);
     Reading { routes, warnings }
 }
 
@@ -146,7 +155,7 @@ struct Objects<'a> {
     /// By name and kind.
     middlewares: BTreeMap<(String, String), Options<'a>>,
     others: Options<'a>,
-    /// A label below `traefik.http` that describes no object. Traefik then ignores the whole service.
+    /// A misspelled label below `traefik.http`. Traefik then ignores the whole service.
     malformed: Option<&'a str>,
 }
 
@@ -158,6 +167,9 @@ impl<'a> Objects<'a> {
             let Some(name) = name.strip_prefix("traefik.") else { continue };
             let (options, option) = match name.splitn(4, '.').collect::<Vec<_>>()[..] {
                 ["http", "routers", router, option] => {
+                    if !routers::is_option(option) {
+                        objects.malformed = Some(label);
+                    }
                     (objects.routers.entry(router.into()).or_default(), option)
                 }
                 ["http", "services", service, option] => {

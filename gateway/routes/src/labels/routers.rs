@@ -52,7 +52,9 @@ impl Router {
         let (backend, is_new) = connect(name, options, settings, scope, &mut template);
         let names = options.list("entrypoints");
         let listed = Listed::new(&names, settings);
-        template.entry_points = listed.ports(names.is_empty(), is_tls);
+        // Release b9d63a4a served a router that lists only port 80 there, even with `tls`.
+        let was_plain = scope.context.settings.is_none() && listed.http && !listed.https;
+        template.entry_points = listed.ports(names.is_empty(), is_tls && !was_plain);
         let was_dropped = parsed.condition.is_some() || listed.is_new || backend != Ok(false);
         let mut router = LabelRouter {
             name: name.to_owned(),
@@ -61,6 +63,7 @@ impl Router {
             priority: priority.clone().ok().flatten().unwrap_or_default(),
             rule_length: text.len().try_into().unwrap_or(i64::MAX),
             domains: domains(options),
+            is_legacy: scope.context.settings.is_none(),
             is_held: scope.context.settings.is_none() && (was_dropped || is_new),
         };
         options.raw("rulesyntax");
@@ -120,6 +123,36 @@ impl Router {
         });
         routes.collect()
     }
+}
+
+/// Lets held routers take effect where they only restrict requests that the same port of the service already gets.
+pub(super) fn release_restrictions(routes: &mut [Route]) {
+    let is_held = |route: &Route| route.router.as_ref().is_some_and(|router| router.is_held);
+    let served: Vec<Route> =
+        routes.iter().filter(|it| !is_held(it) && it.blocked().is_none()).cloned().collect();
+    for route in
+        routes.iter_mut().filter(|route| route.blocked().is_some_and(|reason| reason.ends_with(HELD)))
+    {
+        let covers = |wider: &Route, tls: bool| {
+            (&wider.rule.host, wider.target) == (&route.rule.host, route.target)
+                && wider.rule.path.matches(&route.rule.path.path)
+                && wider.entry_points.accept(tls)
+        };
+        let mut ports = [false, true].into_iter().filter(|tls| route.entry_points.accept(*tls));
+        let restricts = route.middlewares[1..].iter().any(Middleware::restricts_access);
+        if restricts && ports.all(|tls| served.iter().any(|wider| covers(wider, tls))) {
+            route.middlewares.remove(0);
+        }
+    }
+}
+
+/// Whether Traefik knows this option of routers.
+pub(super) fn is_option(name: &str) -> bool {
+    let simple = ["entrypoints", "middlewares", "parentrefs", "priority", "rule", "rulesyntax", "service"];
+    simple.contains(&name)
+        || ["tls", "tls.certresolver", "tls.options"].contains(&name)
+        || name.starts_with("tls.domains[")
+        || name.starts_with("observability.")
 }
 
 /// Gives a route its backend and its middlewares. Returns whether release b9d63a4a lacked the backend, or why there is

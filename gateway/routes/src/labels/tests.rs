@@ -19,7 +19,7 @@ fn reading(text: &str, settings: Option<&LabelSettings>, others: &str) -> Readin
     read(&labels(text), &context, &shared([&labels(others)]))
 }
 
-/// What happens to a request such as `GET https://a.test/x?y=1`, which has the header `X-Key: 1`.
+/// The outcome of a request such as `GET https://a.test/x?y=1`, which has the header `X-Key: 1`.
 fn outcome(routes: &[Route], line: &str) -> String {
     let (method, url) = line.split_once(' ').expect("a method");
     let (scheme, rest) = url.split_once("://").expect("a URL");
@@ -67,7 +67,7 @@ fn a_router_that_cannot_be_applied_blocks_what_it_might_have_protected() {
     let admin = "rule=Host(`a.test`) && PathPrefix(`/admin`)";
     for (router, elsewhere) in [
         (format!("{admin} ; middlewares=auth@file"), "port 80"),
-        (format!("{admin} ; middleware=auth"), "port 80"),
+        (format!("{admin} ; middleware=auth"), "blocked"),
         (format!("{admin} ; service=api@internal"), "port 80"),
         (format!("{admin} ; service=other"), "port 80"),
         (format!("{admin} ; middlewares=auth ; entrypoints=edge"), "port 80"),
@@ -127,7 +127,22 @@ fn an_upgrade_publishes_no_router_that_earlier_versions_did_not_serve() {
         assert_eq!(outcomes, [before, after], "{text}");
     }
     let held = "rule=Host(`a.test`) && PathRegexp(`^/admin`) ; middlewares=auth";
-    assert_eq!(beside_open(held, None, "GET http://a.test/admin"), "blocked");
+    assert_eq!(beside_open(held, None, "GET http://a.test/admin"), "protected");
+    assert_eq!(beside_open(&held.replace("a.test", "b.test"), None, "GET http://b.test/admin"), "not found");
+}
+
+#[test]
+fn an_upgrade_keeps_the_former_ranking_unless_traefiks_protects_more() {
+    let long = "http.routers.long.rule=Host(`a.test`) || Host(`www.a.test`) || Host(`other.a.test`)";
+    let admin = "http.routers.x.rule=Host(`a.test`) && PathPrefix(`/admin`)\nhttp.routers.x.middlewares=auth";
+    let upgraded = LabelSettings::default();
+    let outcome =
+        |labels: &[&str], settings, line| outcome(&reading(&labels.join("\n"), settings, "").routes, line);
+    assert_eq!(outcome(&[OPEN, long, admin], None, "GET http://a.test/admin"), "protected");
+    assert_eq!(outcome(&[OPEN, long, admin], Some(&upgraded), "GET http://a.test/admin"), "port 80");
+    assert_eq!(outcome(&[OPEN, admin], None, "GET http://a.test/admin.php"), "protected");
+    let api = "http.routers.api.rule=Host(`b.test`) && PathPrefix(`/api`)";
+    assert_eq!(outcome(&[OPEN, api], None, "GET http://b.test/apix"), "not found");
 }
 
 #[test]

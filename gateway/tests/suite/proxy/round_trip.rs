@@ -32,7 +32,7 @@ struct Message {
     has_trailer: bool,
 }
 
-/// What a receiver has got: header values, body and trailer.
+/// A received message: header values, body and trailer.
 type Received = (Vec<String>, Bytes, bool);
 
 struct Frames(VecDeque<Frame<Bytes>>);
@@ -110,7 +110,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn what_arrives_is_what_was_sent(
+    fn messages_arrive_as_they_were_sent(
         version in select(vec![Version::HTTP_10, Version::HTTP_11, Version::HTTP_2]),
         upstream in select(vec!["protocol=http", "protocol=h2c"]),
         method in select(vec!["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "TRACE", "PROPFIND", "QUERY"]),

@@ -5,13 +5,15 @@ use crate::{clock, host_certificates};
 use rswarm_control::certificates::Issuer;
 use rswarm_control::http;
 use rswarm_control::model::{Service, Settings};
-use rswarm_control::route_status::{CertificateStatus, Inspector, RouteProblem, cluster_warnings};
+use rswarm_control::route_status::{
+    CertificateStatus, Inspector, RouteProblem, cluster_warnings, settings_warnings,
+};
 use rswarm_control::state::State;
 use rswarm_proto::convert::Invalid;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::list_routes_request::Probe;
 use rswarm_proto::v1::list_routes_response::Warning;
-use rswarm_routes::{Request, Route};
+use rswarm_routes::{Middleware, Redirect, Request, Route};
 use std::collections::BTreeSet;
 use tonic::Status;
 
@@ -46,6 +48,7 @@ pub(super) fn list(state: &State, request: &pb::ListRoutesRequest) -> Result<pb:
         return Ok(explain(state, &inspector, probe));
     }
     let before = if request.preview.is_some() { http::all(state) } else { Vec::new() };
+    let mut warnings = settings_warnings(&before, &all);
     let before = before.iter().flat_map(|routed| routed.routes.iter().map(|route| (routed.service, route)));
     let served: BTreeSet<_> = before.filter_map(|(service, route)| identity(service, route)).collect();
     let routes = all.iter().flat_map(|routed| routed.routes.iter().map(|route| (routed.service, route)));
@@ -53,12 +56,12 @@ pub(super) fn list(state: &State, request: &pb::ListRoutesRequest) -> Result<pb:
         is_new: request.preview.is_some() && identity(service, route).is_some_and(|it| !served.contains(&it)),
         ..status(state, service, route, inspector.route_certificate(route), inspector.problem(service, route))
     });
-    let warnings = cluster_warnings(state, &settings, &all, request.preview.is_some());
+    warnings.extend(cluster_warnings(state, &settings, &all, request.preview.is_some()));
     let warnings = warnings.into_iter().map(|(service, text)| Warning { service, text }).collect();
     Ok(pb::ListRoutesResponse { routes: routes.collect(), warnings, is_redirected: false })
 }
 
-/// What identifies a route that serves requests.
+/// The identity of a route that serves requests.
 fn identity<'a>(
     service: &'a Service,
     route: &'a Route,
@@ -80,7 +83,11 @@ fn explain(state: &State, inspector: &Inspector<'_>, probe: &Probe) -> pb::ListR
     let request = Request { query: &probe.query, method: &probe.method, peer, headers: &headers, ..get };
     let routes = inspector.explain(&request).map(|found| {
         let certificate = found.uses_tls.then(|| inspector.certificate(&probe.host));
-        (status(state, found.service, found.route, certificate, found.problem), found.is_redirected)
+        let mut route = found.route.clone();
+        route.middlewares.retain(|it| {
+            !(probe.is_tls && matches!(it, Middleware::Redirect { to, .. } if *to == Redirect::https()))
+        });
+        (status(state, found.service, &route, certificate, found.problem), found.is_redirected)
     });
     let (route, is_redirected) = routes.unzip();
     pb::ListRoutesResponse {
@@ -116,7 +123,7 @@ fn status(
         http: route.entry_points.accept(false),
         https: route.entry_points.accept(true),
         steps: route.middlewares.iter().map(ToString::to_string).collect(),
-        is_restricted: route.restricts_access(),
+        is_restricted: route.restricts_access() && !matches!(problem, Some(RouteProblem::Bypassed(_))),
         problem: problem.map(|problem| problem.to_string()).unwrap_or_default(),
         certificate,
         from_labels: route.router.is_some(),

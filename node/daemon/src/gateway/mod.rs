@@ -143,7 +143,11 @@ impl Keeper {
             let wanted = news.table.routes.borrow_and_update().clone();
             let assignment = news.assignment.borrow().clone();
             let read = |id: &PayloadId| Some(Certificate { name: id.to_string(), pem: (news.read)(*id)? });
-            let certificates = assignment.certificates.iter().filter_map(read).collect();
+            let own = &assignment.route_files.own_certificates;
+            let certificates = [
+                assignment.certificates.difference(own).filter_map(read).collect(),
+                own.iter().filter_map(read).collect(),
+            ];
             let cut_off = unreachable.nodes();
             let mut routes = wanted.avoiding(&cut_off);
             files.fill(&mut routes.services, &assignment.route_files, &news.read);
@@ -181,13 +185,20 @@ impl Keeper {
     async fn follow(
         &mut self,
         wanted: Routes,
-        certificates: Vec<Certificate>,
+        [certificates, own_certificates]: [Vec<Certificate>; 2],
         settings: GatewaySettings,
     ) -> Result<()> {
         let (answers, checks) = checks::split(&wanted.answers);
         let default_certificate = checks::default_certificate();
-        let table =
-            Table { services: wanted.services, certificates, answers, checks, default_certificate, settings };
+        let table = Table {
+            services: wanted.services,
+            certificates,
+            own_certificates,
+            answers,
+            checks,
+            default_certificate,
+            settings,
+        };
         if self.running.is_none() {
             self.running = self.find().await;
         }
