@@ -118,7 +118,7 @@ pub enum IpStrategy {
 pub struct Limit {
     /// The number.
     pub amount: u32,
-    /// The property by which clients are told apart.
+    /// The property that distinguishes clients.
     pub key: ClientKey,
     /// Routes with the same scope share their counters.
     pub scope: String,

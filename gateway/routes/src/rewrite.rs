@@ -25,7 +25,7 @@ pub enum PathRewrite {
 pub struct Rewritten {
     /// The new path. An empty one stands for `/`, but gets no slash after a prefix that is added next, as in Traefik.
     pub path: String,
-    /// The header that tells the task what was removed or replaced.
+    /// The header that carries the removed or replaced path to the task.
     pub header: Option<(&'static str, String)>,
 }
 

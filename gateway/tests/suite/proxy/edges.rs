@@ -132,3 +132,24 @@ async fn a_slow_download_is_not_taken_for_a_stalled_one() {
     }
     assert_eq!(rest(stream).await.len(), BYTES - 40 * (32 << 10));
 }
+
+#[tokio::test]
+async fn a_request_waits_for_the_only_task_while_its_listen_queue_is_full() {
+    let socket = TcpSocket::new_v4().expect("a socket");
+    socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
+    let listener = socket.listen(0).expect("a listener");
+    let address = listener.local_addr().expect("an address");
+    let queued = tokio::net::TcpStream::connect(address).await.expect("the queue holds one connection");
+    let proxy = Proxy::for_port(address.port(), &[], Patience::default()).await;
+    tokio::spawn(async move {
+        // Longer than the gateway looks for a task that is unreachable.
+        tokio::time::sleep(Duration::from_millis(6_500)).await;
+        drop(queued);
+        while let Ok((mut stream, _)) = listener.accept().await {
+            head(&mut stream).await;
+            let _ = stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await;
+        }
+    });
+    let response = proxy.get("/").await;
+    assert!(response.starts_with("HTTP/1.1 204"), "{response}");
+}

@@ -20,7 +20,7 @@ async fn options_reject_redirect_or_change_requests() {
 }
 
 #[tokio::test]
-async fn a_client_over_its_rate_is_told_when_to_return() {
+async fn a_client_over_its_rate_gets_retry_after() {
     let proxy = Proxy::echoing(&["rate-limit=2/h"]).await;
     let responses = [proxy.get("/").await, proxy.get("/").await, proxy.get("/").await];
     assert_eq!(responses.each_ref().map(|response| &response[9..12]), ["200", "200", "429"]);

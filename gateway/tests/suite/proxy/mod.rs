@@ -34,15 +34,20 @@ impl Proxy {
         F: Future<Output: Send> + Send + 'static,
     {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
-        let mut route =
-            Route::new("*".parse().expect("a rule"), listener.local_addr().expect("an address").port());
-        let options: Vec<String> = options.iter().map(ToString::to_string).collect();
-        rswarm_routes::options::apply(&options, &mut route).expect("valid options");
+        let port = listener.local_addr().expect("an address").port();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 tokio::spawn(task(stream));
             }
         });
+        Self::for_port(port, options, patience).await
+    }
+
+    /// Starts a gateway for a task that listens on this port.
+    async fn for_port(port: u16, options: &[&str], patience: Patience) -> Self {
+        let mut route = Route::new("*".parse().expect("a rule"), port);
+        let options: Vec<String> = options.iter().map(ToString::to_string).collect();
+        rswarm_routes::options::apply(&options, &mut route).expect("valid options");
         let tasks = vec![Task { network: 1, address: Ipv4Addr::LOCALHOST }];
         let service = Service { name: "web".into(), routes: vec![route], tasks, ..Service::default() };
         let gateway = Gateway::new(Ways::Direct, patience);
