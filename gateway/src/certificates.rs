@@ -207,6 +207,9 @@ fn subject(certificate: &CertificateDer<'_>) -> Result<Subject> {
     });
     let hosts: Vec<String> = hosts.collect();
     anyhow::ensure!(!hosts.is_empty(), "the first certificate has no DNS name");
+    let usage = parsed.extended_key_usage().ok().flatten();
+    let is_for_servers = usage.is_none_or(|usage| usage.value.any || usage.value.server_auth);
+    anyhow::ensure!(is_for_servers, "the extended key usage of the first certificate lacks serverAuth");
     Ok(Subject { hosts, until: parsed.validity().not_after.timestamp() })
 }
 
@@ -260,6 +263,15 @@ mod tests {
         let certificates = Certificates::default();
         certificates.replace(&[mixed, good]);
         assert!(certificates.find("a.test").is_some());
+    }
+
+    #[test]
+    fn a_certificate_for_clients_only_is_rejected() {
+        let key = rcgen::KeyPair::generate().expect("a key");
+        let mut params = rcgen::CertificateParams::new(["a.test".to_owned()]).expect("a name");
+        params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth];
+        let pem = params.self_signed(&key).expect("a certificate").pem() + &key.serialize_pem();
+        assert!(check_key_pair(&pem).expect_err("it is not for servers").to_string().contains("serverAuth"));
     }
 
     /// A certificate until this year, also in DER.

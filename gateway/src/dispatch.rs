@@ -109,7 +109,6 @@ impl Gateway {
             upload,
             host: &authority,
             path: path.clone(),
-            routed_path: &path,
             target: target.as_str(),
             response_steps: Vec::new(),
             cookies: Vec::new(),

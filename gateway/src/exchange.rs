@@ -40,8 +40,6 @@ pub(crate) struct Exchange<'a> {
     /// The host and the path that the task gets.
     pub(crate) host: &'a str,
     pub(crate) path: String,
-    /// The normalized path before any rewrite.
-    pub(crate) routed_path: &'a str,
     /// The path and the query as the client sent them.
     pub(crate) target: &'a str,
     pub(crate) response_steps: Vec<ResponseStep<'a>>,

@@ -36,7 +36,7 @@ impl Exchange<'_> {
         headers::set(head, "x-forwarded-method", self.request.method().as_str());
         // The service must see the path that the task will, not another spelling of it.
         let query = self.target.find('?').map_or("", |at| &self.target[at..]);
-        headers::set(head, "x-forwarded-uri", &format!("{}{query}", self.routed_path));
+        headers::set(head, "x-forwarded-uri", &format!("{}{query}", self.path));
         forward::address(&mut check, *target, authority, path.parse().map_err(|_| failed())?);
         let sent = tokio::time::timeout(TIMEOUT, self.gateway.forward(service, *target, None, check)).await;
         let Answered { response, load, .. } = sent.ok().and_then(Result::ok).ok_or_else(failed)?;

@@ -48,6 +48,7 @@ impl Import {
             Failure::failed(format!("{} has no certificates of Traefik: {why}", self.file.display()))
         })?;
         let mut client = cx.client().await?;
+        let mut rejected = Vec::new();
         for (host, pem) in found {
             let request = pb::CreateContentRequest {
                 kind: pb::ContentKind::Secret.into(),
@@ -64,10 +65,17 @@ impl Import {
                 Err(status) if status.code() == Code::AlreadyExists => {
                     writeln!(cx.out, "{host}: has a certificate already")?;
                 }
+                Err(status) if status.code() == Code::InvalidArgument => {
+                    writeln!(cx.out, "{host}: rejected: {}", status.message())?;
+                    rejected.push(host);
+                }
                 Err(status) => return Err(refused(&status)).context(format!("cannot store that of {host}")),
             }
         }
-        Ok(())
+        if rejected.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::failed(format!("these certificates were not imported: {}", rejected.join(", "))).into())
     }
 }
 

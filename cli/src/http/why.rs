@@ -10,7 +10,8 @@ use std::str::FromStr;
 
 /// Show which service gets a request, and what happens to it on the way
 ///
-/// The exit code is 0 if the route works, and 1 if there is none or a visitor would get an error.
+/// The exit code is 1 if there is no route, or if its configuration, certificate or tasks have a problem. No request is
+/// sent; `rswarm http stats` counts the errors of real ones.
 #[derive(Debug, clap::Args)]
 pub struct Why {
     /// URL as in a browser, such as https://example.com/api

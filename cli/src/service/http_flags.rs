@@ -26,10 +26,10 @@ pub struct HttpChanges {
     /// Remove a route
     #[arg(long, value_name = "HOST[/PATH]")]
     http_rm: Vec<HttpRoute>,
-    /// Set an option on all routes of the service, such as maintenance
+    /// Set an option on all native routes of the service, such as maintenance
     #[arg(long, value_name = "OPTION")]
     http_option_add: Vec<String>,
-    /// Remove an option from all routes of the service
+    /// Remove an option from all native routes of the service
     #[arg(long, value_name = "NAME[=VALUE]")]
     http_option_rm: Vec<String>,
 }
@@ -41,7 +41,7 @@ impl HttpOptions {
 }
 
 impl HttpChanges {
-    /// Warnings about routes and options that the service does not have.
+    /// Warnings about routes and options that the service does not have, and about routes that an option does not reach.
     pub fn absent(&self, spec: &ServiceSpec) -> Vec<String> {
         let routes = &spec.endpoint.http;
         let mut warnings =
@@ -49,6 +49,12 @@ impl HttpChanges {
         warnings.extend(absent("--http-option-rm", &self.http_option_rm, |gone| {
             routes.iter().flat_map(|route| &route.options).any(|option| is_meant(gone, option))
         }));
+        let mut labels = spec.task.containers.iter().map(|container| &container.labels).chain([&spec.labels]);
+        if !self.http_option_add.is_empty() && labels.any(rswarm_routes::labels::has_any) {
+            warnings.push(
+                "--http-option-add does not affect routes from Traefik labels; they take middlewares".into(),
+            );
+        }
         warnings
     }
 

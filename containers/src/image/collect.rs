@@ -123,6 +123,13 @@ impl Store {
         })
     }
 
+    /// The image that `holder` has leased.
+    pub fn leased(&self, holder: &str) -> Option<Image> {
+        let digest: Digest = fs::read_to_string(self.lease_path(holder).ok()?).ok()?.parse().ok()?;
+        let index = self.index().ok()?;
+        index.images.contains_key(&digest).then(|| index.image(&digest))
+    }
+
     /// Ends a lease. A missing lease is no error.
     pub fn release(&self, holder: &str) -> Result<()> {
         let path = self.lease_path(holder)?;

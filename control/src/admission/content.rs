@@ -131,6 +131,13 @@ pub(super) fn remove(state: &State, kind: ContentKind, text: &str) -> Admitted {
             content.name
         )));
     }
+    let acme = state.cluster().and_then(|cluster| cluster.settings.acme.as_ref());
+    if kind == ContentKind::Secret && acme.is_some_and(|acme| acme.eab_secret == content.name) {
+        return Err(Refused::FailedPrecondition(format!(
+            "secret {} is the key for external account binding; change that with `rswarm http enable` first",
+            content.name
+        )));
+    }
     let change = Change::RemoveContent { content: content.id, version: content.meta.version };
     Ok((vec![change], Answer::Content(content.id)))
 }

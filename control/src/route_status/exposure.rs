@@ -2,27 +2,108 @@
 
 use super::sample_request;
 use crate::http::{self, Routed};
-use crate::model::{HttpRoute, Service};
-use rswarm_routes::{Request, Route, Router, options};
-
-/// The options of native routes that keep visitors out.
-const PROTECTING: [&str; 4] = ["allow", "basic-auth", "forward-auth", "maintenance"];
+use crate::model::{Service, Settings};
+use rswarm_routes::labels::{self, Context};
+use rswarm_routes::{HostRule, Middleware, Request, Route, Router};
+use std::collections::BTreeSet;
 
 /// The protections that a service's latest change has removed from requests that are still served.
-pub(super) fn of_update(service: &Service, router: &Router<(&Service, &Route)>) -> Vec<String> {
-    let Some(previous) = service.previous.last() else { return Vec::new() };
-    let has =
-        |route: &HttpRoute, name: &str| route.options.iter().any(|option| options::split(option).0 == name);
-    let lost = previous.spec.endpoint.http.iter().filter_map(|former| {
-        let current = service.spec.endpoint.http.iter().find(|route| route.place() == former.place());
-        let is_lost = |name: &&str| has(former, name) && !current.is_some_and(|route| has(route, name));
-        let lost: Vec<&str> = PROTECTING.into_iter().filter(is_lost).collect();
-        let is_served = current.is_some() || open_route(&former.route().ok()?, router).is_some();
-        let (name, place) = (&service.spec.name, former.place());
-        (is_served && !lost.is_empty())
-            .then(|| format!("service {name}: {place} is now served without {}", lost.join(" and ")))
+pub(super) fn of_update(
+    settings: &Settings,
+    service: &Service,
+    all: &[Routed<'_>],
+    router: &Router<(&Service, &Route)>,
+) -> BTreeSet<String> {
+    let Some(previous) = service.previous.last().map(|it| &it.spec) else { return BTreeSet::new() };
+    let all_labels: Vec<_> =
+        all.iter().map(|routed| http::labels_of(settings, &routed.service.spec)).collect();
+    let context =
+        Context { service: &previous.name, settings: settings.http.labels.as_ref(), default_port: 0 };
+    let labeled = labels::read(&http::labels_of(settings, previous), &context, &labels::shared(&all_labels));
+    let native = previous.endpoint.http.iter().filter_map(|route| route.route().ok());
+    let current = all.iter().find(|routed| routed.service.id == service.id).map_or(&[][..], |it| &it.routes);
+    let warnings = native.chain(labeled.routes).filter_map(|former| {
+        let is_same = |it: &&Route| it.rule == former.rule && router_name(it) == router_name(&former);
+        let successor = current.iter().find(is_same).or_else(|| Some(open_route(&former, router)?.1))?;
+        let lost: Vec<&str> = protections(&former).difference(&protections(successor)).copied().collect();
+        (!lost.is_empty() && successor.reaches_tasks()).then(|| {
+            format!(
+                "service {}: {} is now served without {}",
+                previous.name,
+                describe(&former),
+                lost.join(" and ")
+            )
+        })
     });
-    lost.collect()
+    warnings.collect()
+}
+
+/// The protected routes that do not cover an open route within them, each with the names of both services. A longer native
+/// path on the same host is a deliberate exception, and routers from labels rank among themselves as in Traefik.
+pub(super) fn gaps<'a>(
+    all: &'a [Routed<'_>],
+    router: &Router<(&Service, &Route)>,
+) -> Vec<([&'a str; 2], String)> {
+    let routes =
+        || all.iter().flat_map(|it| it.routes.iter().map(|route| (it.service.spec.name.as_str(), route)));
+    let protected = routes().filter(|(_, route)| route.reaches_tasks() && !protections(route).is_empty());
+    let pairs = protected.flat_map(|guard| routes().map(move |open| (guard, open)));
+    let gaps = pairs.filter(|((_, guard), (_, open))| is_gap(guard, open, router));
+    gaps.map(|((name, guard), (other, open))| {
+        let (guard, open) = (describe(guard), describe(open));
+        (
+            [name, other],
+            format!(
+                "service {name}: {guard} does not protect {open} of service {other}, which takes precedence"
+            ),
+        )
+    })
+    .collect()
+}
+
+fn is_gap(guard: &Route, open: &Route, router: &Router<(&Service, &Route)>) -> bool {
+    let is_narrower = guard.rule.path.path.len() > open.rule.path.path.len();
+    let overlaps = match (&guard.rule.host, &open.rule.host) {
+        _ if guard.router.is_some() && open.router.is_some() => false,
+        (own, other) if own == other => {
+            guard.router.is_some() != open.router.is_some() && guard.rule != open.rule
+        }
+        (HostRule::Any, _) => is_narrower,
+        (HostRule::Wildcard(domain), HostRule::Name(name)) => {
+            is_narrower && name.split_once('.').is_some_and(|(_, parent)| parent == domain)
+        }
+        _ => false,
+    };
+    if !overlaps || open.restricts_access() || !open.reaches_tasks() {
+        return false;
+    }
+    let samples = sample_request(open).zip(sample_request(if is_narrower { guard } else { open }));
+    let Some(((host, _), (_, path))) = samples else { return false };
+    let mut ports = [false, true].into_iter().filter(|tls| guard.entry_points.accept(*tls));
+    let wins =
+        |tls| router.find(&Request::get(tls, &host, &path)).is_some_and(|(_, it)| std::ptr::eq(*it, open));
+    // A guard with a condition may not be meant for the sample at all.
+    guard.condition().is_none() && guard.rule.path.matches(&path) && ports.any(wins)
+}
+
+/// The ways in which a route keeps visitors out, by the names of the native options.
+fn protections(route: &Route) -> BTreeSet<&'static str> {
+    let names = route.middlewares.iter().filter_map(|middleware| match middleware {
+        Middleware::IpAllowList(_) => Some("allow"),
+        Middleware::BasicAuth(_) => Some("basic-auth"),
+        Middleware::ForwardAuth(_) => Some("forward-auth"),
+        Middleware::Maintenance(_) => Some("maintenance"),
+        _ => None,
+    });
+    names.collect()
+}
+
+fn router_name(route: &Route) -> Option<&str> {
+    route.router.as_ref().map(|router| router.name.as_str())
+}
+
+fn describe(route: &Route) -> String {
+    router_name(route).map_or(route.rule.to_string(), |name| format!("{} (router {name})", route.rule))
 }
 
 /// The effects of new settings on the routes that there were before, each with the name of its service.
@@ -36,22 +117,28 @@ pub fn of_settings(before: &[Routed<'_>], after: &[Routed<'_>]) -> Vec<(String, 
             after.iter().filter(|routed| routed.service.id == service.id).flat_map(|routed| &routed.routes);
         let remains = same.into_iter().any(|it| it.rule == route.rule && it.condition() == route.condition());
         let effect = match open_route(route, &router) {
-            Some(open) if was_protected && !(remains && route.condition().is_some()) => {
+            Some((open, _)) if was_protected && !(remains && route.condition().is_some()) => {
                 format!("loses its protection, and is served by {}", open.spec.name)
             }
             _ if !remains => "is no longer served".to_owned(),
             _ => return None,
         };
-        Some((service.spec.name.clone(), format!("service {}: {} {effect}", service.spec.name, route.rule)))
+        Some((
+            service.spec.name.clone(),
+            format!("service {}: {} {effect}", service.spec.name, describe(route)),
+        ))
     });
     warnings.collect()
 }
 
-/// The service that serves the requests of a route to everybody, if there is one.
-fn open_route<'a>(route: &Route, router: &Router<(&'a Service, &Route)>) -> Option<&'a Service> {
+/// The route that serves the requests of another to everybody, if there is one.
+fn open_route<'a>(
+    route: &Route,
+    router: &Router<(&'a Service, &'a Route)>,
+) -> Option<(&'a Service, &'a Route)> {
     let (host, path) = sample_request(route)?;
     let ports = [false, true].into_iter().filter(|tls| route.entry_points.accept(*tls));
     let mut winners = ports.filter_map(|tls| Some((tls, *router.find(&Request::get(tls, &host, &path))?)));
     let open = winners.find(|(tls, (_, it))| !it.restricts_access() && (*tls || !it.redirects_to_https()));
-    open.map(|(_, (service, _))| service)
+    open.map(|(_, winner)| winner)
 }

@@ -200,7 +200,10 @@ fn protection_that_is_bypassed_or_removed_gets_a_warning() {
     assert!(service_warnings(&testbed.state, site)[0].contains("redirects to itself"));
     let (state, disabled) = (&testbed.state, Settings::default());
     let warnings = settings_warnings(&http::all(state), &http::all_with(state, &disabled));
-    assert!(warnings.iter().any(|(_, it)| it.contains("b.test/admin loses its protection")), "{warnings:?}");
+    assert!(
+        warnings.iter().any(|(_, it)| it.contains("b.test/admin (router admin) loses its protection")),
+        "{warnings:?}"
+    );
     let spec = native("site", &["b.test"]);
     testbed
         .ask(&Admit::UpdateService { service: "site".into(), version: None, spec, networks: Vec::new() })
@@ -208,6 +211,31 @@ fn protection_that_is_bypassed_or_removed_gets_a_warning() {
     assert_eq!(
         service_warnings(&testbed.state, site),
         ["service site: b.test/x is now served without allow"]
+    );
+}
+
+#[test]
+fn a_router_that_loses_its_middleware_or_is_overridden_gets_a_warning() {
+    let mut testbed = testbed();
+    set(&mut testbed, enabled(Some(LabelSettings::default())));
+    let open = "http.routers.admin.rule=Host(`a.test`) && PathPrefix(`/admin`)
+        http.middlewares.lan.ipallowlist.sourcerange=10.0.0.0/8";
+    let web = testbed.service(on_container("web", &format!("{open}\nhttp.routers.admin.middlewares=lan")));
+    let routes = ["a.test", "a.test/admin/x", "*/private,allow=::1", "b.test,allow=::1", "b.test/public"];
+    let site = testbed.service(native("site", &routes));
+    let mut warnings = service_warnings(&testbed.state, site);
+    warnings.sort();
+    assert_eq!(
+        warnings,
+        [
+            "service site: */private does not protect a.test of service site, which takes precedence",
+            "service web: a.test/admin (router admin) does not protect a.test/admin/x of service site, which takes precedence",
+        ]
+    );
+    testbed.update(on_container("web", open));
+    assert_eq!(
+        service_warnings(&testbed.state, web),
+        ["service web: a.test/admin (router admin) is now served without allow"]
     );
 }
 

@@ -1,6 +1,6 @@
 //! Warnings about routes, for deployments and for `rswarm http enable`.
 
-use super::{Inspector, RouteProblem};
+use super::{Inspector, RouteProblem, exposure};
 use crate::certificates;
 use crate::http::{self, Routed};
 use crate::ids::ServiceId;
@@ -14,13 +14,19 @@ pub fn service_warnings(state: &State, id: ServiceId) -> Vec<String> {
     let (Some(cluster), Some(service)) = (state.cluster(), state.service(id)) else { return Vec::new() };
     let settings = &cluster.settings;
     let mut warnings = Vec::from_iter(unread_labels(settings, service));
-    let had_routes = service.previous.last().is_some_and(|it| !it.spec.endpoint.http.is_empty());
+    let had_routes = service
+        .previous
+        .last()
+        .is_some_and(|it| !it.spec.endpoint.http.is_empty() || http::reads_labels(settings, &it.spec));
     if !had_routes && !http::is_routed(state, settings, service) {
         return warnings;
     }
     let all = http::all(state);
     let inspector = Inspector::new(state, settings, &all, &[], state.clock());
-    warnings.extend(super::exposure::of_update(service, &inspector.router));
+    warnings.extend(exposure::of_update(settings, service, &all, &inspector.router));
+    let gaps = exposure::gaps(&all, &inspector.router).into_iter();
+    warnings
+        .extend(gaps.filter(|(names, _)| names.contains(&service.spec.name.as_str())).map(|(_, text)| text));
     let Some(routed) = all.iter().find(|routed| routed.service.id == id) else { return warnings };
     let has_own = state.contents().any(|it| it.is_certificate() && !it.labels.contains_key(ORDERED_LABEL));
     let uncertified = routed.routes.iter().filter(|it| it.requires_tls() && !has_own).filter_map(|route| {
@@ -42,6 +48,8 @@ pub fn cluster_warnings(
 ) -> Vec<(String, String)> {
     let unread = state.services().filter_map(|it| Some((it.spec.name.clone(), unread_labels(settings, it)?)));
     let mut warnings: Vec<(String, String)> = unread.collect();
+    let gaps = exposure::gaps(all, &http::router(all)).into_iter();
+    warnings.extend(gaps.map(|([name, _], text)| (name.to_owned(), text)));
     let inspector = on_enable.then(|| Inspector::new(state, settings, all, &[], state.clock()));
     for routed in all {
         let routes: BTreeSet<String> = inspector.iter().flat_map(|it| route_warnings(it, routed)).collect();

@@ -79,7 +79,7 @@ impl PathRule {
     }
 
     /// Whether a path matches.
-    pub(crate) fn matches(&self, path: &str) -> bool {
+    pub fn matches(&self, path: &str) -> bool {
         let Some(rest) = path.strip_prefix(self.path.as_str()) else { return false };
         match self.kind {
             PathMatch::Segments => rest.is_empty() || self.path.ends_with('/') || rest.starts_with('/'),

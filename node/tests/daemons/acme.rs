@@ -10,7 +10,7 @@ use serde_json::json;
 
 /// The first line of the answer to a request over TLS by a client that trusts the authority; empty without an answer.
 fn ask(room: &Room, authority: &Authority, host: &'static str) -> String {
-    crate::tls::get(room, &authority.root_pem(), host).map(|response| response.status).unwrap_or_default()
+    crate::tls::get(room, authority.root_pem(), host).map(|response| response.status).unwrap_or_default()
 }
 
 /// A cluster of one node that orders certificates from the authority.

@@ -2,6 +2,8 @@
 
 use super::{Proxy, head, rest};
 use rswarm_gateway::Patience;
+use rswarm_routes::{ForwardAuth, Middleware, Route, options};
+use tokio::io::AsyncWriteExt as _;
 
 #[tokio::test]
 async fn options_reject_redirect_or_change_requests() {
@@ -45,4 +47,29 @@ async fn a_body_over_the_limit_is_rejected_in_any_framing() {
 async fn a_task_that_does_not_respond_in_time_is_a_gateway_timeout() {
     let proxy = Proxy::start(&["timeout=100ms"], Patience::default(), rest).await;
     assert!(proxy.get("/").await.starts_with("HTTP/1.1 504 "));
+}
+
+#[tokio::test]
+async fn forward_auth_is_asked_about_the_rewritten_path() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let mut route =
+        Route::new("*/api".parse().expect("a rule"), listener.local_addr().expect("an address").port());
+    options::apply(&["strip-prefix".into()], &mut route).expect("a valid option");
+    let (address, upstream) = ("http://web/".into(), Some(("web".into(), route.target)));
+    route.middlewares.push(Middleware::ForwardAuth(ForwardAuth {
+        address,
+        upstream,
+        ..ForwardAuth::default()
+    }));
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            let is_secret = head(&mut stream).await.contains("x-forwarded-uri: /secret?x");
+            let status = if is_secret { "403 Forbidden" } else { "204 No Content" };
+            let _ =
+                stream.write_all(format!("HTTP/1.1 {status}\r\nconnection: close\r\n\r\n").as_bytes()).await;
+        }
+    });
+    let proxy = Proxy::for_route(route, Patience::default()).await;
+    assert!(proxy.get("/api/secret?x").await.starts_with("HTTP/1.1 403"));
+    assert!(proxy.get("/api/public").await.starts_with("HTTP/1.1 204"));
 }

@@ -48,6 +48,10 @@ impl Proxy {
         let mut route = Route::new("*".parse().expect("a rule"), port);
         let options: Vec<String> = options.iter().map(ToString::to_string).collect();
         rswarm_routes::options::apply(&options, &mut route).expect("valid options");
+        Self::for_route(route, patience).await
+    }
+
+    async fn for_route(route: Route, patience: Patience) -> Self {
         let tasks = vec![Task { network: 1, address: Ipv4Addr::LOCALHOST }];
         let service = Service { name: "web".into(), routes: vec![route], tasks, ..Service::default() };
         let gateway = Gateway::new(Ways::Direct, patience);

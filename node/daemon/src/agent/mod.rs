@@ -797,7 +797,7 @@ impl Loop {
     }
 
     fn report(&self, report: rswarm_control::Report) {
-        self.outbox.put(report.task, (&route_ports::complete(&self.runner.executor, report)).into());
+        self.outbox.put(report.task, (&route_ports::complete(&self.runner, report)).into());
     }
 
     fn carry_out(&mut self, effects: Vec<Effect>) {

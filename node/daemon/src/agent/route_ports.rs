@@ -2,7 +2,7 @@
 //! nothing listens on. Sockets are read from `/proc`, so applications see no connections from this check.
 
 use super::session::Outbox;
-use super::task_runner::container_id;
+use super::task_runner::{TaskRunner, container_id, image_lease};
 use rswarm_containers::executor::{Executor, State};
 use rswarm_control::assignment::Assignment;
 use rswarm_control::ids::{ServiceId, TaskId};
@@ -13,7 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The label of a container with the default port of its routes: 80 if the image exposes that, or else its lowest TCP port.
+/// The label of a container with the default port of its routes: 80 if the image exposes that, or else its lowest TCP
+/// port, or else 0.
 const EXPOSED_LABEL: &str = "rswarm.exposed-port";
 /// A port is reported when it is closed in two polls in a row.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -22,15 +23,27 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) type TargetPorts = BTreeMap<ServiceId, BTreeSet<u16>>;
 
 /// The label for an image that exposes these ports, such as `80/tcp`.
-pub(super) fn label(exposed: &[String]) -> Option<(String, String)> {
+pub(super) fn label(exposed: &[String]) -> (String, String) {
+    (EXPOSED_LABEL.to_owned(), default_port(exposed).to_string())
+}
+
+fn default_port(exposed: &[String]) -> u16 {
     let tcp = exposed.iter().filter_map(|port| port.strip_suffix("/tcp").unwrap_or(port).parse::<u16>().ok());
-    tcp.min_by_key(|port| (*port != 80, *port)).map(|port| (EXPOSED_LABEL.to_owned(), port.to_string()))
+    tcp.min_by_key(|port| (*port != 80, *port)).unwrap_or_default()
 }
 
 /// Adds the exposed port of the task's container to a report.
-pub(super) fn complete(executor: &Executor, report: Report) -> Report {
-    let container = executor.inspect(&container_id(report.task)).ok();
-    let port = container.and_then(|container| container.labels.get(EXPOSED_LABEL)?.parse().ok());
+pub(super) fn complete(runner: &TaskRunner, report: Report) -> Report {
+    let id = container_id(report.task);
+    let port =
+        runner.executor.inspect(&id).ok().and_then(|container| match container.labels.get(EXPOSED_LABEL) {
+            Some(port) => port.parse().ok(),
+            // Containers of release b9d63a4a lack the label.
+            None => {
+                let image = runner.images.leased(&image_lease(&id))?;
+                Some(default_port(&runner.images.config(&image).ok()?.exposed_ports))
+            }
+        });
     Report { exposed_port: port.unwrap_or_default(), ..report }
 }
 
@@ -42,10 +55,14 @@ pub(super) async fn watch(
     outbox: Outbox,
 ) {
     let (mut open, mut was_closed) = (BTreeSet::<(TaskId, u16)>::new(), BTreeSet::new());
+    let mut former_targets = TargetPorts::new();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let (assignment, targets) = (assignment.borrow().clone(), targets.borrow().clone());
         open.retain(|(task, _)| assignment.tasks.contains_key(task));
+        // The leader drops the ports in reports until the whole cluster is upgraded.
+        let is_changed = |service| targets.get(service) != former_targets.get(service);
+        outbox.resend(assignment.tasks.values().filter(|task| is_changed(&task.service)).map(|task| task.id));
         let mut closed = BTreeSet::new();
         for task in assignment.tasks.values().filter(|task| task.is_wanted()) {
             let ports = targets.get(&task.service).into_iter().flatten().map(|port| (task.id, *port));
@@ -63,7 +80,7 @@ pub(super) async fn watch(
             reported.entry(*task).or_default().push((*port).into());
         }
         outbox.set_closed_ports(reported);
-        was_closed = closed;
+        (was_closed, former_targets) = (closed, targets);
     }
 }
 
@@ -108,6 +125,6 @@ mod tests {
     #[test]
     fn the_lowest_tcp_port_of_an_image_is_its_default() {
         let ports = ["8080/tcp", "53/udp", "443"].map(str::to_owned);
-        assert_eq!(label(&ports).map(|(_, port)| port).as_deref(), Some("443"));
+        assert_eq!((default_port(&ports), default_port(&[])), (443, 0));
     }
 }

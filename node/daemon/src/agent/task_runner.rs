@@ -104,7 +104,7 @@ impl TaskRunner {
         .await?;
         let mut labels = labels(task, &places);
         labels.extend(super::health::labels(spec, &config));
-        labels.extend(super::route_ports::label(&config.exposed_ports));
+        labels.extend([super::route_ports::label(&config.exposed_ports)]);
         labels.insert(CREATED_LABEL.to_owned(), crate::clock::now().0.to_string());
         let servers = spec.profile.dns.servers.iter().enumerate();
         labels.extend(servers.map(|(order, server)| (format!("{DNS_LABEL}{order:03}"), server.to_string())));
