@@ -141,12 +141,11 @@ impl Random {
             let mut options = vec![format!("rule={rule}")];
             options.extend(explicit.map(|priority| format!("priority={priority}")));
             options.extend((!names.is_empty()).then(|| format!("middlewares={}", names.join(","))));
-            options.extend(
-                OPTIONS
-                    .iter()
-                    .zip([2, 12])
-                    .filter_map(|(row, odds)| (self.below(odds) == 0).then(|| self.pick(row).to_owned())),
-            );
+            for (row, odds) in OPTIONS.iter().zip([2, 12]) {
+                if self.below(odds) == 0 {
+                    options.push(self.pick(row).to_owned());
+                }
+            }
             let options = options.iter().filter_map(|option| option.split_once('='));
             labels.extend(
                 options
