@@ -31,7 +31,9 @@ struct Resolver {
 #[derive(Deserialize)]
 struct Stored {
     domain: Domain,
+    #[serde(default)]
     certificate: String,
+    #[serde(default)]
     key: String,
 }
 
@@ -50,6 +52,11 @@ impl Import {
         let mut client = cx.client().await?;
         let mut rejected = Vec::new();
         for (host, pem) in found {
+            let Some(pem) = pem else {
+                writeln!(cx.out, "{host}: rejected: its certificate or key is not PEM in Base64")?;
+                rejected.push(host);
+                continue;
+            };
             let request = pb::CreateContentRequest {
                 kind: pb::ContentKind::Secret.into(),
                 name: secret_name(&host),
@@ -86,21 +93,16 @@ fn labels(host: &str) -> BTreeMap<String, String> {
         .into()
 }
 
-/// The certificates with their keys in PEM, by host.
-fn read(text: &[u8]) -> Result<BTreeMap<String, String>, String> {
-    let resolvers: BTreeMap<String, Resolver> =
-        serde_json::from_slice(text).map_err(|error| error.to_string())?;
+/// The certificates with their keys in PEM, by host; `None` for a damaged entry.
+fn read(text: &[u8]) -> Result<BTreeMap<String, Option<String>>, serde_json::Error> {
+    let resolvers: BTreeMap<String, Resolver> = serde_json::from_slice(text)?;
     let stored = resolvers.into_values().filter_map(|resolver| resolver.certificates).flatten();
-    let pem = |text: &str| {
-        let bytes = STANDARD.decode(text).map_err(|error| error.to_string())?;
-        String::from_utf8(bytes).map_err(|_| "a certificate is not in PEM".to_owned())
-    };
-    stored
-        .map(|stored| {
-            let chain = pem(&stored.certificate)?;
-            Ok((stored.domain.main, format!("{}\n{}", chain.trim_end(), pem(&stored.key)?)))
-        })
-        .collect()
+    let decode = |text: &str| String::from_utf8(STANDARD.decode(text).ok()?).ok();
+    let entries = stored.map(|stored| {
+        let parts = decode(&stored.certificate).zip(decode(&stored.key));
+        (stored.domain.main, parts.map(|(chain, key)| format!("{}\n{key}", chain.trim_end())))
+    });
+    Ok(entries.collect())
 }
 
 #[cfg(test)]
@@ -123,7 +125,11 @@ mod tests {
             }}"#
         );
         let found = read(text.as_bytes()).expect("it is valid");
-        assert_eq!(found, [("a.test".to_owned(), "chain\nkey\n".to_owned())].into());
-        assert!(read(b"[]").is_err() && read(text.replace(&key, "?").as_bytes()).is_err());
+        assert_eq!(found, [("a.test".to_owned(), Some("chain\nkey\n".to_owned()))].into());
+        assert!(read(b"[]").is_err());
+        assert_eq!(
+            read(text.replace(&key, "?").as_bytes()).expect("only the entry is damaged")["a.test"],
+            None
+        );
     }
 }

@@ -220,6 +220,11 @@ pub fn secret_name(host: &str) -> String {
     format!("acme-{}", host.chars().skip(surplus).collect::<String>())
 }
 
+/// Whether an imported certificate for this host is adopted: the cluster has not ordered one, or has failed to.
+pub fn accepts_import(state: &State, host: &str) -> bool {
+    state.certificate(host).is_none_or(|known| known.failure.is_some() && !is_there(state, known))
+}
+
 /// Whether the certificate exists. An administrator may have removed its secret.
 pub(crate) fn is_there(state: &State, known: &HostCertificate) -> bool {
     known.secret.is_some_and(|secret| state.content(secret).is_some())
@@ -251,8 +256,16 @@ pub fn proof(state: &State, host: &str) -> Option<Proof> {
     let by_http = (!is_taken(80)).then_some(Proof::Http);
     let by_tls = (by_http.is_none() || !is_taken(443)).then_some(Proof::Tls);
     let mut proofs: Vec<Proof> = [by_dns, by_http, by_tls].into_iter().flatten().collect();
-    let failure = state.certificate(host).and_then(|known| known.failure.as_ref());
-    let turn = failure.map_or(0, |failure| failure.count as usize) % proofs.len();
+    let failures = |known: &HostCertificate| match &known.failure {
+        Some(failure) => failure.count as usize,
+        // `rswarm http renew` clears the failure, so the orders that led to no certificate count instead.
+        None if known.is_requested => {
+            let orders = known.ordered.iter().filter(|at| **at > known.issued_at).count();
+            orders.saturating_sub(usize::from(known.order.is_some()))
+        }
+        None => 0,
+    };
+    let turn = state.certificate(host).map_or(0, |known| failures(known)) % proofs.len();
     Some(proofs.swap_remove(turn))
 }
 

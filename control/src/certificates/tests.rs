@@ -244,6 +244,20 @@ fn a_ca_that_cannot_be_reached_is_tried_again_within_seconds_in_the_same_way() {
 }
 
 #[test]
+fn a_failed_host_takes_an_import_and_a_requested_retry_uses_the_next_challenge() {
+    let mut testbed = cluster(&["a.test"]);
+    let now = testbed.now;
+    let setback = Setback { is_final: true, ..Setback::default() };
+    record(&mut testbed, "a.test", |known| {
+        HostCertificate { ordered: vec![now], ..known }.fail(&setback, now)
+    });
+    assert!(accepts_import(&testbed.state, "a.test"));
+    let request = request_renewal(&testbed.state, "a.test", now).expect("no limit applies");
+    testbed.commit(vec![request]).expect("a request");
+    assert_eq!(proof(&testbed.state, "a.test"), Some(Proof::Tls));
+}
+
+#[test]
 fn private_names_get_certificates_from_the_clusters_own_ca() {
     use crate::model::{
         HttpSettings,

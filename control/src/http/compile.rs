@@ -43,7 +43,7 @@ pub fn compile(all: &[Candidate<'_>]) -> Vec<Reading> {
     readings
 }
 
-/// The container ports to which gateways connect, by the name of their service. A service whose port is unknown has none.
+/// The container ports to which gateways connect, by the name of their service.
 pub fn target_ports<'a>(
     all: impl IntoIterator<Item = (&'a str, &'a [Route])>,
 ) -> BTreeMap<&'a str, BTreeSet<u16>> {
@@ -56,8 +56,8 @@ pub fn target_ports<'a>(
             _ => None,
         });
         let own = route.reaches_tasks().then_some((name, route.target.port));
-        for (name, port) in auth_servers.chain(own) {
-            ports.entry(name).or_default().extend((port != 0).then_some(port));
+        for (name, port) in auth_servers.chain(own).filter(|(_, port)| *port != 0) {
+            ports.entry(name).or_default().insert(port);
         }
     }
     ports

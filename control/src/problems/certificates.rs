@@ -97,7 +97,11 @@ pub(super) fn ordered(state: &State, now: Timestamp) -> impl Iterator<Item = Pro
 
 fn failed(state: &State, certificate: &HostCertificate, now: Timestamp) -> Option<Problem> {
     let failure = certificate.failure.as_ref()?;
-    if failure.next_at().after(ATTEMPTED_WITHIN) < now {
+    let wildcard =
+        certificate.host.split_once('.').and_then(|(_, domain)| state.certificate(&format!("*.{domain}")));
+    let is_covered =
+        wildcard.is_some_and(|it| it.failure.is_none() && crate::certificates::is_there(state, it));
+    if is_covered || failure.next_at().after(ATTEMPTED_WITHIN) < now {
         return None;
     }
     let (host, left) = (&certificate.host, certificate.expires_at.since(now).as_secs());

@@ -38,27 +38,24 @@ pub(super) fn of_update(
     warnings.collect()
 }
 
-/// The protected routes that do not cover an open route within them, each with the names of both services. A longer native
+/// The protected routes that do not cover an open route within them, each with its service and those of the open routes. A longer native
 /// path on the same host is a deliberate exception, and routers from labels rank among themselves as in Traefik.
 pub(super) fn gaps<'a>(
     all: &'a [Routed<'_>],
     router: &Router<(&Service, &Route)>,
-) -> Vec<([&'a str; 2], String)> {
+) -> Vec<(Vec<&'a str>, String)> {
     let routes =
         || all.iter().flat_map(|it| it.routes.iter().map(|route| (it.service.spec.name.as_str(), route)));
     let protected = routes().filter(|(_, route)| route.reaches_tasks() && !protections(route).is_empty());
-    let pairs = protected.flat_map(|guard| routes().map(move |open| (guard, open)));
-    let gaps = pairs.filter(|((_, guard), (_, open))| is_gap(guard, open, router));
-    gaps.map(|((name, guard), (other, open))| {
-        let (guard, open) = (describe(guard), describe(open));
-        (
-            [name, other],
-            format!(
-                "service {name}: {guard} does not protect {open} of service {other}, which takes precedence"
-            ),
-        )
-    })
-    .collect()
+    let gaps = protected.filter_map(|(name, guard)| {
+        let open: Vec<_> = routes().filter(|(_, open)| is_gap(guard, open, router)).collect();
+        let (other, first) = open.first()?;
+        let more = if open.len() > 1 { format!(", nor {} more", open.len() - 1) } else { String::new() };
+        let (guard, first) = (describe(guard), describe(first));
+        let text = format!("service {name}: {guard} does not protect {first} of service {other}, which takes precedence{more}");
+        Some((std::iter::once(name).chain(open.iter().map(|(other, _)| *other)).collect(), text))
+    });
+    gaps.collect()
 }
 
 fn is_gap(guard: &Route, open: &Route, router: &Router<(&Service, &Route)>) -> bool {

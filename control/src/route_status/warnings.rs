@@ -49,7 +49,7 @@ pub fn cluster_warnings(
     let unread = state.services().filter_map(|it| Some((it.spec.name.clone(), unread_labels(settings, it)?)));
     let mut warnings: Vec<(String, String)> = unread.collect();
     let gaps = exposure::gaps(all, &http::router(all)).into_iter();
-    warnings.extend(gaps.map(|([name, _], text)| (name.to_owned(), text)));
+    warnings.extend(gaps.map(|(names, text)| (names[0].to_owned(), text)));
     let inspector = on_enable.then(|| Inspector::new(state, settings, all, &[], state.clock()));
     for routed in all {
         let routes: BTreeSet<String> = inspector.iter().flat_map(|it| route_warnings(it, routed)).collect();

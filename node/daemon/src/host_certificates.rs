@@ -9,6 +9,9 @@ use rswarm_control::model::ORDERED_LABEL;
 use rswarm_control::route_status::HostsCertificate;
 use rswarm_control::state::{Change, State};
 
+/// How far a CA's clock may be ahead.
+const CLOCK_SKEW_SECONDS: u64 = 60;
+
 /// The certificates that gateways can use, and the secrets of the others with the reason.
 pub fn all(state: &State) -> (Vec<HostsCertificate>, Vec<(String, String)>) {
     let (mut usable, mut unusable) = (Vec::new(), Vec::new());
@@ -28,7 +31,9 @@ pub fn all(state: &State) -> (Vec<HostsCertificate>, Vec<(String, String)>) {
 pub fn check(state: &State, changes: &[Change]) -> Result<(), Refused> {
     for (name, bytes, is_renewed) in certificates::stored_by(state, changes) {
         let checked = parse(name, bytes, is_renewed, true).and_then(|certificate| {
-            ensure!(is_renewed || certificate.valid.end > clock::now().0 / 1000, "it has expired");
+            let now = clock::now().0 / 1000;
+            ensure!(is_renewed || certificate.valid.end > now, "it has expired");
+            ensure!(is_renewed || certificate.valid.start <= now + CLOCK_SKEW_SECONDS, "it is not valid yet");
             Ok(())
         });
         checked.map_err(|error| {

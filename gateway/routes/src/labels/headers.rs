@@ -39,6 +39,9 @@ pub(super) fn read(options: &mut Options<'_>) -> Result<Vec<Middleware>, String>
     changes.response.extend(values.into_iter().filter(|(_, value)| !value.is_empty()));
     changes.response.extend(hsts(options).map(|value| ("strict-transport-security".to_owned(), value)));
     let (hosts, cors) = (options.list("allowedhosts"), cors(options)?);
+    if options.has("allow") {
+        return Err("an option looks like a misspelled allowedHosts".into());
+    }
     let middlewares = [
         (!hosts.is_empty()).then_some(Middleware::AllowedHosts(hosts)),
         (changes != HeaderChanges::default()).then_some(Middleware::Headers(changes)),

@@ -146,6 +146,13 @@ fn an_upgrade_keeps_the_former_ranking_unless_traefiks_protects_more() {
 }
 
 #[test]
+fn a_misspelled_list_of_allowed_hosts_blocks_the_router() {
+    let labels = "http.routers.x.rule=Host(`a.test`)\nhttp.routers.x.middlewares=h\nhttp.middlewares.h.headers.allowedhost=b.test";
+    let routes = reading(labels, Some(&LabelSettings::default()), "").routes;
+    assert_eq!(outcome(&routes, "GET http://a.test/"), "blocked");
+}
+
+#[test]
 fn ports_follow_from_entry_points_and_tls() {
     let settings = LabelSettings {
         https_entry_points: vec!["edge".into()],

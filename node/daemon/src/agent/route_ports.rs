@@ -55,14 +55,10 @@ pub(super) async fn watch(
     outbox: Outbox,
 ) {
     let (mut open, mut was_closed) = (BTreeSet::<(TaskId, u16)>::new(), BTreeSet::new());
-    let mut former_targets = TargetPorts::new();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let (assignment, targets) = (assignment.borrow().clone(), targets.borrow().clone());
         open.retain(|(task, _)| assignment.tasks.contains_key(task));
-        // The leader drops the ports in reports until the whole cluster is upgraded.
-        let is_changed = |service| targets.get(service) != former_targets.get(service);
-        outbox.resend(assignment.tasks.values().filter(|task| is_changed(&task.service)).map(|task| task.id));
         let mut closed = BTreeSet::new();
         for task in assignment.tasks.values().filter(|task| task.is_wanted()) {
             let ports = targets.get(&task.service).into_iter().flatten().map(|port| (task.id, *port));
@@ -80,7 +76,7 @@ pub(super) async fn watch(
             reported.entry(*task).or_default().push((*port).into());
         }
         outbox.set_closed_ports(reported);
-        (was_closed, former_targets) = (closed, targets);
+        was_closed = closed;
     }
 }
 

@@ -89,14 +89,6 @@ impl Outbox {
         }
     }
 
-    /// Queues the last reports of these tasks again.
-    pub fn resend(&self, tasks: impl Iterator<Item = TaskId>) {
-        for task in tasks {
-            self.reports.lock().unwrap_or_else(PoisonError::into_inner).unsent.insert(task);
-            self.news.notify_one();
-        }
-    }
-
     fn queue(&self, reports: &mut Reports, task: TaskId, mut report: pb::TaskReport) {
         if let Some(status) = &mut report.status {
             status.closed_ports = reports.closed_ports.get(&task).cloned().unwrap_or_default();

@@ -3,6 +3,7 @@
 
 use super::believed;
 use super::cluster::{Cluster, WriteError};
+use super::deferred_reports::DeferredReports;
 use super::edition_rate;
 use super::editions::{Edition, Latest};
 use super::manager_list::ManagerList;
@@ -105,13 +106,19 @@ impl Default for Reports {
 
 /// Proposes the collected reports, as long as this manager leads.
 pub async fn propose_reports(cluster: Cluster, reports: Reports, stop: CancellationToken) {
-    let mut gather = GATHER[0];
+    let (mut gather, mut deferred) = (GATHER[0], DeferredReports::default());
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
+            () = tokio::time::sleep(Duration::from_secs(1)), if !deferred.is_empty() => {}
             () = reports.arrived.notified() => tokio::time::sleep(gather).await,
         }
-        let mut proposed = 0;
+        let (mut proposed, state) = (0, cluster.state());
+        let storable = deferred.release(state.level(), |task| state.task(task).is_some());
+        if !storable.is_empty() {
+            reports.put_back(storable);
+        }
+        drop(state);
         loop {
             let batch = reports.take();
             let is_all = batch.len() < BATCH;
@@ -119,7 +126,7 @@ pub async fn propose_reports(cluster: Cluster, reports: Reports, stop: Cancellat
             let state = cluster.state();
             let batch: Vec<Report> = batch
                 .into_iter()
-                .map(|it| it.at_level(state.level()))
+                .map(|it| deferred.reduce(it, state.level()))
                 .filter(|report| is_news(&state, report))
                 .collect();
             proposed += batch.len();

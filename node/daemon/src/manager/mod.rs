@@ -4,6 +4,7 @@
 mod belief;
 pub mod certificates;
 pub mod cluster;
+mod deferred_reports;
 pub mod dispatcher;
 mod edition_rate;
 pub mod editions;

@@ -85,7 +85,7 @@ fn status_names_routes_without_a_certificate_or_an_open_port() {
 }
 
 #[test]
-fn a_certificate_with_a_wrong_or_missing_key_is_rejected_and_the_former_one_stays() {
+fn an_unusable_certificate_is_rejected_and_the_former_one_stays() {
     let Some(room) = Room::open() else { return };
     let node = room.manager("n1");
     let [old, new] =
@@ -94,7 +94,11 @@ fn a_certificate_with_a_wrong_or_missing_key_is_rejected_and_the_former_one_stay
     node.rswarm(&["secret", "create", "--label", "rswarm.certificate", "cert", &good]).done();
     node.rswarm(&["service", "create", "-q", "--name", "web", "--http", "https://a.test", "rswarm/demo"])
         .done();
+    let mut future = rcgen::CertificateParams::new(["a.test".to_owned()]).expect("a name");
+    future.not_before = rcgen::date_time_ymd(2200, 1, 1);
+    let future = future.self_signed(&new.signing_key).expect("a certificate");
     for (pem, reason) in [
+        (future.pem() + &new.signing_key.serialize_pem(), "not valid yet"),
         (new.cert.pem() + &old.signing_key.serialize_pem(), "does not match"),
         (new.cert.pem(), "no unencrypted private key"),
     ] {

@@ -164,7 +164,10 @@ impl Orders {
     async fn adopt(&self) {
         let state = self.cluster.state();
         let imported = state.contents().filter_map(|content| {
-            let host = content.labels.get(ORDERED_LABEL).filter(|host| state.certificate(host).is_none())?;
+            let host = content
+                .labels
+                .get(ORDERED_LABEL)
+                .filter(|host| certificates::accepts_import(&state, host))?;
             let valid = ca::validity(&text(&state, content.current().1.payload)?).ok()?;
             Some((host.clone(), content.id, valid))
         });

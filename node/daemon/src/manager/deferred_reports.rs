@@ -1,0 +1,62 @@
+//! During an upgrade, the log cannot hold all parts of a report. Nodes do not repeat reports, so the leader keeps these
+//! until the cluster's level has risen. A new leader gets all reports again.
+
+use rswarm_control::ids::TaskId;
+use rswarm_control::state::Report;
+use std::collections::BTreeMap;
+
+/// The latest report of each task, if it was recorded only in part.
+#[derive(Default)]
+pub(super) struct DeferredReports(BTreeMap<TaskId, Report>);
+
+impl DeferredReports {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The part of a report that can be recorded at this level.
+    pub(super) fn reduce(&mut self, report: Report, level: u32) -> Report {
+        let reduced = report.clone().at_level(level);
+        match reduced == report {
+            true => self.0.remove(&report.task),
+            false => self.0.insert(report.task, report),
+        };
+        reduced
+    }
+
+    /// Takes the reports that can now be recorded whole, and forgets those of tasks that no longer exist.
+    pub(super) fn release(&mut self, level: u32, exists: impl Fn(TaskId) -> bool) -> Vec<Report> {
+        self.0.retain(|task, _| exists(*task));
+        let whole = self.0.extract_if(.., |_, report| report.clone().at_level(level) == *report);
+        whole.map(|(_, report)| report).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rswarm_control::ids::NodeId;
+    use rswarm_control::model::{Health, Observed};
+
+    #[test]
+    fn the_exposed_port_is_recorded_once_the_level_allows_it() {
+        let report = Report {
+            task: TaskId(1),
+            node: NodeId(1),
+            observed: Observed::Running,
+            message: String::new(),
+            error: String::new(),
+            exit_code: None,
+            pid: None,
+            health: Health::Healthy,
+            ready: None,
+            closed_ports: Vec::new(),
+            exposed_port: 80,
+        };
+        let mut deferred = DeferredReports::default();
+        assert_eq!(deferred.reduce(report.clone(), 6).exposed_port, 0);
+        assert_eq!(deferred.release(6, |_| true), []);
+        assert_eq!(deferred.release(7, |_| true), [report]);
+        assert!(deferred.is_empty());
+    }
+}
