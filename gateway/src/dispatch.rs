@@ -164,7 +164,7 @@ impl Gateway {
         let (mut head, body) = request.into_parts();
         let expects =
             head.headers.get(EXPECT).is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(b"100-continue"));
-        // Only clients of HTTP/1.1 can be told to continue, so the others are not kept waiting.
+        // Only clients of HTTP/1.1 understand 100 Continue, so the others are not kept waiting.
         let expects = expects && head.version == Version::HTTP_11 && !body.is_end_stream();
         if !expects {
             head.headers.remove(EXPECT);

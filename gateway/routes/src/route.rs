@@ -106,7 +106,7 @@ impl Route {
         }
     }
 
-    /// Whether both are for the same requests, and their owners have not said which takes precedence.
+    /// Whether both are for the same requests, and neither has a priority over the other.
     pub fn collides(&self, other: &Self) -> bool {
         let key = |route: &Self| {
             (route.rule.path.kind == PathMatch::Exact, route.router.as_ref().map_or(0, |it| it.priority))
