@@ -46,9 +46,9 @@ impl Backup {
 
         let (done, bytes) = match to_stdout {
             true => {
-                let mut out = std::mem::replace(&mut cx.out, Box::new(std::io::sink()));
+                let mut out = std::mem::replace(cx.out.raw(), Box::new(std::io::sink()));
                 let copied = copy(&mut stream, &mut out, cx).await;
-                cx.out = out;
+                *cx.out.raw() = out;
                 copied?
             }
             false => write(&mut stream, &self.output, cx).await?,

@@ -4,6 +4,7 @@ use super::output::units::{ago, duration, now_ms, parse_duration};
 use crate::output::{Struct, Value, inspect};
 use crate::{Answered, Client, Context, Exit, Failure, pb};
 use anyhow::{Context as _, Result};
+use std::io::Write as _;
 use std::time::{Duration, Instant};
 
 /// Print the cluster's root certificate, or replace it

@@ -56,7 +56,7 @@ impl Completion {
             Shell::Fish => FISH.as_bytes(),
             _ => b"",
         });
-        cx.out.write_all(&script)?;
+        cx.out.raw().write_all(&script)?;
         Ok(())
     }
 }

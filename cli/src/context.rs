@@ -3,6 +3,8 @@
 use super::doctor::CheckMachine;
 use super::failure::{Failure, report};
 use super::output::progress::Progress;
+pub use super::output::terminal::Color;
+use super::output::terminal::Output;
 use anyhow::{Context as _, Result};
 use rswarm_client::{Ages, Client};
 use rswarm_proto::headers::Age;
@@ -18,9 +20,9 @@ pub struct Context {
     /// Set if answers may be old; holds the age of the oldest.
     pub stale: Option<Ages>,
     /// Results.
-    pub out: Box<dyn Write>,
+    pub out: Output,
     /// Progress, notes and errors.
-    pub err: Box<dyn Write>,
+    pub err: Output,
     /// Whether `err` is a terminal, whose lines can be redrawn.
     pub live: bool,
     /// Whether `err` shows colours.
@@ -42,15 +44,6 @@ impl fmt::Debug for Context {
     }
 }
 
-/// The colours in the output.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "they are colours")]
-pub enum Colour {
-    Red = 31,
-    Green = 32,
-    Yellow = 33,
-}
-
 impl Context {
     /// Standard output and standard error of this process.
     pub fn of_process(
@@ -63,13 +56,18 @@ impl Context {
         let live = io::stderr().is_terminal() && !dumb;
         let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         let width = rustix::termios::tcgetwinsize(io::stderr()).map_or(0, |size| usize::from(size.ws_col));
+        let colours = live && !no_color;
+        let stdout: Box<dyn Write> = Box::new(io::BufWriter::new(io::stdout()));
+        // A script that picks values with a Go template needs them as they are.
+        let has_template = std::env::args_os().any(|arg| arg.to_string_lossy().contains("{{"));
+        let is_script = has_template && !io::stdout().is_terminal();
         Self {
             socket,
             stale: stale.then(Ages::default),
-            out: Box::new(io::BufWriter::new(io::stdout())),
-            err: Box::new(io::stderr()),
+            out: if is_script { Output::verbatim(stdout) } else { Output::new(stdout, colours) },
+            err: Output::new(Box::new(io::stderr()), colours),
             live,
-            colours: live && !no_color,
+            colours,
             width: if width == 0 { 80 } else { width },
             program,
             check_machine,
@@ -132,9 +130,9 @@ impl Context {
     }
 
     /// `text` with its first `part` in colour, if colours are shown.
-    pub fn paint(&self, colour: Colour, part: &str, text: &str) -> String {
+    pub fn paint(&self, colour: Color, part: &str, text: &str) -> String {
         match self.colours {
-            true => text.replacen(part, &format!("\x1b[{}m{part}\x1b[0m", colour as u8), 1),
+            true => text.replacen(part, &colour.paint(part), 1),
             false => text.into(),
         }
     }
@@ -142,7 +140,7 @@ impl Context {
     /// Prints the warnings in a manager's answer.
     pub fn warn(&mut self, warnings: &[String]) -> io::Result<()> {
         for warning in warnings {
-            let line = self.paint(Colour::Yellow, "Warning:", &format!("Warning: {warning}"));
+            let line = self.paint(Color::Yellow, "Warning:", &format!("Warning: {warning}"));
             writeln!(self.err, "{line}")?;
         }
         Ok(())

@@ -6,6 +6,7 @@ use clap::Subcommand;
 use rswarm_containers::image::Digest;
 use serde_json::json;
 use std::io;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 /// Let other programs find this node

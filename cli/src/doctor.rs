@@ -2,13 +2,14 @@
 
 mod bundle;
 
-use crate::context::Colour;
+use crate::context::Color;
 use crate::output::{Struct, Value, inspect};
 use crate::{Context, Ended, pb, refused};
 use anyhow::{Context as _, Result};
 use futures_util::future::LocalBoxFuture;
 use pb::machine_check::Outcome;
 use std::fmt::Write as _;
+use std::io::Write as _;
 use std::path::PathBuf;
 
 /// Runs the checks in this process, with this egress target.
@@ -96,7 +97,7 @@ impl Doctor {
 /// Prints the checks that did not pass during `init` or `join`.
 pub(crate) fn warn(cx: &mut Context, checks: &[pb::MachineCheck]) -> Result<()> {
     for check in checks {
-        let line = cx.paint(Colour::Yellow, "Warning:", &format!("Warning: {}", check.message));
+        let line = cx.paint(Color::Yellow, "Warning:", &format!("Warning: {}", check.message));
         writeln!(cx.err, "{line}\n  fix: {}", check.fix)?;
     }
     Ok(())

@@ -1,10 +1,11 @@
 //! `rswarm events --since 10m -f`
 
-use super::context::{Colour, Context};
+use super::context::{Color, Context};
 use super::output::units::{now_ms, parse_moment, rfc3339};
 use crate::output::{Filter, Struct, Value, filter, inspect};
 use crate::{Answered, Failure, pb};
 use anyhow::{Context as _, Result};
+use std::io::Write as _;
 
 /// Show the events of the cluster: services, nodes, networks, secrets, configs, tasks and their containers
 #[derive(Debug, clap::Args)]
@@ -79,7 +80,7 @@ impl Events {
                     "Note: what happened up to log entry {} is no longer remembered",
                     batch.forgotten
                 );
-                writeln!(cx.err, "{}", cx.paint(Colour::Yellow, "Note:", &text))?;
+                writeln!(cx.err, "{}", cx.paint(Color::Yellow, "Note:", &text))?;
             }
             for event in batch.events.iter().filter(|event| matches(event, &self.filters)) {
                 let text = match &self.format {

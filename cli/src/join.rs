@@ -5,6 +5,7 @@ use super::start::{DaemonOptions, ensure_daemon};
 use crate::doctor::{self, ProbeOptions};
 use crate::{Answered, Context, Failure, pb};
 use anyhow::{Context as _, Result};
+use std::io::Write as _;
 
 /// Make this machine part of a cluster
 #[derive(Debug, clap::Args)]

@@ -4,6 +4,7 @@ use super::init::join_command;
 use super::node::RoleArg;
 use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
+use std::io::Write as _;
 
 /// Print the command with which another machine joins, or replace its token
 #[derive(Debug, clap::Args)]

@@ -4,6 +4,7 @@ use crate::volume::cluster;
 use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
 use std::io::IsTerminal as _;
+use std::io::Write as _;
 
 /// Take this machine out of its cluster
 #[derive(Debug, clap::Args)]

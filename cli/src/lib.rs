@@ -286,7 +286,7 @@ fn report_error(done: Result<()>, cx: &mut Context) -> u8 {
     }
     let text = failure::report(&error);
     // If standard error is closed, the error cannot be reported.
-    let _ = cx.err.write_all(cx.paint(context::Colour::Red, "Error:", &text).as_bytes());
+    let _ = cx.err.write_all(cx.paint(context::Color::Red, "Error:", &text).as_bytes());
     failure::exit_code(&error)
 }
 

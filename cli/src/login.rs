@@ -5,6 +5,7 @@ use super::prompt::ask;
 use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
 use std::io::Read as _;
+use std::io::Write as _;
 
 /// The most bytes that are read of a password.
 const PASSWORD_MAX: u64 = 64 << 10;

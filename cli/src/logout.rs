@@ -3,6 +3,7 @@
 use super::content::credential;
 use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
+use std::io::Write as _;
 
 /// Remove the credentials for a registry from this node
 #[derive(Debug, clap::Args)]

@@ -3,6 +3,7 @@
 use crate::{Context, Failure};
 use anyhow::{Context as _, Result};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
+use std::io::Write as _;
 use std::io::{BufRead as _, IsTerminal as _, Read as _, Stdin};
 
 /// The most bytes that are read of an answer.

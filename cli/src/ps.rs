@@ -8,7 +8,7 @@ use anyhow::Result;
 use rswarm_client::checked;
 use rswarm_control::health::health_text;
 use rswarm_control::model::{Labels, Observed, Task};
-use rswarm_formats::docker::container::{is_named, swarm_labels};
+use rswarm_formats::docker::container::{NameFilter, swarm_labels};
 use std::time::Duration;
 
 /// List the containers on this node
@@ -66,14 +66,15 @@ impl Ps {
     fn render(&self, mut tasks: Vec<Task>, ports: &HostPorts, now_ms: u64) -> Result<String> {
         let filters = &self.list.filters;
         let all = self.all || filter::values(filters, "status").next().is_some();
+        let names =
+            NameFilter::new(filter::values(filters, "name")).map_err(crate::failure::Failure::usage)?;
         tasks.retain(|task| {
             let container = task.spec.containers.first();
             (all || state(task) == "running")
                 && filter::any(filters, "id", |id| task.id.to_string().starts_with(id))
-                && filter::any(filters, "name", |wanted| {
-                    let name = task.name();
-                    is_named(&name, wanted) || is_named(&format!("{name}.{}", task.id), wanted)
-                })
+                && [task.name(), format!("{}.{}", task.name(), task.id)]
+                    .iter()
+                    .any(|it| names.matches_container(it))
                 && filter::any(filters, "status", |wanted| state(task).eq_ignore_ascii_case(wanted))
                 && filter::any(filters, "health", |wanted| health(task).eq_ignore_ascii_case(wanted))
                 && container.is_some_and(|container| {

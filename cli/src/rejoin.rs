@@ -2,6 +2,7 @@
 
 use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
+use std::io::Write as _;
 
 /// Return to a cluster that was restored or started anew while this node was away, or whose managers have moved
 #[derive(Debug, clap::Args)]

@@ -7,6 +7,7 @@ use crate::stack::short_names;
 use crate::stack::source::FileOptions;
 use crate::up::ProjectOptions;
 use anyhow::{Context as _, Result};
+use std::io::Write as _;
 use std::sync::Arc;
 
 /// Replace the tasks of services as a rolling update, without applying changes in the files

@@ -1,6 +1,6 @@
 //! `rswarm run -it alpine sh`: one container, started by hand, on any node of the cluster.
 
-use super::context::{Colour, Context};
+use super::context::{Color, Context};
 use super::failure::{Answered, Ended, Exit, Failure, refused, report};
 use super::service::create::{self, SpecOptions};
 use super::service::flags::{ModeArg, main};
@@ -14,6 +14,7 @@ use rswarm_control::model::{Mode, Mount, RestartCondition, ServiceSpec};
 use rswarm_formats::short;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::service_progress::State;
+use std::io::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -163,7 +164,7 @@ async fn started(
     let code = tasks.first().and_then(|task| task.status.as_ref()?.exit_code);
     match code.and_then(|code| u8::try_from(code).ok()) {
         Some(code @ 1..) => {
-            let text = cx.paint(Colour::Red, "Error:", &report(&failure.into()));
+            let text = cx.paint(Color::Red, "Error:", &report(&failure.into()));
             cx.err.write_all(text.as_bytes())?;
             Err(Ended(code).into())
         }

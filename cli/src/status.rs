@@ -12,6 +12,7 @@ use rswarm_control::model::{Node, Role};
 use rswarm_control::problems::{Kind, Severity};
 use rswarm_formats::docker::node::host;
 use std::fmt::Write as _;
+use std::io::Write as _;
 use std::time::Duration;
 
 /// Show the state of the cluster: its leader, missing nodes and problems

@@ -4,6 +4,7 @@ use crate::address_pools::PoolOptions;
 use crate::{Answered, Context, Failure, pb};
 use anyhow::{Context as _, Result};
 use clap::ValueEnum;
+use std::io::Write as _;
 
 /// Change the settings of the cluster
 #[derive(Debug, clap::Args)]

@@ -2,7 +2,7 @@
 //! role, so users of these programs are told what to add.
 
 use crate::ids::ServiceId;
-use crate::model::{API_LABEL, ApiSocket, ContainerSpec};
+use crate::model::{API_LABEL, ApiSocket, ContainerSpec, Mount, ServiceSpec};
 use crate::state::State;
 
 /// Parts of the programs' images.
@@ -39,11 +39,62 @@ pub(crate) fn warning(state: &State, service: ServiceId) -> Option<String> {
     ))
 }
 
+/// A warning that a service mounts the daemon's directory or its gRPC socket.
+pub(crate) fn full_access_warning(state: &State, service: ServiceId) -> Option<String> {
+    let spec = &state.service(service)?.spec;
+    let mut mounts = spec.task.containers.iter().flat_map(|container| &container.mounts);
+    // Monitoring agents mount `/` and `/run` for other reasons.
+    let is_deliberate = |mount: &Mount| mount.host_path().is_some_and(|path| path.len() > 1);
+    let Mount::Bind { source, .. } = mounts.find(|it| it.exposes_daemon() && is_deliberate(it))? else {
+        return None;
+    };
+    Some(format!(
+        "the mount of {source} gives service {} full access to the cluster, even if it is read-only; mount \
+         /var/run/docker.sock for restricted access",
+        spec.name
+    ))
+}
+
+/// Why a service has more access than its spec suggests. Earlier versions stored such specs.
+pub(crate) fn unenforced_role(spec: &ServiceSpec) -> Option<String> {
+    spec.task.containers.iter().find_map(|container| {
+        let is_viewer = ApiSocket::label(&spec.labels, &container.labels) == Some(ApiSocket::Viewer.name());
+        container.mounts.iter().find_map(|mount| {
+            let Mount::Bind { source, read_only, .. } = mount else { return None };
+            let is_open = mount.is_rswarm_socket() && !container.replaces(mount);
+            (is_open && (is_viewer || *read_only) || is_viewer && mount.exposes_daemon()).then(|| {
+                format!("the mount of {source} gives full access to the cluster, not that of a viewer")
+            })
+        })
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Mount, Propagation};
+    use crate::model::Propagation;
     use crate::testing::{Testbed, spec, with_task};
+
+    #[test]
+    fn unrestricted_access_to_the_daemon_is_reported() {
+        let mounting = |source: &str| {
+            let (source, target) = (source.to_owned(), "/host".to_owned());
+            let (propagation, scope) = Default::default();
+            let mount = Mount::Bind { source, target, read_only: true, propagation, scope };
+            with_task(spec("web", 1), |task| task.containers[0].mounts.push(mount))
+        };
+        for (source, warns) in [("/run/rswarm", true), ("/run/rswarm/docker.sock", false), ("/", false)] {
+            let mut testbed = Testbed::new();
+            testbed.upgrade();
+            let id = testbed.service(mounting(source));
+            assert_eq!(full_access_warning(&testbed.state, id).is_some(), warns, "{source}");
+            assert_eq!(unenforced_role(&testbed.state.service(id).expect("it exists").spec), None);
+        }
+        assert!(
+            unenforced_role(&mounting("/run/rswarm/docker.sock")).is_some(),
+            "an earlier version stored it"
+        );
+    }
 
     fn told(image: &str, read_only: bool, role: Option<&str>) -> Option<String> {
         let socket = "/var/run/docker.sock".to_owned();

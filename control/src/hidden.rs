@@ -1,7 +1,7 @@
-//! Environment variables that look like secrets. Clients that may only look see [`HIDDEN`] in place of their values.
-//! When a client writes that back, the variable keeps its value.
+//! Variables and volume options that look like secrets. Viewers see [`HIDDEN`] in place of their values. When a client
+//! writes that back, the value stays as it is.
 
-use crate::model::{EnvVar, ServiceSpec};
+use crate::model::{EnvVar, Mount, ServiceSpec};
 use crate::refused::Refused;
 use std::sync::Arc;
 
@@ -9,16 +9,69 @@ use std::sync::Arc;
 pub const HIDDEN: &str = "***";
 /// Parts of the names of variables that hold secrets.
 const SECRETS: [&str; 8] = ["AUTH", "CREDENTIAL", "KEY", "PASS", "PRIVATE", "PWD", "SECRET", "TOKEN"];
+/// Abbreviations that mean a secret only as a whole word of a name.
+const SECRET_WORDS: [&str; 7] = ["PAT", "PEPPER", "PSK", "PSW", "PW", "SALT", "SIG"];
 /// Parts of the names of variables that hold addresses, of which some have a password.
 const ADDRESSES: [&str; 3] = ["DSN", "URI", "URL"];
 
-/// Whether a variable looks like a secret: by its name, or as an address with a password.
+/// Whether a variable looks like a secret, by its name or by its value.
 pub fn is_secret(name: &str, value: &str) -> bool {
-    let has_password = || {
-        let authority = value.split_once("://").map(|(_, rest)| rest.split('/').next().unwrap_or_default());
-        authority.and_then(|authority| authority.rsplit_once('@')).is_some_and(|(user, _)| user.contains(':'))
-    };
-    has_part(name, &SECRETS) || has_password()
+    is_secret_name(name) || contains_secret(value) || has_part(name, &["WEBHOOK"]) && value.contains("://")
+}
+
+/// Whether a volume option is hidden. Mount options can carry credentials under any name.
+pub fn is_secret_option(name: &str, value: &str) -> bool {
+    !matches!(name, "type" | "device") || contains_secret(value)
+}
+
+/// Whether a text contains credentials, as connection strings, command lines and JSON do.
+pub fn contains_secret(text: &str) -> bool {
+    has_secret_setting(text) || has_userinfo(text) || text.contains("PRIVATE KEY-----")
+}
+
+fn is_secret_name(name: &str) -> bool {
+    let is_secret = |word: &str| SECRET_WORDS.iter().any(|secret| word.eq_ignore_ascii_case(secret));
+    has_part(name, &SECRETS) || name.split(|c: char| !c.is_ascii_alphabetic()).any(is_secret)
+}
+
+/// Looks for `password=x`, `"password": "x"` and `--password x`.
+fn has_secret_setting(text: &str) -> bool {
+    let is_separator = |c: char| !c.is_ascii_alphanumeric() && !"_-.".contains(c);
+    let mut rest = text;
+    while let Some(end) = rest.find(is_separator) {
+        let (name, after) = rest.split_at(end);
+        if !name.is_empty() {
+            let next = after.trim_start_matches(['"', '\'', ' ']);
+            // A colon right after a name is that of `host:port`.
+            let is_assigned = next.starts_with('=')
+                || next.starts_with(": ")
+                || next.starts_with(':') && next.len() < after.len()
+                || name.starts_with("--") && after.starts_with(' ');
+            if is_assigned && is_secret_name(name) {
+                return true;
+            }
+        }
+        let mut chars = after.chars();
+        chars.next();
+        rest = chars.as_str();
+    }
+    false
+}
+
+/// Looks for `user:password@host`, with or without a scheme, and for `https://token@host`. Passwords may contain
+/// characters that RFC 3986 forbids there.
+fn has_userinfo(text: &str) -> bool {
+    let parts: Vec<&str> = text.split("://").collect();
+    parts.iter().enumerate().any(|(index, part)| {
+        let Some((userinfo, host)) = part.rsplit_once('@') else { return false };
+        let is_web = index > 0 && ["http", "https"].iter().any(|scheme| parts[index - 1].ends_with(scheme));
+        let Some((user, password)) = userinfo.split_once(':') else {
+            return is_web && !userinfo.contains(['/', '?', ' ']);
+        };
+        let is_port = password.split_once('/').is_some_and(|(port, _)| port.parse::<u16>().is_ok());
+        let is_other = user == "mailto" || host.starts_with("sha256:") || password.starts_with(' ');
+        !(user.contains('/') || is_web && is_port || is_other)
+    })
 }
 
 fn has_part(name: &str, parts: &[&str]) -> bool {
@@ -31,6 +84,7 @@ fn has_part(name: &str, parts: &[&str]) -> bool {
 /// # Errors
 /// If a variable has no such value, and hardly means the text itself.
 pub(crate) fn reveal(spec: &mut ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Refused> {
+    reveal_volume_options(spec, before)?;
     let mut variables = spec.task.containers.iter().flat_map(|container| &container.env);
     if !variables.any(|variable| variable.value == HIDDEN) {
         return Ok(());
@@ -44,12 +98,35 @@ pub(crate) fn reveal(spec: &mut ServiceSpec, before: Option<&ServiceSpec>) -> Re
     Ok(())
 }
 
+fn reveal_volume_options(spec: &mut ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Refused> {
+    let is_hidden = |mount: &Mount| matches!(mount, Mount::Volume { spec, .. } if spec.options.values().any(|it| it == HIDDEN));
+    if !spec.task.containers.iter().flat_map(|container| &container.mounts).any(is_hidden) {
+        return Ok(());
+    }
+    let known = before.iter().flat_map(|before| &before.task.containers).flat_map(|it| &it.mounts);
+    for mount in Arc::make_mut(&mut spec.task).containers.iter_mut().flat_map(|it| &mut it.mounts) {
+        let Mount::Volume { source, spec, .. } = mount else { continue };
+        for (name, value) in spec.options.iter_mut().filter(|(_, value)| *value == HIDDEN) {
+            let current = known.clone().find_map(|mount| match mount {
+                Mount::Volume { source: other, spec, .. } if other == source => spec.options.get(name),
+                _ => None,
+            });
+            *value = current.cloned().ok_or_else(|| {
+                Refused::Invalid(format!(
+                    "volume {source}: `{HIDDEN}` is a placeholder for the hidden option {name}; write its value"
+                ))
+            })?;
+        }
+    }
+    Ok(())
+}
+
 /// The value that a client means with [`HIDDEN`].
 fn meant(name: &str, known: &[EnvVar]) -> Result<String, Refused> {
     let now = known.iter().rev().find(|variable| variable.name == name).map(|variable| &variable.value);
     match now {
         Some(value) if value == HIDDEN || is_secret(name, value) => Ok(value.clone()),
-        _ if has_part(name, &SECRETS) || has_part(name, &ADDRESSES) => Err(Refused::Invalid(format!(
+        _ if is_secret_name(name) || has_part(name, &ADDRESSES) => Err(Refused::Invalid(format!(
             "env {name}: `{HIDDEN}` stands for a value that was hidden from a client, and the service has none to keep; \
              write the value itself"
         ))),
@@ -70,12 +147,33 @@ mod tests {
             ("api_key", "x"),
             ("GITHUB_TOKEN", "x"),
             ("DATABASE_URL", "postgres://app:hunter2@db/app"),
+            ("SPRING_DATASOURCE_URL", "jdbc:postgresql://db/x?user=u&password=p"),
+            ("DSN", "host=db user=u password = p"),
+            ("ConnectionStrings__Default", "Host=db;Password=p"),
+            ("DATA_SOURCE_NAME", "u:p@tcp(db:3306)/"),
+            ("BROKER", "amqp://u:pass/word@mq"),
+            ("BROKER", "amqp://u:12/word@mq"),
+            ("CACHES", "redis://a:6379,redis://:p@b:6379"),
+            ("REPO", "https://ghp_abc@git.example.org/a"),
+            ("JAVA_OPTS", "-Xmx1g -Djavax.net.ssl.keyStorePassword=p"),
+            ("FLAGS", "--db-password p"),
+            ("SETTINGS", r#"{"db":{"password":"p"}}"#),
+            ("SLACK_WEBHOOK", "https://hooks.example.org/T1/B2/c3"),
+            ("DB_PW", "x"),
         ] {
             assert!(is_secret(name, value), "{name}");
         }
-        for (name, value) in
-            [("VIRTUAL_HOST", "example.org"), ("URL", "http://db:80/a@b"), ("TZ", "Europe/Berlin")]
-        {
+        for (name, value) in [
+            ("VIRTUAL_HOST", "example.org"),
+            ("URL", "http://db:80/a@b"),
+            ("TZ", "Europe/Berlin"),
+            ("PATH", "/usr/bin:/bin"),
+            ("LETSENCRYPT_EMAIL", "ops@example.org"),
+            ("SSO", "http://keycloak:8080/auth"),
+            ("IMAGE", "nginx:1@sha256:ab"),
+            ("REPO", "git@example.org:a/b.git"),
+            ("DB", "postgres://app@db/app?sslmode=disable"),
+        ] {
             assert!(!is_secret(name, value), "{name}");
         }
     }
@@ -99,6 +197,27 @@ mod tests {
         assert_eq!(values(&testbed), ["red", HIDDEN, address, "hunter2"], "MASK was never hidden");
         testbed.update(web(&[("PASSWORD", "new")]));
         assert_eq!(values(&testbed), ["new"]);
+    }
+
+    #[test]
+    fn a_hidden_volume_option_that_is_written_back_stays_as_it_is() {
+        let share = |options: &str| {
+            let options = [("type", "cifs"), ("device", "//files/team"), ("o", options)];
+            let options = options.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+            let mount = Mount::Volume {
+                source: "team".into(),
+                target: "/team".into(),
+                read_only: false,
+                no_copy: false,
+                spec: crate::model::VolumeSpec { options, ..Default::default() },
+                scope: Default::default(),
+                upload: None,
+            };
+            with_task(spec("web", 1), |task| task.containers[0].mounts.push(mount))
+        };
+        let (mut sent, stored) = (share(HIDDEN), share("username=u,password=p"));
+        assert!(reveal(&mut sent.clone(), None).is_err());
+        assert_eq!((reveal(&mut sent, Some(&stored)), sent), (Ok(()), stored));
     }
 
     #[test]

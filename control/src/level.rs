@@ -66,6 +66,9 @@ pub const API_SOCKETS: u32 = 6;
 pub const HTTP_ROUTES: u32 = 6;
 /// The level from which the cluster orders certificates for hosts of routes.
 pub const CERTIFICATES: u32 = 6;
+/// The level from which services keep the [spelling](crate::model::Spelling) of Docker's clients, roles apply to the
+/// node's own socket, and logs can have attributes.
+pub const DOCKER_CLIENTS: u32 = 7;
 /// The level from which the cluster's time can be set back.
 pub const CLOCK: u32 = 6;
 /// The level from which the managers know that a node is [shutting down](crate::shutdown), or that its daemon is

@@ -14,6 +14,7 @@ pub fn service_warnings(state: &State, service: ServiceId) -> Vec<String> {
     warnings.extend(nowhere::reasons(state, service));
     warnings.extend(host_network::warning(state, service));
     warnings.extend(api_programs::warning(state, service));
+    warnings.extend(api_programs::full_access_warning(state, service));
     warnings.extend(conditions::warnings(state, service));
     warnings.extend(unknown_addresses(state, service));
     warnings.extend(route_status::service_warnings(state, service));

@@ -29,6 +29,10 @@ pub(crate) fn admits(state: &State, spec: &ServiceSpec, before: Option<&ServiceS
         has_level(state, level::COMPOSE)?;
         everywhere(state, level::COMPOSE, "publish a port on one address")?;
     }
+    let mut containers = spec.task.containers.iter();
+    if containers.any(|it| it.profile.log.has_attributes()) && before.is_none_or(|it| it.task != spec.task) {
+        everywhere(state, level::DOCKER_CLIENTS, "know the log options `env` and `labels`")?;
+    }
     stores(state, spec)
 }
 

@@ -79,6 +79,7 @@ pub(crate) async fn write(api: &Api, call: &mut Call, name: &str) -> Result<Repl
         into: true,
         follow: true,
         archive: call.flag("copyUIDGID"),
+        replace: !call.flag("noOverwriteDirNonDir"),
         ..Default::default()
     };
     let mut door = open(api, name, copy).await?;

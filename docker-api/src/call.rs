@@ -14,6 +14,8 @@ use serde_json::Value as Json;
 /// The largest JSON body that is read: a service with all its texts is far smaller, a config has 1.4 MB in Base64.
 const JSON_BYTES_MAX: usize = 4 << 20;
 
+const DISCARD_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
+
 /// A request of a Docker client.
 pub(crate) struct Call {
     pub(crate) method: Method,
@@ -78,6 +80,13 @@ impl Call {
         let Whole { bytes, place } = upload::whole(body, most, WHOLE_WITHIN, &self.large_bodies).await?;
         self._place = place;
         Ok(bytes)
+    }
+
+    /// Discards a body that was not read. A client that is still sending it would see a broken pipe, not the response.
+    pub(crate) async fn discard_body(&mut self) {
+        let Some(mut body) = self.body() else { return };
+        let discard = async { while let Ok(Some(_)) = body.next().await {} };
+        let _ = tokio::time::timeout(DISCARD_TIMEOUT, discard).await;
     }
 
     /// The body as it arrives.

@@ -80,6 +80,7 @@ async fn answer(
         Ok(mut call) => {
             let is_head = call.method == http::Method::HEAD;
             let reply = routes::answer(&api, &mut call).await;
+            call.discard_body().await;
             let reply = reply.unwrap_or_else(|failure| Reply::failed(&failure));
             if is_head { reply.without_body() } else { reply }
         }

@@ -5,10 +5,10 @@ use bytes::Bytes;
 use http::StatusCode;
 use rswarm_control::model::{Content, ContentKind};
 use rswarm_formats::docker::content::content;
-use rswarm_formats::docker::read;
 use rswarm_formats::docker::value::Value;
+use rswarm_formats::docker::{field, read};
 use rswarm_formats::draft::ContentDraft;
-use serde_json::{Value as Json, json};
+use serde_json::json;
 
 pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &["id", "label", "name", "names"])?;
@@ -50,7 +50,7 @@ pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure>
     if draft.name != before.name || (draft.template && !before.template) {
         return Err(Failure::invalid(format!("only the labels and the data of a {kind} can change")));
     }
-    let has_data = json.get("Data").is_some_and(|data| !data.is_null() && data != &Json::from(""));
+    let has_data = field(&json, "Data").as_str().is_some_and(|data| !data.is_empty());
     let payload = match has_data {
         true => client.add_payload(draft.bytes.0.to_vec().into()).await?,
         false => String::new(),

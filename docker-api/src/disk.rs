@@ -35,7 +35,12 @@ pub(crate) async fn df(api: &Api, call: &Call) -> Result<Reply, Failure> {
     let mut client = api.client().await?;
     let containers = containers::all(&mut client).await?;
     let images = images::all(&mut client).await?;
-    let volumes = client.local.list_volumes(pb::ListVolumesRequest::default()).await?.into_inner().volumes;
+    let volumes = client
+        .local
+        .list_volumes(pb::ListVolumesRequest { names: Vec::new(), sizes: true })
+        .await?
+        .into_inner()
+        .volumes;
     let images = of_images(&images, &containers);
     let containers = of_containers(containers);
     let volumes = of_volumes(&volumes);
@@ -78,10 +83,11 @@ fn of_images(images: &[images::Image], containers: &[Json]) -> Use {
     used
 }
 
-/// The size of a container's own layer is not known without examining each of its files.
+/// Nothing is reclaimable: exited containers stay for as long as their tasks are in the history.
 fn of_containers(containers: Vec<Json>) -> Use {
     let active = containers.iter().filter(|container| container["State"] == "running").count();
-    Use { active, items: containers, ..Use::default() }
+    let total_bytes = containers.iter().filter_map(|container| container["SizeRw"].as_u64()).sum();
+    Use { active, total_bytes, items: containers, ..Use::default() }
 }
 
 fn of_volumes(volumes: &[pb::Volume]) -> Use {
@@ -94,11 +100,14 @@ fn of_volumes(volumes: &[pb::Volume]) -> Use {
             "Labels": volume.labels,
             "Options": volume.options,
             "Scope": "local",
-            "UsageData": { "RefCount": volume.users.len(), "Size": -1 },
+            "UsageData": { "RefCount": volume.users.len(), "Size": volume.size_bytes.map_or(json!(-1), Json::from) },
         })
     };
     let active = volumes.iter().filter(|volume| !volume.users.is_empty()).count();
-    Use { active, items: volumes.iter().map(shown).collect(), ..Use::default() }
+    let total_bytes = volumes.iter().filter_map(|volume| volume.size_bytes).sum();
+    let reclaimable_bytes =
+        volumes.iter().filter(|it| it.users.is_empty()).filter_map(|it| it.size_bytes).sum();
+    Use { active, items: volumes.iter().map(shown).collect(), total_bytes, reclaimable_bytes }
 }
 
 #[cfg(test)]

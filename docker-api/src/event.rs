@@ -8,7 +8,8 @@ use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
 
 /// Kinds of objects by which events are filtered; each also matches events that are about another kind.
-pub(crate) const OBJECTS: [&str; 6] = ["service", "node", "secret", "config", "network", "container"];
+pub(crate) const OBJECTS: [&str; 7] =
+    ["service", "node", "secret", "config", "network", "container", "volume"];
 
 /// An event in Docker's form.
 pub(crate) struct Event {
@@ -29,7 +30,9 @@ impl Event {
     /// Translates an event. Docker does not have all kinds of objects, and clients refuse unknown ones.
     pub(crate) fn read(event: &pb::Event) -> Option<Self> {
         let kind = event.r#type.as_str();
-        if !OBJECTS.contains(&kind) {
+        // The cluster's events about volumes have other actions than Docker's.
+        let is_local = event.index == u64::MAX;
+        if !(OBJECTS.contains(&kind) || kind == "image") || matches!(kind, "volume" | "image") && !is_local {
             return None;
         }
         let is_container = kind == "container";
@@ -50,7 +53,11 @@ impl Event {
 
     /// Whether the event is about this node or about the cluster.
     pub(crate) fn scope(&self) -> &'static str {
-        if self.node.is_some() { "local" } else { "swarm" }
+        if self.node.is_some() || matches!(self.kind.as_str(), "image" | "volume") {
+            "local"
+        } else {
+            "swarm"
+        }
     }
 
     fn json(&self) -> Json {
@@ -75,7 +82,7 @@ impl Event {
 fn attributes(event: &pb::Event) -> BTreeMap<String, String> {
     let own = event.attributes.iter().map(|attribute| (attribute.name.clone(), attribute.value.clone()));
     let mut all: BTreeMap<String, String> = own.collect();
-    if event.service.is_empty() {
+    if event.service.is_empty() && event.r#type != "container" {
         all.insert("name".into(), event.name.clone());
         return all;
     }

@@ -2,10 +2,10 @@
 
 use crate::event::{Event, OBJECTS};
 use crate::event_feed::News;
+use crate::event_merge::{self, Line};
 use crate::masked::masked;
 use crate::moment::{moment, now_ms};
 use crate::{Api, Call, Client, Failure, Filters, Reply, pb};
-use bytes::Bytes;
 use std::io;
 use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
@@ -59,7 +59,7 @@ struct Reached {
     at_ms: u64,
 }
 
-type Sender = mpsc::Sender<io::Result<Bytes>>;
+type Sender = mpsc::Sender<Line>;
 
 pub(crate) async fn follow(api: &Api, call: &Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &FILTERS)?;
@@ -75,7 +75,17 @@ pub(crate) async fn follow(api: &Api, call: &Call) -> Result<Reply, Failure> {
     let until_ms = moment(call.query("until"))?;
     let mut listener = Listener { filters, node: status.node_id.clone(), after, told_here_ms: u64::MAX };
     let (sender, receiver) = mpsc::channel(AHEAD);
-    if status.role() != pb::Role::Manager && !api.is_for_container {
+    let is_replay = !call.query("since").is_empty();
+    let request = pb::WatchActivityRequest { since_ms: if is_replay { since_ms } else { now_ms() } };
+    let activity = client.containers.watch_activity(request).await?.into_inner();
+    let local = listener.clone();
+    let lines = move |batch: pb::EventBatch| {
+        let events =
+            batch.events.iter().filter(|it| until_ms == 0 || it.at_ms <= until_ms).filter_map(Event::read);
+        events.filter(|event| local.wants(event)).map(|event| (event.at_ms, Ok(event.line))).collect()
+    };
+    let receiver = event_merge::merge(receiver, activity, lines, is_replay);
+    if status.role() != pb::Role::Manager && api.own_task.is_none() {
         // A worker knows its own containers without the managers, and sooner.
         let own = client.containers.watch_containers(pb::WatchContainersRequest { until_ms }).await?;
         tokio::spawn(tell(listener.clone(), own.into_inner(), sender.clone()));
@@ -168,7 +178,7 @@ async fn tell_of_cluster(
 
 /// Lets an answer break off.
 async fn broken(words: &str, sender: &Sender) {
-    let _ = sender.send(Err(io::Error::other(words.to_owned()))).await;
+    let _ = sender.send((u64::MAX, Err(io::Error::other(words.to_owned())))).await;
 }
 
 impl Listener {
@@ -198,7 +208,7 @@ impl Listener {
     /// Sends the events that the client wants. Returns whether it is still there.
     async fn tell(&self, events: &[Event], sender: &Sender) -> bool {
         for event in events.iter().filter(|event| self.wants(event)) {
-            if sender.send(Ok(event.line.clone())).await.is_err() {
+            if sender.send((event.at_ms, Ok(event.line.clone()))).await.is_err() {
                 return false;
             }
         }
@@ -219,9 +229,11 @@ impl Listener {
         filters.passes("type", |wanted| wanted == event.kind)
             && filters.passes("event", |wanted| is_action(&event.action, wanted))
             && filters.passes("scope", |wanted| wanted == event.scope())
-            && filters
-                .passes("image", |image| attributes.get("image").is_some_and(|is| is.starts_with(image)))
-            && ["daemon", "plugin", "volume"].iter().all(|kind| filters.values(kind).is_empty())
+            && filters.passes("image", |image| {
+                attributes.get("image").map_or(event.kind == "image" && is(image), |is| is.starts_with(image))
+            })
+            && ["daemon", "plugin"].iter().all(|kind| filters.values(kind).is_empty())
+            && (event.kind == "volume" || filters.values("volume").is_empty())
             && OBJECTS.iter().all(|kind| filters.passes(kind, is))
             && filters.labels("label", attributes)
     }

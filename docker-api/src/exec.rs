@@ -4,6 +4,7 @@ use crate::containers::Containers;
 use crate::door::{Door, input};
 use crate::{Api, Call, Failure, Reply, pb};
 use http::StatusCode;
+use rswarm_formats::docker::field;
 use rswarm_proto::secret::random;
 use rswarm_proto::v1::enter_input::What as Input;
 use rswarm_proto::v1::enter_open::Door as Kind;
@@ -149,15 +150,15 @@ pub(crate) async fn create(api: &Api, call: &mut Call, name: &str) -> Result<Rep
 /// The program that a client describes.
 pub(crate) fn door(body: &Json) -> Result<pb::ExecDoor, Failure> {
     let texts = |key: &str| -> Vec<String> {
-        let values = body[key].as_array().into_iter().flatten();
+        let values = field(body, key).as_array().into_iter().flatten();
         values.filter_map(Json::as_str).map(str::to_owned).collect()
     };
-    let text = |key: &str| body[key].as_str().unwrap_or_default().to_owned();
+    let text = |key: &str| field(body, key).as_str().unwrap_or_default().to_owned();
     let args = texts("Cmd");
     if args.is_empty() {
         return Err(Failure::invalid("No exec command specified"));
     }
-    if body["Privileged"] == true {
+    if field(body, "Privileged") == true {
         return Err(Failure::unsupported("rswarm runs no privileged programs in containers"));
     }
     Ok(pb::ExecDoor {
@@ -165,15 +166,16 @@ pub(crate) fn door(body: &Json) -> Result<pb::ExecDoor, Failure> {
         env: texts("Env"),
         user: text("User"),
         workdir: text("WorkingDir"),
-        stdin: body["AttachStdin"] == true,
-        tty: (body["Tty"] == true).then(|| console(body)),
+        stdin: field(body, "AttachStdin") == true,
+        tty: (field(body, "Tty") == true).then(|| console(body)),
         detach: false,
     })
 }
 
 /// The size of the client's terminal, which old clients tell only later.
 fn console(body: &Json) -> pb::WindowSize {
-    let side = |index: usize| body["ConsoleSize"][index].as_u64().and_then(|side| u32::try_from(side).ok());
+    let side =
+        |index: usize| field(body, "ConsoleSize")[index].as_u64().and_then(|side| u32::try_from(side).ok());
     let [rows, columns] = [0, 1].map(|index| side(index).filter(|side| *side > 0));
     pb::WindowSize { rows: rows.unwrap_or(24), columns: columns.unwrap_or(80) }
 }
@@ -183,7 +185,7 @@ pub(crate) async fn start(api: &Api, call: &mut Call, id: &str) -> Result<Reply,
     let mut client = api.client().await?;
     let Exec { task, mut door, .. } = api.execs.begin(id)?;
     let run = Run::new(api, id);
-    door.detach = body["Detach"] == true;
+    door.detach = field(&body, "Detach") == true;
     let (detach, tty) = (door.detach, door.tty.is_some());
     let opened = Door::open(api, &mut client, task, Kind::Exec(door), tty).await?;
     if detach {

@@ -1,6 +1,8 @@
 //! Filters of lists: `{"label":{"a=b":true}}`, or `{"label":["a=b"]}` from old clients.
 
 use crate::Failure;
+use crate::moment::moment;
+use rswarm_formats::docker::container::NameFilter;
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
 
@@ -53,10 +55,51 @@ impl Filters {
 
     /// Whether an object with these labels passes the filter: each value must be there, with its text if it has one.
     pub(crate) fn labels(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
-        self.values(name).iter().all(|wanted| match wanted.split_once('=') {
-            Some((key, value)) => labels.get(key).is_some_and(|has| has == value),
-            None => labels.contains_key(wanted),
-        })
+        self.values(name).iter().all(|wanted| has_label(labels, wanted))
+    }
+
+    /// Whether an object may be pruned: it has all labels of `label`, and none of `label!`.
+    pub(crate) fn selects_for_pruning(&self, labels: &BTreeMap<String, String>) -> bool {
+        self.labels("label", labels) && !self.values("label!").iter().any(|kept| has_label(labels, kept))
+    }
+
+    /// The filter `name` of containers, networks and volumes.
+    pub(crate) fn names(&self) -> Result<NameFilter, Failure> {
+        NameFilter::new(self.values("name")).map_err(Failure::invalid)
+    }
+
+    /// The value of a filter that is true or false.
+    pub(crate) fn boolean(&self, name: &str) -> Result<Option<bool>, Failure> {
+        match self.values(name) {
+            [] => Ok(None),
+            [value] if ["1", "t", "true"].contains(&value.to_lowercase().as_str()) => Ok(Some(true)),
+            [value] if ["0", "f", "false"].contains(&value.to_lowercase().as_str()) => Ok(Some(false)),
+            values => Err(Failure::invalid(format!("invalid filter '{name}={}'", values.join(",")))),
+        }
+    }
+
+    /// The time of the filter `until`, in milliseconds since the Unix epoch.
+    pub(crate) fn until_ms(&self) -> Result<Option<u64>, Failure> {
+        match self.values("until") {
+            [] => Ok(None),
+            [value] => moment(value).map(Some),
+            _ => Err(Failure::invalid("more than one until filter specified")),
+        }
+    }
+
+    /// Checks that a filter has only these values.
+    pub(crate) fn check(&self, name: &str, valid: &[&str]) -> Result<(), Failure> {
+        match self.values(name).iter().find(|value| !valid.contains(&value.as_str())) {
+            Some(value) => Err(Failure::invalid(format!("invalid filter '{name}={value}'"))),
+            None => Ok(()),
+        }
+    }
+}
+
+fn has_label(labels: &BTreeMap<String, String>, wanted: &str) -> bool {
+    match wanted.split_once('=') {
+        Some((key, value)) => labels.get(key).is_some_and(|has| has == value),
+        None => labels.contains_key(wanted),
     }
 }
 

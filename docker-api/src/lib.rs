@@ -16,6 +16,7 @@ mod door;
 mod drivers;
 mod event;
 mod event_feed;
+mod event_merge;
 mod events;
 mod exec;
 mod failure;
@@ -87,8 +88,8 @@ pub(crate) struct Api {
     client: OnceCell<Client>,
     /// Set if the clients may see the whole state.
     read_state: Option<ReadState>,
-    /// The clients are in a container. They see the cluster from workers, too.
-    pub(crate) is_for_container: bool,
+    /// The task in whose container the clients are, if any. They see the cluster from workers, too.
+    pub(crate) own_task: Option<String>,
     /// The programs that clients run in containers.
     execs: Arc<exec::Execs>,
     unchanged: unchanged::Unchanged,
@@ -103,7 +104,7 @@ impl Api {
             daemon,
             client: OnceCell::new(),
             read_state: None,
-            is_for_container: false,
+            own_task: None,
             execs: Arc::default(),
             unchanged: unchanged::Unchanged::default(),
             latest: metrics::Latest::default(),
@@ -118,13 +119,13 @@ impl Api {
     }
 
     /// An API for the clients in a container, with a client that has the container's rights.
-    pub(crate) fn for_container(client: Client) -> Self {
+    pub(crate) fn for_container(task: String, client: Client) -> Self {
         let client = OnceCell::new_with(Some(client));
         Self {
             daemon: PathBuf::new(),
             client,
             read_state: None,
-            is_for_container: true,
+            own_task: Some(task),
             execs: Arc::default(),
             unchanged: unchanged::Unchanged::default(),
             latest: metrics::Latest::default(),

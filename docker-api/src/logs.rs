@@ -4,6 +4,7 @@ use crate::masked::masked;
 use crate::moment::moment;
 use crate::{Api, Call, Client, Failure, Reply, pb, services, streams, tasks};
 use bytes::Bytes;
+use rswarm_control::model::ContainerSpec;
 use rswarm_formats::short::rfc3339;
 use std::collections::BTreeMap;
 use std::io;
@@ -48,10 +49,29 @@ pub(crate) async fn read(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let is_terminal = task.containers.first().is_some_and(|container| container.tty);
     let lines = client.control.logs(masked(request)).await?.into_inner();
     let (sink, pieces) = mpsc::channel(AHEAD);
-    let places = with_places.then(|| Places { client, known: BTreeMap::new() });
+    let places = with_places.then(|| Places {
+        client,
+        attributes: task.containers.first().map(attributes).unwrap_or_default(),
+        known: BTreeMap::new(),
+    });
     let output = Output { stdout, stderr, with_times, is_terminal, places, begun: BTreeMap::new() };
     tokio::spawn(output.copy(lines, sink));
     Ok(Reply::stream(streams::kind(is_terminal, call.version), pieces))
+}
+
+/// The labels and variables that the log options attach to each line, encoded as clients expect them with `details`.
+pub(crate) fn attributes(container: &ContainerSpec) -> String {
+    let encode = |text: &str| {
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte);
+        let encode =
+            |byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") };
+        text.bytes().map(encode).collect::<String>()
+    };
+    let pairs = container
+        .log_attributes()
+        .into_iter()
+        .map(|(name, value)| format!("{}={}", encode(name), encode(value)));
+    pairs.collect::<Vec<_>>().join(",")
 }
 
 /// Output on its way to a client.
@@ -136,6 +156,7 @@ impl Output {
 /// The nodes and services of tasks, which clients read at the beginning of each line.
 struct Places {
     client: Client,
+    attributes: String,
     known: BTreeMap<String, String>,
 }
 
@@ -147,10 +168,11 @@ impl Places {
         let request = pb::ListTasksRequest { tasks: vec![task.to_owned()], ..Default::default() };
         // The last lines of a task may arrive when it is gone.
         let found = self.client.tasks(request).await.map(|answer| answer.tasks).unwrap_or_default();
-        let (node, service) =
-            found.into_iter().next().map(|task| (task.node, task.service)).unwrap_or_default();
+        let pb::Task { node, service, .. } = found.into_iter().next().unwrap_or_default();
         let place = format!(
-            "com.docker.swarm.node.id={node},com.docker.swarm.service.id={service},com.docker.swarm.task.id={task} "
+            "com.docker.swarm.node.id={node},com.docker.swarm.service.id={service},com.docker.swarm.task.id={task}{}{} ",
+            if self.attributes.is_empty() { "" } else { "," },
+            self.attributes
         );
         if self.known.len() >= PLACES_MAX {
             self.known.clear();

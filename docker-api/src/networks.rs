@@ -1,5 +1,6 @@
 //! Networks.
 
+use crate::containers::Containers;
 use crate::{Api, Call, Failure, Filters, Reply, listed, pb};
 use http::StatusCode;
 use rswarm_client::{Client, checked, one};
@@ -7,8 +8,8 @@ use rswarm_control::admission::DEFAULT_NETWORK;
 use rswarm_control::model::{HOST_NETWORK, Network, PublishedPort, Service, Task};
 use rswarm_control::{NetworkId, State};
 use rswarm_formats::docker::network::described;
-use rswarm_formats::docker::read;
 use rswarm_formats::docker::value::{Struct, Value};
+use rswarm_formats::docker::{field, read};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -40,13 +41,13 @@ pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &known)?;
     let mut client = api.client().await?;
     let networks = all(&mut client).await?;
-    let used = match filters.values("dangling") {
-        [] => BTreeSet::new(),
-        _ => used(&mut client).await?,
-    };
+    let (names, dangling) = (filters.names()?, filters.boolean("dangling")?);
+    filters.check("type", &["builtin", "custom"])?;
+    let used = if dangling.is_some() { used(&mut client).await? } else { BTreeSet::new() };
     let passing = networks.values().filter(|network| {
-        let is_dangling = !used.contains(&network.id);
-        passes(&filters, network) && filters.passes("dangling", |wanted| is_true(wanted) == is_dangling)
+        passes(&filters, network)
+            && names.matches(&network.name)
+            && dangling.is_none_or(|dangling| dangling != used.contains(&network.id))
     });
     Ok(Reply::value(&passing.map(shown).collect::<Vec<_>>().into()))
 }
@@ -60,7 +61,8 @@ pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure
         }
         found => found?,
     };
-    let view = shown(&network);
+    let mut view = shown(&network);
+    view.set("Containers", Containers::ask(&mut client).await?.on_network(&network));
     if !is_verbose {
         return Ok(Reply::value(&view.into()));
     }
@@ -70,7 +72,12 @@ pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure
 }
 
 pub(crate) async fn create(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
-    let (spec, notes) = read::network(&call.json().await?)?;
+    let json = call.json().await?;
+    let (spec, notes) = read::network(&json)?;
+    // Compose means a bridge for standalone containers, which it could not create afterward.
+    if spec.labels.contains_key("com.docker.compose.network") && field(&json, "Driver") != "overlay" {
+        return crate::containers::refuse();
+    }
     let request = pb::CreateNetworkRequest::from(&spec);
     let created = api.client().await?.control.create_network(request).await?.into_inner();
     let warning = notes.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
@@ -104,13 +111,15 @@ async fn is_wanted(client: &mut Client, network: &Network) -> Result<bool, Failu
 }
 
 pub(crate) async fn prune(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
-    let filters = Filters::read(call.query("filters"), &["label"])?;
+    let filters = Filters::read(call.query("filters"), &["label", "label!", "until"])?;
+    let until_ms = filters.until_ms()?;
     let mut client = api.client().await?;
     let (networks, used) = (all(&mut client).await?, used(&mut client).await?);
     let mut removed = Vec::new();
     for network in networks.into_values() {
         let is_unused = network.name != DEFAULT_NETWORK && !used.contains(&network.id);
-        if !is_unused || !filters.labels("label", &network.labels) {
+        let is_old = until_ms.is_none_or(|until_ms| network.meta.created_at.0 < until_ms);
+        if !is_unused || !is_old || !filters.selects_for_pruning(&network.labels) {
             continue;
         }
         let request = pb::RemoveNetworkRequest { network: network.id.to_string() };
@@ -144,15 +153,10 @@ async fn used(client: &mut Client) -> Result<BTreeSet<NetworkId>, Failure> {
 fn passes(filters: &Filters, network: &Network) -> bool {
     let kind = if network.name == DEFAULT_NETWORK { "builtin" } else { "custom" };
     filters.passes("id", |id| network.id.to_string().contains(id))
-        && filters.passes("name", |name| network.name.contains(name))
         && filters.passes("driver", |driver| driver == "overlay")
         && filters.passes("scope", |scope| scope == "swarm")
         && filters.passes("type", |wanted| wanted == kind)
         && filters.labels("label", &network.labels)
-}
-
-fn is_true(text: &str) -> bool {
-    matches!(text.to_lowercase().as_str(), "1" | "t" | "true")
 }
 
 /// A network with the keys that only clients of the API look for.

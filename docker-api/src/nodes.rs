@@ -5,6 +5,7 @@ use crate::{Api, Call, Failure, Filters, Reply, drivers, pb, versions};
 use http::StatusCode;
 use rswarm_client::checked;
 use rswarm_control::model::{Node, NodeStatus, Role};
+use rswarm_formats::docker::field;
 use rswarm_formats::docker::node::{self, Manager};
 use rswarm_formats::docker::value::Value;
 use serde_json::Value as Json;
@@ -97,7 +98,7 @@ pub(crate) async fn remove(api: &Api, call: &Call, name: &str) -> Result<Reply, 
 
 /// The availability that a client names.
 pub(crate) fn availability(word: &Json) -> Result<pb::Availability, Failure> {
-    match word.as_str() {
+    match word.as_str().map(str::to_lowercase).as_deref() {
         Some("active") => Ok(pb::Availability::Active),
         Some("pause") => Ok(pb::Availability::Pause),
         Some("drain") => Ok(pb::Availability::Drain),
@@ -107,18 +108,19 @@ pub(crate) fn availability(word: &Json) -> Result<pb::Availability, Failure> {
 
 /// The request that gives a node the whole spec that a client has sent. A client that knows no taints keeps them.
 fn change(node: &Node, version: u64, spec: &Json) -> Result<pb::UpdateNodeRequest, Failure> {
-    let role = match spec["Role"].as_str() {
+    let role = match field(spec, "Role").as_str().map(str::to_lowercase).as_deref() {
         Some("worker") => pb::Role::Worker,
         Some("manager") => pb::Role::Manager,
-        _ => return Err(Failure::invalid(format!("invalid Role: {}", spec["Role"]))),
+        _ => return Err(Failure::invalid(format!("invalid Role: {}", field(spec, "Role")))),
     };
-    let availability = availability(&spec["Availability"])?;
+    let availability = availability(field(spec, "Availability"))?;
     let invalid = |error: serde_json::Error| Failure::invalid(format!("the labels or the taints: {error}"));
     let labels: Option<BTreeMap<String, String>> =
-        serde_json::from_value(spec["Labels"].clone()).map_err(invalid)?;
+        serde_json::from_value(field(spec, "Labels").clone()).map_err(invalid)?;
     let labels = labels.unwrap_or_default();
     let had: BTreeSet<String> = node.taints.iter().map(ToString::to_string).collect();
-    let taints: Option<BTreeSet<String>> = serde_json::from_value(spec["Taints"].clone()).map_err(invalid)?;
+    let taints: Option<BTreeSet<String>> =
+        serde_json::from_value(field(spec, "Taints").clone()).map_err(invalid)?;
     let taints = taints.unwrap_or_else(|| had.clone());
     Ok(pb::UpdateNodeRequest {
         node: node.id.to_string(),

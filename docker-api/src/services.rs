@@ -3,19 +3,19 @@
 use crate::known_services::KnownServices;
 use crate::{AUTHOR, Api, Call, Failure, Filters, Reply, networks, pb, registry_auth, versions};
 use http::StatusCode;
+use http::header::USER_AGENT;
 use rswarm_client::{Client, one};
-use rswarm_control::admission::Joined;
-use rswarm_control::model::{HOST_NETWORK, Network, RestartCondition, Service, ServiceSpec};
+use rswarm_control::admission::{DEFAULT_NETWORK, Joined};
+use rswarm_control::model::{HOST_NETWORK, Network, Service, ServiceSpec};
 use rswarm_control::{NetworkId, State, convergence};
 use rswarm_formats::docker::network::address;
 use rswarm_formats::docker::read::{self, Absent};
-use rswarm_formats::docker::service::{described, sparse_spec, spec};
+use rswarm_formats::docker::spelling::{self, View};
 use rswarm_formats::docker::value::{Struct, Value};
 use rswarm_formats::draft::ServiceDraft;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
@@ -80,7 +80,7 @@ fn written(
     status: Option<&pb::ServiceStatus>,
     networks: &BTreeMap<NetworkId, Network>,
 ) -> String {
-    let view = shown(service, networks, false);
+    let view = shown(service, networks, View::default());
     let view = match status {
         Some(status) => view.with("ServiceStatus", counts(status)),
         None => view,
@@ -89,19 +89,23 @@ fn written(
 }
 
 pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
-    let (name, with_defaults) = (call.path[1].clone(), call.flag("insertDefaults"));
+    let name = call.path[1].clone();
+    let view = View {
+        with_defaults: call.flag("insertDefaults"),
+        with_legacy_networks: call.version < (1, 44),
+        default_network: None,
+    };
     let mut client = api.client().await?;
     let mut service = find(&mut client, &name).await?;
     api.unchanged.complete(&mut service);
     let networks = networks::all(&mut client).await?;
-    Ok(Reply::value(&shown(&service, &networks, with_defaults).into()))
+    Ok(Reply::value(&shown(&service, &networks, view).into()))
 }
 
 pub(crate) async fn create(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
-    let (draft, notes) = read::service(&call.json().await?, Absent::Default)?;
     let credentials = registry_auth::read(&call.headers)?;
     let mut client = api.client().await?;
-    let spec = completed(resolved(&mut client, draft).await?);
+    let (spec, warnings) = submitted(&mut client, call, None).await?;
     // The managers need them to find the image.
     registry_auth::store(&mut client, credentials, &spec).await?;
     let request = pb::CreateServiceRequest {
@@ -110,7 +114,7 @@ pub(crate) async fn create(api: &Api, call: &mut Call) -> Result<Reply, Failure>
         author: AUTHOR.to_owned(),
     };
     let created = client.control.create_service(request).await?.into_inner();
-    let warnings: Vec<String> = notes.iter().map(ToString::to_string).chain(created.warnings).collect();
+    let warnings: Vec<String> = [warnings, created.warnings].concat();
     Ok(Reply::json(&json!({ "ID": created.id, "Warnings": warnings })).status(StatusCode::CREATED))
 }
 
@@ -121,9 +125,8 @@ pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure>
     let before = find(&mut client, &name).await?;
     let warnings: Vec<String> = match rollback.as_str() {
         "" | "none" => {
-            let (draft, notes) = read::service(&call.json().await?, Absent::Kept(&before.spec))?;
             let credentials = registry_auth::read(&call.headers)?;
-            let spec = completed(resolved(&mut client, draft).await?);
+            let (spec, warnings) = submitted(&mut client, call, Some(&before.spec)).await?;
             registry_auth::store(&mut client, credentials, &spec).await?;
             let request = pb::UpdateServiceRequest {
                 service: before.id.to_string(),
@@ -135,13 +138,9 @@ pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure>
             };
             let updated = client.control.update_service(request).await?.into_inner();
             api.unchanged.updated(&before);
-            notes.iter().map(ToString::to_string).chain(updated.warnings).collect()
+            [warnings, updated.warnings].concat()
         }
-        "previous" => {
-            // Clients send the service along, which says nothing here. Unread, it would end the connection.
-            let _ = call.json().await;
-            roll_back(&mut client, &before, version).await?
-        }
+        "previous" => roll_back(&mut client, &before, version).await?,
         other => return Err(Failure::invalid(format!("invalid value of rollback: '{other}'"))),
     };
     Ok(Reply::json(&json!({ "Warnings": warnings })))
@@ -174,8 +173,42 @@ pub(crate) async fn find(client: &mut Client, name: &str) -> Result<Service, Fai
     Ok(one(found.ok_or_else(missing)?)?)
 }
 
-/// The service with the ids of its networks, which clients name as they like.
-async fn resolved(client: &mut Client, draft: ServiceDraft) -> Result<ServiceSpec, Failure> {
+/// The spec in a request, with warnings about it. `before` is the spec that it replaces.
+async fn submitted(
+    client: &mut Client,
+    call: &mut Call,
+    before: Option<&ServiceSpec>,
+) -> Result<(ServiceSpec, Vec<String>), Failure> {
+    let absent = before.map_or(Absent::Default, Absent::Kept);
+    let (draft, sent, notes) = read::submitted_service(&call.json().await?, absent)?;
+    let mut warnings: Vec<String> = notes.iter().map(ToString::to_string).collect();
+    let ids = network_ids(client, &draft).await?;
+    let missing = |name: &str| Failure::new(StatusCode::NOT_FOUND, format!("network {name} not found"));
+    let mut spec = completed(draft.resolved(|name| ids.get(name).copied().ok_or_else(|| missing(name)))?);
+    spelling::record(&mut spec, sent, before, |name| ids.get(name).copied());
+    // `docker service update --network-add` extends the list that it has read, in which the default network is implicit.
+    // Other clients send the networks that they want.
+    let is_docker_cli =
+        call.headers.get(USER_AGENT).is_some_and(|it| it.as_bytes().starts_with(b"Docker-Client/"));
+    if is_docker_cli
+        && let Some(before) = before.filter(|it| it.spelling.as_ref().is_some_and(|it| it.omits_networks))
+        && let ([default], false) = (&before.task.networks[..], spec.task.networks.is_empty())
+        && !spec.task.networks.contains(default)
+        && networks::find(client, DEFAULT_NETWORK).await?.id == *default
+    {
+        Arc::make_mut(&mut spec.task).networks.insert(0, *default);
+        warnings.push(
+            "the service also stays on the network default; to leave it, use `--network-rm default`".into(),
+        );
+    }
+    Ok((spec, warnings))
+}
+
+/// The IDs of a service's networks, which clients name as they like.
+async fn network_ids(
+    client: &mut Client,
+    draft: &ServiceDraft,
+) -> Result<BTreeMap<String, NetworkId>, Failure> {
     let mut ids: BTreeMap<String, NetworkId> = BTreeMap::new();
     for Joined { network, .. } in &draft.networks {
         match networks::find(client, network).await {
@@ -187,8 +220,7 @@ async fn resolved(client: &mut Client, draft: ServiceDraft) -> Result<ServiceSpe
             Err(failure) => return Err(failure),
         }
     }
-    let missing = |name: &str| Failure::new(StatusCode::NOT_FOUND, format!("network {name} not found"));
-    draft.resolved(|name| ids.get(name).copied().ok_or_else(|| missing(name)))
+    Ok(ids)
 }
 
 /// The service with what Docker's daemon adds: a name, and for jobs a restart policy that lets them end.
@@ -197,9 +229,7 @@ fn completed(mut spec: ServiceSpec) -> ServiceSpec {
         // The keys of the hasher are random.
         spec.name = format!("service-{:016x}", RandomState::new().hash_one(AUTHOR));
     }
-    if spec.mode.is_job() && spec.task.restart.condition == RestartCondition::Any {
-        Arc::make_mut(&mut spec.task).restart.condition = RestartCondition::OnFailure;
-    }
+    spelling::let_job_complete(&mut spec);
     spec
 }
 
@@ -212,15 +242,18 @@ fn passes(filters: &Filters, service: &Service) -> bool {
         && filters.labels("label", &spec.labels)
 }
 
-fn shown(service: &Service, networks: &BTreeMap<NetworkId, Network>, with_defaults: bool) -> Struct {
-    let vip = |network: NetworkId, at: Ipv4Addr| address(at, networks.get(&network));
-    if with_defaults {
-        return described(service, spec, vip);
-    }
-    let mut shown = described(service, sparse_spec, vip);
-    // In JSON with this key, an absent setting means none, and not the default one.
-    shown.remove(&["Revision"]);
-    shown
+fn shown(service: &Service, networks: &BTreeMap<NetworkId, Network>, view: View) -> Struct {
+    let mut joined = service
+        .spec
+        .task
+        .networks
+        .iter()
+        .chain(service.previous.last().into_iter().flat_map(|it| &it.spec.task.networks));
+    let default_network =
+        joined.find(|id| networks.get(id).is_some_and(|it| it.name == DEFAULT_NETWORK)).copied();
+    spelling::service(service, View { default_network, ..view }, |network, at| {
+        address(at, networks.get(&network))
+    })
 }
 
 fn counts(status: &pb::ServiceStatus) -> Value {
@@ -234,7 +267,7 @@ fn counts(status: &pb::ServiceStatus) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rswarm_control::model::{ContainerSpec, Endpoint, Meta, Mode};
+    use rswarm_control::model::{ContainerSpec, Endpoint, Meta, Mode, RestartCondition};
     use rswarm_control::{ServiceId, Snapshot, Timestamp};
 
     fn service() -> Service {
@@ -265,7 +298,7 @@ mod tests {
         let (service, networks, filters) = (service(), BTreeMap::new(), Filters::default());
         let status = pb::ServiceStatus { running: 1, desired: 2, ..Default::default() };
         for status in [None, Some(status)] {
-            let mut alone = shown(&service, &networks, false);
+            let mut alone = shown(&service, &networks, View::default());
             if let Some(status) = &status {
                 alone = alone.with("ServiceStatus", counts(status));
             }
@@ -285,7 +318,8 @@ mod tests {
         for version in 0..3 {
             let mut service = service();
             (service.meta.version, service.author) = (version, format!("author {version}"));
-            let alone = Value::List(vec![shown(&service, &BTreeMap::new(), false).into()]).to_json();
+            let alone =
+                Value::List(vec![shown(&service, &BTreeMap::new(), View::default()).into()]).to_json();
             let state = State::restore(Snapshot { services: vec![Arc::new(service)], ..Default::default() });
             for _ in 0..2 {
                 assert_eq!(Value::List(in_state(&state, &filters, false)).to_json(), alone);

@@ -45,12 +45,13 @@ fn identity(path: &Path) -> Option<(u64, u64)> {
 /// # Errors
 /// If the socket cannot be used.
 pub async fn serve_container(
+    task: String,
     listener: std::os::unix::net::UnixListener,
     connect: impl Fn() -> io::Result<UnixStream> + Send + 'static,
 ) -> Result<()> {
     listener.set_nonblocking(true).context("cannot use the container's socket")?;
     let listener = UnixListener::from_std(listener).context("cannot use the container's socket")?;
-    accept(listener, Api::for_container(rswarm_client::over(connect))).await
+    accept(listener, Api::for_container(task, rswarm_client::over(connect))).await
 }
 
 /// Answers all connections. They end with the future.

@@ -3,6 +3,7 @@
 use crate::nodes::availability;
 use crate::{Api, Call, Client, Failure, Reply, pb, versions};
 use http::StatusCode;
+use rswarm_formats::docker::field;
 use rswarm_formats::short::rfc3339;
 use serde_json::{Value as Json, json};
 use tonic::Code;
@@ -55,18 +56,24 @@ fn spec(cluster: &pb::GetClusterResponse) -> Json {
 pub(crate) async fn init(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let body = call.json().await?;
     supported(&body)?;
-    let name = text(&body["Spec"], "Name");
-    let changes = Changes::between(&json!({ "Name": name }), &body["Spec"])?;
+    let name = text(field(&body, "Spec"), "Name");
+    let changes = Changes::between(&json!({ "Name": name }), field(&body, "Spec"))?;
+    let force_new_cluster = field(&body, "ForceNewCluster") == true;
+    // Docker's clients expect its default, not that of `rswarm init`.
+    let docker_pool = || pb::AddressPools { pools: vec!["10.0.0.0/8".into()], prefix: 24 };
     let request = pb::InitRequest {
         advertise_addr: text(&body, "AdvertiseAddr"),
         listen_addr: listen_addr(&body),
         name,
         availability: wanted_availability(&body)?.into(),
-        force_new_cluster: body["ForceNewCluster"].as_bool().unwrap_or_default(),
-        address_pools: address_pools(&body)?,
+        force_new_cluster,
+        address_pools: address_pools(&body)?.or_else(|| (!force_new_cluster).then(docker_pool)),
         egress_target: String::new(),
     };
     let mut client = api.client().await?;
+    if !request.force_new_cluster {
+        check_not_member(&mut client).await?;
+    }
     let made = client.local.init(request).await?.into_inner();
     changes.carry_out(&mut client).await?;
     Ok(Reply::json(&made.node_id.into()))
@@ -75,7 +82,7 @@ pub(crate) async fn init(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
 pub(crate) async fn join(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let body = call.json().await?;
     supported(&body)?;
-    let addrs = body["RemoteAddrs"].as_array().into_iter().flatten();
+    let addrs = field(&body, "RemoteAddrs").as_array().into_iter().flatten();
     let request = pb::JoinRequest {
         token: text(&body, "JoinToken"),
         addrs: addrs.filter_map(Json::as_str).map(str::to_owned).collect(),
@@ -84,17 +91,32 @@ pub(crate) async fn join(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
         availability: wanted_availability(&body)?.into(),
         egress_target: String::new(),
     };
-    api.client().await?.local.join(request).await?;
+    let mut client = api.client().await?;
+    check_not_member(&mut client).await?;
+    client.local.join(request).await?;
     Ok(Reply::empty(StatusCode::OK))
 }
 
 pub(crate) async fn leave(api: &Api, call: &Call) -> Result<Reply, Failure> {
-    api.client()
-        .await?
-        .local
-        .leave(pb::LeaveRequest { force: call.flag("force"), keep_volumes: false })
-        .await?;
-    Ok(Reply::empty(StatusCode::OK))
+    let request = pb::LeaveRequest { force: call.flag("force"), keep_volumes: false };
+    match api.client().await?.local.leave(request).await {
+        Ok(_) => Ok(Reply::empty(StatusCode::OK)),
+        // Docker's SDK takes 503 for success when it forces a node to leave.
+        Err(status) if status.code() == Code::FailedPrecondition && !call.flag("force") => {
+            Err(Failure { status: StatusCode::SERVICE_UNAVAILABLE, ..status.into() })
+        }
+        Err(status) => Err(status.into()),
+    }
+}
+
+/// Clients look for the status and for the first sentence of this error.
+async fn check_not_member(client: &mut Client) -> Result<(), Failure> {
+    if client.brief_status().await?.state() != pb::status_response::State::Active {
+        return Ok(());
+    }
+    let message =
+        "This node is already part of a swarm. Use `docker swarm leave` to leave it and join another one.";
+    Err(Failure::new(StatusCode::SERVICE_UNAVAILABLE, message))
 }
 
 pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
@@ -108,7 +130,7 @@ pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure>
     // Docker cannot change the pools, so its spec has no keys for them. They are accepted under the names of `init`.
     let address_pools = address_pools(&wanted)?;
     if let Some(spec) = wanted.as_object_mut() {
-        spec.retain(|key, _| !["DefaultAddrPool", "SubnetSize"].contains(&key.as_str()));
+        spec.retain(|key, _| !["defaultaddrpool", "subnetsize"].contains(&key.to_lowercase().as_str()));
     }
     let changes = Changes::between(&spec(&cluster), &wanted)?;
     if call.flag("rotateManagerUnlockKey") {
@@ -153,10 +175,12 @@ impl Changes {
         const ROTATE: &str = "CAConfig.ForceRotate";
         let mut others = Vec::new();
         differing("", now, wanted, &mut others);
-        if let Some(path) = others.iter().find(|path| ![LIMIT, ROTATE].contains(&path.as_str())) {
+        if let Some(path) =
+            others.iter().find(|path| ![LIMIT, ROTATE].iter().any(|it| it.eq_ignore_ascii_case(path)))
+        {
             return Err(unsupported(path));
         }
-        let limit = |spec: &Json| spec["Orchestration"]["TaskHistoryRetentionLimit"].clone();
+        let limit = |spec: &Json| field(field(spec, "Orchestration"), "TaskHistoryRetentionLimit").clone();
         let task_history_limit = match limit(wanted) {
             Json::Null => None,
             same if same == limit(now) => None,
@@ -165,7 +189,10 @@ impl Changes {
                 Some(number.ok_or_else(|| Failure::invalid(format!("invalid {LIMIT}: {other}")))?)
             }
         };
-        Ok(Self { task_history_limit, rotate_root: others.iter().any(|path| path == ROTATE) })
+        Ok(Self {
+            task_history_limit,
+            rotate_root: others.iter().any(|path| path.eq_ignore_ascii_case(ROTATE)),
+        })
     }
 
     async fn carry_out(self, client: &mut Client) -> Result<(), Failure> {
@@ -187,7 +214,7 @@ fn differing(path: &str, now: &Json, wanted: &Json, found: &mut Vec<String>) {
         Json::Object(fields) => {
             for (name, value) in fields {
                 let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
-                differing(&path, &now[name.as_str()], value, found);
+                differing(&path, field(now, name), value, found);
             }
             return;
         }
@@ -205,10 +232,10 @@ fn differing(path: &str, now: &Json, wanted: &Json, found: &mut Vec<String>) {
 /// Refuses what a cluster cannot have, instead of making another one than was asked for.
 fn supported(body: &Json) -> Result<(), Failure> {
     // Containers' packets leave from the advertised address; the port is Docker's default.
-    let usual = json!({ "DataPathAddr": body["AdvertiseAddr"], "DataPathPort": 4789 });
+    let usual = json!({ "DataPathAddr": field(body, "AdvertiseAddr"), "DataPathPort": 4789 });
     for key in ["AutoLockManagers", "DataPathAddr", "DataPathPort"] {
         let mut found = Vec::new();
-        differing(key, &usual[key], &body[key], &mut found);
+        differing(key, &usual[key], field(body, key), &mut found);
         if let Some(path) = found.first() {
             return Err(unsupported(path));
         }
@@ -218,11 +245,11 @@ fn supported(body: &Json) -> Result<(), Failure> {
 
 /// `DefaultAddrPool` and `SubnetSize`; `None` if they are empty or Docker's default.
 fn address_pools(body: &Json) -> Result<Option<pb::AddressPools>, Failure> {
-    let invalid = |key: &str| Failure::invalid(format!("invalid {key}: {}", body[key]));
-    let pools: Option<Vec<String>> =
-        serde_json::from_value(body["DefaultAddrPool"].clone()).map_err(|_| invalid("DefaultAddrPool"))?;
+    let invalid = |key: &str| Failure::invalid(format!("invalid {key}: {}", field(body, key)));
+    let pools: Option<Vec<String>> = serde_json::from_value(field(body, "DefaultAddrPool").clone())
+        .map_err(|_| invalid("DefaultAddrPool"))?;
     let prefix: Option<u32> =
-        serde_json::from_value(body["SubnetSize"].clone()).map_err(|_| invalid("SubnetSize"))?;
+        serde_json::from_value(field(body, "SubnetSize").clone()).map_err(|_| invalid("SubnetSize"))?;
     let (pools, prefix) = (pools.unwrap_or_default(), prefix.unwrap_or_default());
     Ok((!pools.is_empty() || ![0, 24].contains(&prefix)).then_some(pb::AddressPools { pools, prefix }))
 }
@@ -232,7 +259,7 @@ fn unsupported(what: &str) -> Failure {
 }
 
 fn text(body: &Json, key: &str) -> String {
-    body[key].as_str().unwrap_or_default().to_owned()
+    field(body, key).as_str().unwrap_or_default().to_owned()
 }
 
 fn listen_addr(body: &Json) -> String {
@@ -240,9 +267,9 @@ fn listen_addr(body: &Json) -> String {
 }
 
 fn wanted_availability(body: &Json) -> Result<pb::Availability, Failure> {
-    match body["Availability"].as_str() {
+    match field(body, "Availability").as_str() {
         None | Some("") => Ok(pb::Availability::Active),
-        Some(_) => availability(&body["Availability"]),
+        Some(_) => availability(field(body, "Availability")),
     }
 }
 

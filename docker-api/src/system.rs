@@ -5,6 +5,7 @@ use crate::moment::now_ms;
 use crate::{Api, Call, Client, Failure, Reply, drivers, machine, pb};
 use http::{HeaderName, HeaderValue, StatusCode};
 use rswarm_control::model::LOG_DRIVERS;
+use rswarm_formats::docker::field;
 use rswarm_formats::docker::node::host;
 use rswarm_formats::short::rfc3339;
 use rswarm_proto::v1::container::State;
@@ -28,7 +29,7 @@ pub(crate) async fn ping(api: &Api) -> Result<Reply, Failure> {
     let status = api.client().await?.brief_status().await?;
     let swarm = match (status.state(), status.role()) {
         // From a container, the cluster can be seen on all nodes.
-        (Membership::Active, role) if role == pb::Role::Manager || api.is_for_container => "active/manager",
+        (Membership::Active, role) if role == pb::Role::Manager || api.own_task.is_some() => "active/manager",
         (Membership::Active, _) => "active/worker",
         (Membership::Pending, _) => "pending",
         (Membership::Error, _) => "error",
@@ -46,6 +47,7 @@ pub(crate) async fn version(api: &Api) -> Result<Reply, Failure> {
         "MinAPIVersion": crate::VERSION_MIN,
         "Os": "linux",
         "Arch": architecture(),
+        "GoVersion": "",
         "KernelVersion": machine::kernel(),
         // The docker command shows these details, and not the values above.
         "Components": [{
@@ -103,6 +105,7 @@ pub(crate) async fn info(api: &Api) -> Result<Reply, Failure> {
         "MemTotal": if node.is_some() { capacity.memory_bytes } else { machine::memory_bytes() },
         "DockerRootDir": status.state_dir,
         "Labels": described.labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>(),
+        "Debug": false,
         "ExperimentalBuild": false,
         "LiveRestoreEnabled": true,
         "SecurityOptions": ["name=seccomp,profile=builtin"],
@@ -117,7 +120,7 @@ pub(crate) async fn info(api: &Api) -> Result<Reply, Failure> {
 
 /// The node's place in its cluster.
 async fn swarm(api: &Api, client: &mut Client, status: &pb::StatusResponse) -> Json {
-    let sees_cluster = status.role() == pb::Role::Manager || api.is_for_container;
+    let sees_cluster = status.role() == pb::Role::Manager || api.own_task.is_some();
     let is_manager = status.state() == Membership::Active && sees_cluster;
     let state = match status.state() {
         Membership::Active => "active",
@@ -158,7 +161,7 @@ async fn swarm(api: &Api, client: &mut Client, status: &pb::StatusResponse) -> J
 /// Checks a client's credentials for a registry, and keeps them for later pulls.
 pub(crate) async fn auth(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let body = call.json().await?;
-    let text = |key: &str| body[key].as_str().unwrap_or_default().to_owned();
+    let text = |key: &str| field(&body, key).as_str().unwrap_or_default().to_owned();
     let request = pb::LoginRequest {
         registry: text("serveraddress"),
         username: text("username"),

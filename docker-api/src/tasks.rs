@@ -4,7 +4,7 @@ use crate::{Api, Call, Failure, Filters, Reply, listed, networks, pb};
 use http::StatusCode;
 use rswarm_client::{Client, one};
 use rswarm_control::admission::{AskedTasks, Refused};
-use rswarm_control::model::{Network, Node, Service, Task};
+use rswarm_control::model::{Network, Node, Service, Slot, Task};
 use rswarm_control::{NetworkId, NodeId, ServiceId, State, convergence};
 use rswarm_formats::docker::task::{desired_state, task};
 use rswarm_formats::docker::task_list::TaskList;
@@ -80,7 +80,8 @@ impl Found {
         tasks.into_iter().filter_map(move |task| {
             let owner = owners.get(&task.service).map(|owner| &**owner);
             let home = task.node.and_then(|node| homes.get(&node)).map(|home| &**home);
-            passes(&filters, &task, owner, home).then(|| list.task(&task, owner))
+            passes(&filters, &task, owner, home)
+                .then(|| with_dockers_slot(list.task(&task, owner), &task, owner))
         })
     }
 }
@@ -96,7 +97,7 @@ pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure
     };
     let owner: Option<Service> = owner.map(one).transpose()?;
     let networks = networks::all(&mut client).await?;
-    Ok(Reply::value(&task(&found, owner.as_ref(), &networks)))
+    Ok(Reply::value(&with_dockers_slot(task(&found, owner.as_ref(), &networks), &found, owner.as_ref())))
 }
 
 /// The task with this id, this name, or this beginning of an id.
@@ -105,6 +106,16 @@ pub(crate) async fn find(client: &mut Client, name: &str) -> Result<Task, Failur
     let found = client.tasks(request).await?.tasks.into_iter().next();
     let missing = || Failure::new(StatusCode::NOT_FOUND, format!("task {name} not found"));
     Ok(one(found.ok_or_else(missing)?)?)
+}
+
+/// Docker numbers the slots of a replicated job from 0, and its CLI waits until each of them has completed.
+fn with_dockers_slot(mut json: Value, task: &Task, owner: Option<&Service>) -> Value {
+    if let (Value::Struct(fields), Slot::Replica(slot)) = (&mut json, task.slot)
+        && owner.is_some_and(|service| service.spec.mode.is_job())
+    {
+        fields.set("Slot", slot.saturating_sub(1));
+    }
+    json
 }
 
 /// `owner` is the task's service, and `home` its node, if they still exist.
@@ -135,7 +146,7 @@ fn is_up_to_date(service: &Service, task: &Task, home: Option<&Node>) -> bool {
 mod tests {
     use super::*;
     use rswarm_control::model::{
-        Claims, ContainerSpec, Desired, Endpoint, Meta, Observed, ServiceSpec, Slot, TaskSpec, TaskStatus,
+        Claims, ContainerSpec, Desired, Endpoint, Meta, Observed, ServiceSpec, TaskSpec, TaskStatus,
     };
     use rswarm_control::{Snapshot, TaskId, Timestamp};
 

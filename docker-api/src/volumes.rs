@@ -3,6 +3,7 @@
 use crate::{Api, Call, Client, Failure, Filters, Reply, pb};
 use http::StatusCode;
 use rswarm_control::model::Upload;
+use rswarm_formats::docker::field;
 use rswarm_formats::docker::value::{Struct, Value};
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
@@ -11,11 +12,11 @@ use tonic::Code;
 pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &["dangling", "driver", "label", "name"])?;
     let all = all(&mut api.client().await?).await?;
+    let (names, dangling) = (filters.names()?, filters.boolean("dangling")?);
     let passing = all.iter().filter(|volume| {
-        let is_dangling = if volume.users.is_empty() { ["1", "true"] } else { ["0", "false"] };
-        filters.passes("dangling", |wanted| is_dangling.contains(&wanted))
+        dangling.is_none_or(|dangling| dangling == volume.users.is_empty())
             && filters.passes("driver", |driver| driver == "local")
-            && filters.passes("name", |name| volume.name.contains(name))
+            && names.matches(&volume.name)
             && filters.labels("label", &volume.labels)
     });
     let list = Struct::new("VolumeList")
@@ -53,10 +54,9 @@ pub(crate) async fn remove(api: &Api, call: &mut Call) -> Result<Reply, Failure>
 }
 
 pub(crate) async fn prune(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
-    let filters = Filters::read(call.query("filters"), &["all", "label"])?;
+    let filters = Filters::read(call.query("filters"), &["all", "label", "label!"])?;
     // Before this version, clients meant all volumes without saying so.
-    let with_named = call.version < (1, 42)
-        || filters.values("all").iter().any(|all| matches!(all.as_str(), "1" | "true"));
+    let with_named = filters.boolean("all")?.unwrap_or_default() || call.version < (1, 42);
     let mut client = api.client().await?;
     let needed = match client.control.list_cluster_volumes(pb::ListClusterVolumesRequest {}).await {
         Ok(listed) => listed.into_inner().volumes,
@@ -71,28 +71,33 @@ pub(crate) async fn prune(api: &Api, call: &mut Call) -> Result<Reply, Failure> 
         }
         Err(status) => return Err(status.into()),
     };
-    let mut removed = Vec::new();
+    let (mut removed, mut reclaimed_bytes) = (Vec::new(), 0);
     for volume in all(&mut client).await? {
         let is_needed = Upload::is_volume(&volume.name)
             || needed.iter().any(|listed| listed.name == volume.name && !listed.services.is_empty());
         let is_unwanted = volume.users.is_empty() && !is_needed && (with_named || is_made_up(&volume.name));
-        if !is_unwanted || !filters.labels("label", &volume.labels) {
+        if !is_unwanted || !filters.selects_for_pruning(&volume.labels) {
             continue;
         }
+        let request = pb::ListVolumesRequest { names: vec![volume.name.clone()], sizes: true };
+        let measured = client.local.list_volumes(request).await.ok();
+        let size_bytes = measured.and_then(|it| it.into_inner().volumes.pop()?.size_bytes);
         let request = pb::RemoveVolumeRequest { name: volume.name.clone(), force: true };
         match client.local.remove_volume(request).await {
-            Ok(_) => removed.push(volume.name),
+            Ok(_) => {
+                removed.push(volume.name);
+                reclaimed_bytes += size_bytes.unwrap_or_default();
+            }
             // A container has it by now.
             Err(status) if status.code() == Code::FailedPrecondition => {}
             Err(status) => return Err(status.into()),
         }
     }
-    // The daemon does not measure volumes.
-    Ok(Reply::json(&json!({ "VolumesDeleted": removed, "SpaceReclaimed": 0 })))
+    Ok(Reply::json(&json!({ "VolumesDeleted": removed, "SpaceReclaimed": reclaimed_bytes })))
 }
 
 async fn all(client: &mut Client) -> Result<Vec<pb::Volume>, Failure> {
-    let request = pb::ListVolumesRequest { names: Vec::new() };
+    let request = pb::ListVolumesRequest::default();
     Ok(client.local.list_volumes(request).await?.into_inner().volumes)
 }
 
@@ -107,19 +112,22 @@ fn is_made_up(name: &str) -> bool {
 
 /// The body of `volumes/create`.
 pub(crate) fn request(json: &Json) -> Result<pb::CreateVolumeRequest, Failure> {
-    let text = |key: &str| json.get(key).and_then(Json::as_str).unwrap_or_default();
+    let text = |key: &str| field(json, key).as_str().unwrap_or_default();
     let pairs = |key: &str| {
-        let pairs = serde_json::from_value::<Option<BTreeMap<String, String>>>(json[key].clone());
+        let pairs = serde_json::from_value::<Option<BTreeMap<String, String>>>(field(json, key).clone());
         let pairs = pairs.map_err(|error| Failure::invalid(format!("{key}: {error}")))?;
         Ok::<_, Failure>(pairs.unwrap_or_default())
     };
     match text("Driver") {
         "" | "local" => {}
         other => {
-            return Err(Failure::invalid(format!("there is no volume driver `{other}`; there is local")));
+            return Err(Failure::new(
+                StatusCode::NOT_FOUND,
+                format!("volume driver `{other}` not found; only local is supported"),
+            ));
         }
     }
-    if json.get("ClusterVolumeSpec").is_some_and(|spec| !spec.is_null()) {
+    if !field(json, "ClusterVolumeSpec").is_null() {
         return Err(Failure::unsupported("there are no cluster volumes; each volume belongs to a node"));
     }
     let (labels, options) = (pairs("Labels")?, pairs("DriverOpts")?);
@@ -153,7 +161,7 @@ mod tests {
     #[test]
     fn other_drivers_are_refused() {
         let refused = |json: Json| request(&json).expect_err("it is not possible").status.as_u16();
-        assert_eq!(refused(json!({ "Driver": "nfs" })), 400);
+        assert_eq!(refused(json!({ "Driver": "nfs" })), 404);
         assert_eq!(refused(json!({ "ClusterVolumeSpec": { "Group": "g" } })), 501);
         assert_eq!(refused(json!({ "Labels": { "a": 1 } })), 400);
     }

@@ -119,11 +119,11 @@ async fn speak_docker_with_others(port: Option<TlsPort>, daemon: PathBuf, state:
 
 /// Answers clients of Docker in containers, each at a socket of its own.
 async fn speak_docker_in_containers(mut sockets: mpsc::Receiver<TaskSocket>) {
-    while let Some(TaskSocket { listener, access, ended }) = sockets.recv().await {
+    while let Some(TaskSocket { task, listener, access, ended }) = sockets.recv().await {
         tokio::spawn(async move {
             tokio::select! {
                 () = ended.cancelled() => {}
-                served = rswarm_docker_api::serve_container(listener, move || access.connect()) => {
+                served = rswarm_docker_api::serve_container(task, listener, move || access.connect()) => {
                     if let Err(error) = served {
                         tracing::warn!("a container cannot reach Docker's API: {error:#}");
                     }

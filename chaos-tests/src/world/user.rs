@@ -442,6 +442,7 @@ impl World {
             endpoint,
             depends_on: Default::default(),
             optional_dependencies: Default::default(),
+            spelling: None,
         }
     }
 

@@ -8,6 +8,7 @@ use clap::{Arg, Command};
 use rswarm_control::model::ContentKind;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
+use std::io::Write as _;
 use std::time::Duration;
 
 /// Print the names that can stand at the end of a command line

@@ -5,6 +5,7 @@ use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
 use rswarm_control::model::ContentKind;
 use rswarm_formats::short;
+use std::io::Write as _;
 use std::path::PathBuf;
 
 /// Store a file under a name

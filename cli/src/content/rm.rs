@@ -3,6 +3,7 @@
 use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
 use rswarm_control::model::ContentKind;
+use std::io::Write as _;
 
 /// Remove what no service uses
 #[derive(Debug, clap::Args)]

@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result};
 use rswarm_control::model::ContentKind;
 use rswarm_formats::short;
 use rswarm_proto::v1::planned_request::What;
+use std::io::Write as _;
 use std::path::PathBuf;
 
 /// Store a new version, and update the services that use it

@@ -63,7 +63,7 @@ impl Dashboard {
                 let lines = draw(&state, &rows, &picture, now_ms(), size);
                 (rows, lines)
             };
-            screen.show(lines, &mut cx.out)?;
+            screen.show(lines, cx.out.raw())?;
             tokio::select! {
                 changed = pictures.changed() => changed.context("the cluster is no longer watched")?,
                 lines = fetch.next() => {

@@ -4,6 +4,7 @@
 use super::{ls, settings};
 use crate::{Context, Failure, pb};
 use anyhow::Result;
+use std::io::Write as _;
 
 /// Route requests by the Traefik labels of services, and obtain certificates
 ///

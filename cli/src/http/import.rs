@@ -8,6 +8,7 @@ use rswarm_control::certificates::secret_name;
 use rswarm_control::model::{CERTIFICATE_LABEL, ORDERED_LABEL};
 use serde::Deserialize;
 use std::collections::BTreeMap;
+use std::io::Write as _;
 use std::path::PathBuf;
 use tonic::Code;
 

@@ -3,6 +3,7 @@
 use crate::{Answered, Context, Exit, Failure, pb};
 use anyhow::Result;
 use rswarm_formats::short::{parse_duration, rfc3339};
+use std::io::Write as _;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 

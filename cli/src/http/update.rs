@@ -4,6 +4,7 @@ use crate::{Context, Failure, pb};
 use anyhow::Result;
 use rswarm_formats::short::{duration, parse_duration};
 use rswarm_routes::AddressBlock;
+use std::io::Write as _;
 use std::time::Duration;
 
 /// Change the settings of all gateways

@@ -3,6 +3,7 @@
 use crate::{Context, Failure, pb, refused};
 use anyhow::{Context as _, Result};
 use std::io::IsTerminal;
+use std::io::Write as _;
 use std::path::PathBuf;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio_stream::wrappers::ReceiverStream;

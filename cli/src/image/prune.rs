@@ -3,6 +3,7 @@
 use crate::output::{Filter, filter, units};
 use crate::{Answered, Context, Failure, pb};
 use anyhow::{Context as _, Result};
+use std::io::Write as _;
 
 /// Remove unused images from this node
 #[derive(Debug, clap::Args)]
@@ -34,7 +35,7 @@ impl Prune {
         if !self.force && !cx.confirms_removal(unused)? {
             return Ok(());
         }
-        let request = pb::PruneImagesRequest { all: self.all, before_ms, labels };
+        let request = pb::PruneImagesRequest { all: self.all, before_ms, labels, ..Default::default() };
         let pruned =
             cx.client().await?.local.prune_images(request).await.answered().context("cannot prune")?;
         if !pruned.deleted.is_empty() {

@@ -5,6 +5,7 @@ use crate::output::units;
 use crate::{Answered, Context, Failure, pb};
 use anyhow::{Context as _, Result};
 use rswarm_containers::image::Platform;
+use std::io::Write as _;
 
 /// Fetch an image from its registry to this node
 #[derive(Debug, clap::Args)]

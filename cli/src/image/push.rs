@@ -4,6 +4,7 @@ use super::pull::show_layer;
 use crate::view::image::repository_and_tag;
 use crate::{Answered, Context, Failure, pb};
 use anyhow::{Context as _, Result};
+use std::io::Write as _;
 
 /// Send an image from this node to its registry
 #[derive(Debug, clap::Args)]

@@ -26,7 +26,7 @@ impl Save {
         let request = pb::SaveImagesRequest { names: self.images };
         let stream = cx.client().await?.local.save_images(request).await;
         let mut stream = stream.answered().context("cannot save")?;
-        let Some(path) = &self.output else { return copy(&mut stream, &mut cx.out).await };
+        let Some(path) = &self.output else { return copy(&mut stream, cx.out.raw()).await };
         // An older archive of this name stays until the new one is complete.
         let part = beside(path);
         let what = || format!("cannot write {}", path.display());

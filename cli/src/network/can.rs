@@ -8,6 +8,7 @@ use rswarm_control::model::{Network, PortMode, Protocol, Service};
 use rswarm_control::policy::{self, Verdict, Ways};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::io::Write as _;
 use std::str::FromStr;
 
 /// Say whether tasks of one service may connect to those of another, and by which rule

@@ -4,6 +4,7 @@ use crate::{Answered, Context, Failure, pb};
 use anyhow::{Context as _, Result};
 use rswarm_control::model::Subnet;
 use rswarm_formats::short;
+use std::io::Write as _;
 use std::net::Ipv4Addr;
 
 /// Create a network that spans the nodes

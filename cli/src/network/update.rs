@@ -2,6 +2,7 @@
 
 use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
+use std::io::Write as _;
 
 /// Change the isolation of a network, or the subnet of the default network
 #[derive(Debug, clap::Args)]

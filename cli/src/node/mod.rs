@@ -16,6 +16,7 @@ use rswarm_client::{Client, checked};
 use rswarm_control::model::{Availability, Node, NodeStatus};
 use rswarm_formats::named::Named as _;
 use std::fmt;
+use std::io::Write as _;
 
 group! {
     /// Manage the machines of the cluster

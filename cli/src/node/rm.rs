@@ -3,6 +3,7 @@
 use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
 use std::io::IsTerminal as _;
+use std::io::Write as _;
 
 /// Remove nodes that are down or have left
 #[derive(Debug, clap::Args)]

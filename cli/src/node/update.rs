@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result};
 use rswarm_control::model::{HTTP_LABEL, Node, Taint, Toleration};
 use rswarm_formats::short;
 use rswarm_proto::v1::planned_request::What;
+use std::io::Write as _;
 use std::time::Duration;
 
 /// How long a drain waits for the forecast of its effects.

@@ -7,6 +7,7 @@ pub mod order;
 pub mod progress;
 pub mod table;
 pub mod template;
+pub mod terminal;
 pub mod units;
 
 pub use filter::Filter;

@@ -1,6 +1,7 @@
 //! The progress that is shown while a command waits: on a terminal, lines that are redrawn in place;
 //! elsewhere, a new line for each change.
 
+use super::terminal::Output;
 use std::io::{self, Write};
 
 /// Draws lines over the previous ones.
@@ -18,7 +19,7 @@ impl Progress {
     }
 
     /// Shows these lines in place of the previous ones. Without a terminal, only new lines are printed.
-    pub fn show(&mut self, out: &mut dyn Write, lines: Vec<String>) -> io::Result<()> {
+    pub fn show(&mut self, out: &mut Output<impl Write>, lines: Vec<String>) -> io::Result<()> {
         if lines == self.shown {
             return Ok(());
         }
@@ -38,10 +39,10 @@ impl Progress {
     }
 
     /// Removes the lines from the terminal.
-    pub fn clear(&mut self, out: &mut dyn Write) -> io::Result<()> {
+    pub fn clear(&mut self, out: &mut Output<impl Write>) -> io::Result<()> {
         if self.live && !self.shown.is_empty() {
             // Moves up to the first line, and erases everything from there on.
-            write!(out, "\x1b[{}A\r\x1b[J", self.shown.len())?;
+            write!(out.raw(), "\x1b[{}A\r\x1b[J", self.shown.len())?;
         }
         self.shown.clear();
         Ok(())
@@ -53,13 +54,13 @@ mod tests {
     use super::*;
 
     fn drawn(live: bool, frames: &[&[&str]]) -> String {
-        let mut out = Vec::new();
+        let mut out = Output::new(Vec::new(), false);
         let mut progress = Progress::new(live, 40);
         for frame in frames {
             let lines = frame.iter().map(ToString::to_string).collect();
             progress.show(&mut out, lines).expect("a vector takes everything");
         }
-        String::from_utf8(out).expect("it is text")
+        String::from_utf8(out.raw().clone()).expect("it is text")
     }
 
     #[test]

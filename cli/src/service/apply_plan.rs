@@ -5,6 +5,7 @@ use super::results::{finish, follow};
 use super::wait;
 use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
+use std::io::Write as _;
 use std::path::PathBuf;
 
 /// Apply a saved plan, if it still holds

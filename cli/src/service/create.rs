@@ -16,6 +16,7 @@ use rswarm_control::model::{Mount, UpdateConfig};
 use rswarm_formats::short::{self, mount};
 use rswarm_proto::v1::planned_request::What as Planned;
 use std::hash::{BuildHasher, RandomState};
+use std::io::Write as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -182,6 +183,7 @@ impl SpecOptions {
             },
             depends_on: Default::default(),
             optional_dependencies: Default::default(),
+            spelling: None,
         };
         self.http.apply(&mut spec);
         self.common.apply(&mut spec)?;

@@ -1,6 +1,6 @@
 //! `--dry-run` and `--plan-out FILE`, for all commands that support a dry run.
 
-use crate::context::Colour;
+use crate::context::Color;
 use crate::output::table;
 use crate::output::units::{cpus, duration, memory, size};
 use crate::{Answered, Client, Context, Failure, pb};
@@ -11,6 +11,7 @@ use rswarm_proto::v1::planned_request::What;
 use rswarm_proto::v1::rehearsal::{Action, Fate, Peak, Place, ValueChange};
 use serde_json::{Value, json};
 use std::fmt::Write as _;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -49,9 +50,9 @@ impl DryRun {
         cx.warn(&told.warnings)?;
         for (action, line) in diff(&told) {
             let colour = match action {
-                Action::Add => Colour::Green,
-                Action::Remove => Colour::Red,
-                Action::Change | Action::Unspecified => Colour::Yellow,
+                Action::Add => Color::Green,
+                Action::Remove => Color::Red,
+                Action::Change | Action::Unspecified => Color::Yellow,
             };
             let line = cx.paint(colour, &line, &line);
             writeln!(cx.out, "{line}")?;

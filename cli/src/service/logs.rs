@@ -1,12 +1,13 @@
 //! `rswarm service logs -f web`
 
-use crate::context::{Colour, Context};
+use crate::context::{Color, Context};
 use crate::local_tasks;
 use crate::output::units::{now_ms, parse_moment, rfc3339};
 use crate::{pb, refused};
 use anyhow::{Context as _, Result};
 use futures_util::stream::{StreamExt as _, select_all};
 use std::collections::BTreeMap;
+use std::io::Write as _;
 
 /// Print the output of a service's tasks, or of one task
 #[derive(Debug, clap::Args)]
@@ -102,7 +103,7 @@ impl LogOptions {
         let (mut streams, mut width, mut parts) = (select_all(streams), 0, Parts::default());
         while let Some(line) = streams.next().await.transpose()? {
             if !line.note.is_empty() {
-                let note = cx.paint(Colour::Yellow, "Note:", &format!("Note: {}", line.note));
+                let note = cx.paint(Color::Yellow, "Note:", &format!("Note: {}", line.note));
                 writeln!(cx.err, "{note}")?;
                 continue;
             }
@@ -121,9 +122,9 @@ impl LogOptions {
         if line.stderr {
             // Flushed, so that lines stay in order if both streams go to the same place.
             cx.out.flush()?;
-            cx.err.write_all(&text)?;
+            cx.err.raw().write_all(&text)?;
         } else {
-            cx.out.write_all(&text)?;
+            cx.out.raw().write_all(&text)?;
             if self.follow {
                 cx.out.flush()?;
             }

@@ -8,6 +8,7 @@ use rswarm_client::{Client, checked};
 use rswarm_control::model::{Desired, Observed, PortMode, Service, Slot, Task};
 use rswarm_control::{ServiceId, health};
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write as _;
 
 /// List the tasks of services
 #[derive(Debug, clap::Args)]

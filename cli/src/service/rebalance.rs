@@ -5,6 +5,7 @@ use super::wait;
 use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
 use rswarm_proto::v1::planned_request::What;
+use std::io::Write as _;
 
 /// Move tasks to the nodes where they would be placed now, within their services' update settings
 #[derive(Debug, clap::Args)]

@@ -6,6 +6,7 @@ use anyhow::Result;
 use pb::apply_set_response::{Done, Object};
 use rswarm_client::{Client, checked};
 use rswarm_control::model::Service;
+use std::io::Write as _;
 use std::time::Instant;
 
 /// Prints a line for each object, and waits until the services run as declared, or until the tasks of removed ones

@@ -10,6 +10,7 @@ use rswarm_control::Timestamp;
 use rswarm_control::model::{ContainerSpec, Service, ServiceSpec};
 use rswarm_formats::named::Named as _;
 use rswarm_proto::v1::planned_request::What;
+use std::io::Write as _;
 
 /// Show the specs that a service has had, with authors and times
 #[derive(Debug, clap::Args)]

@@ -5,6 +5,7 @@ use crate::output::units::parse_duration;
 use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
 use futures_util::{StreamExt, stream};
+use std::io::Write as _;
 use std::time::Duration;
 
 /// The number of services that are removed at the same time.

@@ -6,6 +6,7 @@ use super::wait;
 use crate::{Context, Failure};
 use anyhow::{Context as _, Result};
 use rswarm_proto::v1::planned_request::What;
+use std::io::Write as _;
 use std::str::FromStr;
 
 /// Change the number of a service's tasks

@@ -15,6 +15,7 @@ use rswarm_client::{Client, one};
 use rswarm_control::model::{Allow, Constraint, Mount, Service, ServiceSpec};
 use rswarm_formats::short::{self, mount};
 use rswarm_proto::v1::planned_request::What;
+use std::io::Write as _;
 use std::sync::Arc;
 
 /// Change a service; if the change requires it, its tasks are replaced one by one

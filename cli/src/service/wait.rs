@@ -7,12 +7,13 @@ mod stream;
 pub use many::{Awaited, all};
 pub use release::release;
 
-use crate::context::{Colour, Context};
+use crate::context::{Color, Context};
 use crate::output::units::{duration, parse_duration};
 use crate::{Client, Exit, Failure, pb};
 use anyhow::Result;
 use pb::service_progress::State;
 use std::collections::BTreeSet;
+use std::io::Write as _;
 use std::time::{Duration, Instant};
 
 /// The options for waiting.
@@ -100,7 +101,7 @@ pub async fn removed(
 /// Prints how a change has ended, and how long it took.
 fn tell_end(cx: &mut Context, name: &str, words: &str, started: Instant) -> Result<()> {
     let took = duration(round(started.elapsed()));
-    let line = cx.paint(Colour::Green, name, &format!("{name}: {words} ({took})"));
+    let line = cx.paint(Color::Green, name, &format!("{name}: {words} ({took})"));
     writeln!(cx.err, "{line}")?;
     Ok(())
 }

@@ -11,6 +11,7 @@ use rswarm_control::model::{ComposeProject, ContentKind, Mount};
 use rswarm_formats::compose::load;
 use rswarm_formats::draft::ContentDraft;
 use rswarm_formats::files::{Declared, Existing};
+use std::io::Write as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 

@@ -15,6 +15,7 @@ use rswarm_control::model::Mount;
 use rswarm_formats::files::Declared;
 use rswarm_proto::v1::planned_request::What;
 use std::collections::BTreeSet;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 /// Create or change a stack: the services, networks, secrets and configs of Compose files

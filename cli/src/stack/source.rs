@@ -5,13 +5,14 @@
 use super::builtin::Builtin;
 use super::project::{self, Variables};
 use crate::Failure;
-use crate::context::{Colour, Context};
+use crate::context::{Color, Context};
 use anyhow::{Context as _, Result};
 use rswarm_containers::upload::is_placeholder;
 use rswarm_formats::compose::{self, Loading, Project, load};
 use rswarm_formats::files::{Declared, Existing, Files, Local, Outcome, Reading, Remark};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
+use std::io::Write as _;
 use std::io::{ErrorKind, Read};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -255,7 +256,7 @@ impl Source {
     /// Prints the notes about the files of variables, once.
     fn tell_notes(&mut self, cx: &mut Context) -> Result<()> {
         for note in std::mem::take(&mut self.notes) {
-            let note = cx.paint(Colour::Yellow, "Note:", &format!("Note: {note}"));
+            let note = cx.paint(Color::Yellow, "Note:", &format!("Note: {note}"));
             writeln!(cx.err, "{note}")?;
         }
         Ok(())
@@ -264,7 +265,7 @@ impl Source {
     /// Prints the notes about the files. If they ask for something that cannot be done, the error has all reasons.
     pub fn tell(&self, cx: &mut Context, remarks: &[Remark]) -> Result<()> {
         for note in self.lines(remarks, Outcome::Noted) {
-            let note = cx.paint(Colour::Yellow, "Note:", &format!("Note: {note}"));
+            let note = cx.paint(Color::Yellow, "Note:", &format!("Note: {note}"));
             writeln!(cx.err, "{note}")?;
         }
         let refused = self.lines(remarks, Outcome::Refused);

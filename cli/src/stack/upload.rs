@@ -235,10 +235,10 @@ impl Uploader<'_> {
             if shown_at.elapsed() >= interval {
                 shown_at = Instant::now();
                 let _ =
-                    progress.show(&mut *self.cx.err, vec![format!("{path}: reading, {done} of {all} files")]);
+                    progress.show(&mut self.cx.err, vec![format!("{path}: reading, {done} of {all} files")]);
             }
         });
-        progress.clear(&mut *self.cx.err)?;
+        progress.clear(&mut self.cx.err)?;
         let exists = self.deployed.existing.volumes.contains_key(&mounted.name);
         let import = match mounted.is_file {
             false if exists => {
@@ -305,7 +305,7 @@ impl Uploader<'_> {
         let mut progress = self.cx.progress();
         loop {
             if let Ok(result) = tokio::time::timeout(self.interval(), &mut stored).await {
-                progress.clear(&mut *self.cx.err)?;
+                progress.clear(&mut self.cx.err)?;
                 return result.map(drop);
             }
             let line = match sent.load(Ordering::Relaxed) {
@@ -314,7 +314,7 @@ impl Uploader<'_> {
                 }
                 _ => format!("{path}: copying to the managers"),
             };
-            progress.show(&mut *self.cx.err, vec![line])?;
+            progress.show(&mut self.cx.err, vec![line])?;
         }
     }
 

@@ -5,6 +5,7 @@ use anyhow::Result;
 use pb::remove_set_volumes_response::{Kept, Removed};
 use rswarm_client::{Client, checked};
 use rswarm_control::model::{Mount, STACK_LABEL, Service};
+use std::io::Write as _;
 use std::time::{Duration, Instant};
 
 /// How long a container may still use a volume after its task has stopped.

@@ -93,10 +93,11 @@ impl Cp {
         let door = pb::CopyDoor { path: path.clone(), follow, ..Default::default() };
         let (_sender, output) = enter(&mut cx.client().await?, task, Door::Copy(door)).await?;
         let CopyPath::Here(here) = to else {
-            return receive(output, |bytes| Ok(cx.out.write_all(bytes)?)).await;
+            return receive(output, |bytes| Ok(cx.out.raw().write_all(bytes)?)).await;
         };
         let (sender, receiver) = mpsc::channel::<io::Result<bytes::Bytes>>(AHEAD);
         let target = Target {
+            replace: false,
             name: Some(name_of(Path::new(&path))),
             contents: is_contents(&path),
             archive: self.archive,

@@ -5,6 +5,7 @@ use crate::{Context, pb};
 use anyhow::Result;
 use rswarm_control::model::signal_number;
 use rswarm_proto::v1::task_ask::What;
+use std::io::Write as _;
 
 /// Send a signal to the first process of tasks
 #[derive(Debug, clap::Args)]

@@ -75,11 +75,11 @@ async fn show(
     while let Some(message) = output.message().await.answered().with_context(|| task.to_owned())? {
         match message.what {
             Some(Output::Stdout(bytes)) => {
-                cx.out.write_all(&bytes)?;
+                cx.out.raw().write_all(&bytes)?;
                 cx.out.flush()?;
             }
             Some(Output::Stderr(bytes)) => {
-                cx.err.write_all(&bytes)?;
+                cx.err.raw().write_all(&bytes)?;
                 cx.err.flush()?;
             }
             Some(Output::Room(bytes)) => room.grant(bytes),

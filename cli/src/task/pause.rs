@@ -4,6 +4,7 @@ use super::ask;
 use crate::Context;
 use anyhow::Result;
 use rswarm_proto::v1::task_ask::What;
+use std::io::Write as _;
 
 /// Suspend every process of tasks
 #[derive(Debug, clap::Args)]

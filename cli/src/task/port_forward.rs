@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result, bail};
 use rswarm_proto::v1::enter_input::What as Input;
 use rswarm_proto::v1::enter_open::Door;
 use rswarm_proto::v1::enter_output::What as Output;
+use std::io::Write as _;
 use std::net::IpAddr;
 use std::str::FromStr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use rswarm_control::problems::Kind;
 use rswarm_proto::v1::task_ask::What;
 use std::collections::BTreeMap;
+use std::io::Write as _;
 use std::time::Duration;
 
 /// The time between two measurements, over which the use of the CPU is calculated.
@@ -73,7 +74,7 @@ impl Stats {
             let text = LISTING.print(&rows, "ID", &options)?;
             if cx.live && !self.no_stream {
                 // Moves to the top left corner, and erases the screen.
-                cx.out.write_all(b"\x1b[H\x1b[J")?;
+                cx.out.raw().write_all(b"\x1b[H\x1b[J")?;
             }
             cx.print(&text)?;
             cx.out.flush()?;

@@ -4,6 +4,7 @@ use super::send;
 use crate::{Context, pb};
 use anyhow::Result;
 use rswarm_proto::v1::task_ask::What;
+use std::io::Write as _;
 
 /// Stop tasks in an orderly way
 ///

@@ -27,6 +27,7 @@ use anyhow::{Context as _, Result};
 use serde::Serialize;
 use server::Server;
 use std::env;
+use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Stdio;
 use std::time::Duration;

@@ -3,6 +3,7 @@
 use crate::{Context, pb};
 use anyhow::{Context as _, Result};
 use pb::change_volume_request::{self as request, Action};
+use std::io::Write as _;
 
 /// Make a node's copy of a volume the current one, and restart its tasks on it
 #[derive(Debug, clap::Args)]

@@ -69,15 +69,15 @@ pub async fn switch_copy(cx: &mut Context, client: &mut Client, name: &str, acti
     let (mut progress, deadline) = (cx.progress(), Instant::now() + STOP_TIMEOUT);
     while restarts && !displaced.is_empty() && !running(client).await?.is_disjoint(&displaced) {
         if Instant::now() >= deadline {
-            progress.clear(&mut *cx.err)?;
+            progress.clear(&mut cx.err)?;
             return Ok(
                 cx.warn(&[format!("tasks still run on the former copy of {name}; see `rswarm status`")])?
             );
         }
-        progress.show(&mut *cx.err, vec![format!("{name}: stopping the tasks on its former copy")])?;
+        progress.show(&mut cx.err, vec![format!("{name}: stopping the tasks on its former copy")])?;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    Ok(progress.clear(&mut *cx.err)?)
+    Ok(progress.clear(&mut cx.err)?)
 }
 
 /// The volumes whose only current copy is on a node, given by its id.

@@ -4,6 +4,7 @@
 use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
 use rswarm_formats::short;
+use std::io::Write as _;
 
 /// Create a volume on this node
 #[derive(Debug, clap::Args)]

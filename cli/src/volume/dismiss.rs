@@ -3,6 +3,7 @@
 use crate::{Context, pb};
 use anyhow::{Context as _, Result};
 use pb::change_volume_request::{Action, Plain};
+use std::io::Write as _;
 
 /// Clear what `status` reports about volumes, and keep their stale copies
 #[derive(Debug, clap::Args)]

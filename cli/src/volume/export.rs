@@ -70,12 +70,11 @@ impl Export {
             }
             match &mut file {
                 Some(file) => file.write_all(&chunk.data).with_context(what)?,
-                None => cx.out.write_all(&chunk.data)?,
+                None => cx.out.raw().write_all(&chunk.data)?,
             }
             bytes += chunk.data.len() as u64;
             if cx.live {
-                progress
-                    .show(&mut *cx.err, vec![format!("{name}: {}", crate::output::units::size(bytes))])?;
+                progress.show(&mut cx.err, vec![format!("{name}: {}", crate::output::units::size(bytes))])?;
             }
         }
         if let Some((file, path)) = file.zip(output) {

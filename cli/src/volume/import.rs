@@ -7,6 +7,7 @@ use crate::{Answered, Client, Context, Failure, pb};
 use anyhow::{Context as _, Result};
 use pb::change_volume_request::{Action, Adopt};
 use std::io::IsTerminal as _;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
@@ -117,7 +118,7 @@ async fn upload(
             Err(status) => return Err(refused(&status).into()),
         };
         if response.done {
-            progress.clear(&mut *cx.err)?;
+            progress.clear(&mut cx.err)?;
             return Ok(response.generation);
         }
         let line = match (response.total_bytes, cx.live) {
@@ -129,7 +130,7 @@ async fn upload(
                 units::size(total)
             ),
         };
-        progress.show(&mut *cx.err, vec![format!("{name}: {line}")])?;
+        progress.show(&mut cx.err, vec![format!("{name}: {line}")])?;
     }
 }
 

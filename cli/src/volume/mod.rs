@@ -42,5 +42,12 @@ group! {
 
 /// The volumes with these names, or all volumes.
 async fn volumes(cx: &Context, names: Vec<String>) -> Result<Vec<pb::Volume>> {
-    Ok(cx.client().await?.local.list_volumes(pb::ListVolumesRequest { names }).await.answered()?.volumes)
+    Ok(cx
+        .client()
+        .await?
+        .local
+        .list_volumes(pb::ListVolumesRequest { names, sizes: false })
+        .await
+        .answered()?
+        .volumes)
 }

@@ -5,6 +5,7 @@ use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
 use rswarm_containers::volume::is_made_up;
 use rswarm_control::model::Upload;
+use std::io::Write as _;
 
 /// Remove unused volumes from this node
 #[derive(Debug, clap::Args)]

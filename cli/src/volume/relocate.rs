@@ -10,6 +10,7 @@ use rswarm_client::checked;
 use rswarm_control::model::Service;
 use rswarm_formats::short;
 use std::collections::BTreeSet;
+use std::io::Write as _;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -187,7 +188,7 @@ async fn await_arrival(
             lines.push(format!("{} to {target}: {state}", begun.name));
             services.extend(now.services.iter().cloned());
         }
-        progress.show(&mut *cx.err, lines)?;
+        progress.show(&mut cx.err, lines)?;
         if is_done {
             return Ok(services);
         }

@@ -3,6 +3,7 @@
 use crate::{Context, pb};
 use anyhow::{Context as _, Result};
 use pb::change_volume_request::{Action, Plain};
+use std::io::Write as _;
 
 /// Restart the tasks of volumes with empty ones, and keep the present copies as stale
 #[derive(Debug, clap::Args)]

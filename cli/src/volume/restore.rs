@@ -2,6 +2,7 @@
 
 use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
+use std::io::Write as _;
 
 /// Replace an unused volume on this node by one of its snapshots
 #[derive(Debug, clap::Args)]

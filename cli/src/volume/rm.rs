@@ -3,6 +3,7 @@
 use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
 use pb::change_volume_request::{Action, Plain};
+use std::io::Write as _;
 
 /// Remove volumes with their files and snapshots from this node
 #[derive(Debug, clap::Args)]

@@ -2,6 +2,7 @@
 
 use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
+use std::io::Write as _;
 
 /// Copy the present state of a volume on this node
 #[derive(Debug, clap::Args)]

@@ -1,6 +1,7 @@
 //! The resources that running containers use, read from the kernel without their shims. They are asked for every few
 //! seconds, so the kernel's files stay open until a container ends.
 
+use rswarm_shim::protocol::{LAUNCH_FILE, Launch};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -134,6 +135,13 @@ impl Executor {
     pub async fn traffic(&self, id: &str) -> Result<Traffic> {
         let running = self.process(id)?;
         Ok(blocking(move || Devices::default().traffic(&running)).await)
+    }
+
+    /// The disk space of a container's writable layer. This blocks while it visits every file.
+    pub fn layer_bytes(&self, id: &str) -> Option<u64> {
+        let launch = std::fs::read(self.entry(id).ok()?.directory.join(LAUNCH_FILE)).ok()?;
+        let Launch { upper, .. } = serde_json::from_slice(&launch).ok()?;
+        crate::volume::sync::usage(&upper).ok().map(|usage| usage.bytes)
     }
 
     /// Whether a container's processes are frozen.

@@ -24,6 +24,8 @@ pub struct Target {
     pub contents: bool,
     /// Files keep their owners and special permissions. Otherwise they belong to the user that unpacks them.
     pub archive: bool,
+    /// A file may replace a directory with all of its contents, and a directory may replace a file.
+    pub replace: bool,
 }
 
 /// Unpacks an archive at `path` beneath `root`, as `cp` would: into an existing directory, or under the last
@@ -48,7 +50,7 @@ fn put_all(root: &Root, path: &Path, target: &Target, archive: impl Read) -> io:
     let base = Base::find(root, path, target, &entry)?;
     let mut dated = Vec::new();
     loop {
-        base.put(&entry, &mut reader, target.archive, &mut dated)
+        base.put(&entry, &mut reader, target, &mut dated)
             .map_err(|error| io::Error::new(error.kind(), format!("`{}`: {error}", entry.name())))?;
         match reader.next()? {
             Some(next) => entry = next,
@@ -148,19 +150,24 @@ impl Base {
         &self,
         entry: &Entry,
         data: &mut impl Read,
-        archive: bool,
+        &Target { archive, replace, .. }: &Target,
         dated: &mut Vec<(OwnedFd, i64)>,
     ) -> io::Result<()> {
         let names = self.names(&entry.path)?;
         let Some((name, parents)) = names.split_last() else { return Ok(()) };
         let parent = self.parent(parents)?;
-        let present = match statat(&parent, *name, AtFlags::SYMLINK_NOFOLLOW) {
+        let mut present = match statat(&parent, *name, AtFlags::SYMLINK_NOFOLLOW) {
             Ok(stat) => Some(FileType::from_raw_mode(stat.st_mode)),
             Err(Errno::NOENT) => None,
             Err(error) => return Err(error.into()),
         };
         match (present, entry.kind) {
             (None, _) | (Some(FileType::Directory), Kind::Directory) => {}
+            (Some(FileType::Directory), _) if replace => remove_tree(&parent, name, DEPTH_MAX)?,
+            (Some(_), Kind::Directory) if replace => {
+                unlinkat(&parent, *name, AtFlags::empty())?;
+                present = None;
+            }
             (Some(FileType::Directory), _) => return Err(bad("a directory is in its place")),
             (Some(_), Kind::Directory) => return Err(bad("something that is no directory is in its place")),
             (Some(_), _) => unlinkat(&parent, *name, AtFlags::empty())?,
@@ -244,4 +251,25 @@ const CONTAINED: ResolveFlags =
 fn times(mtime: i64) -> Timestamps {
     let time = Timespec { tv_sec: mtime, tv_nsec: 0 };
     Timestamps { last_access: time, last_modification: time }
+}
+
+/// Removes a directory with its contents. It fails at a mount point, so that the files of a volume stay.
+fn remove_tree(parent: &OwnedFd, name: &[u8], depth_max: usize) -> io::Result<()> {
+    let depth_max = depth_max.checked_sub(1).ok_or_else(|| bad("its directories are nested too deeply"))?;
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let directory = match openat2(parent, name, flags, Mode::empty(), CONTAINED | ResolveFlags::NO_XDEV) {
+        Err(Errno::XDEV) => return Err(bad("a mount is in its place")),
+        opened => opened?,
+    };
+    for entry in rustix::fs::Dir::read_from(&directory)? {
+        let entry = entry?;
+        let name = entry.file_name().to_bytes();
+        if name != b"." && name != b".." {
+            match unlinkat(&directory, name, AtFlags::empty()) {
+                Err(Errno::ISDIR) => remove_tree(&directory, name, depth_max)?,
+                removed => removed?,
+            }
+        }
+    }
+    Ok(unlinkat(parent, name, AtFlags::REMOVEDIR)?)
 }

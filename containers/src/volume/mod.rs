@@ -27,7 +27,7 @@ use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use rswarm_control::model::{FileSystem, VolumeSpec, is_volume_name};
 use rustix::fs::{Mode, OFlags, RenameFlags, ResolveFlags, openat2, renameat_with};
@@ -155,6 +155,7 @@ pub struct Volumes {
     merging: Mutex<()>,
     /// Volumes of tasks in preparation, whose containers do not exist yet.
     held: Mutex<BTreeMap<String, usize>>,
+    observer: OnceLock<Observer>,
     /// Notified when the result of [`Self::kept`] may have changed.
     changes: watch::Sender<()>,
 }
@@ -163,6 +164,15 @@ pub struct Volumes {
 pub struct Hold {
     volumes: Arc<Volumes>,
     name: String,
+}
+
+struct Observer(Box<Callback>);
+type Callback = dyn Fn(&str, bool) + Send + Sync;
+
+impl std::fmt::Debug for Observer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Observer")
+    }
 }
 
 impl Drop for Hold {
@@ -201,6 +211,17 @@ impl Volumes {
         &self.directory
     }
 
+    /// Calls `observer` with the name of each volume that is created or removed, and whether it exists now. Only the
+    /// first observer counts.
+    pub fn observe(&self, observer: impl Fn(&str, bool) + Send + Sync + 'static) {
+        self.observer.get_or_init(|| Observer(Box::new(observer)));
+    }
+
+    fn notify(&self, name: &str, exists: bool) {
+        self.changes.send_replace(());
+        self.observer.get().inspect(|observer| observer.0(name, exists));
+    }
+
     /// Opens the volumes in `directory`. Unfinished volumes, and mounts in `mounts`, that a crash has left
     /// are removed.
     pub fn open(directory: PathBuf, mounts: PathBuf) -> io::Result<Self> {
@@ -213,8 +234,8 @@ impl Volumes {
             fs::remove_dir_all(&tmp)?;
         }
         fs::create_dir_all(tmp)?;
-        let (changing, merging, held, changes) = Default::default();
-        let volumes = Self { directory, mounts, changing, merging, held, changes };
+        let (changing, merging, held, observer, changes) = Default::default();
+        let volumes = Self { directory, mounts, changing, merging, held, observer, changes };
         names(&volumes.mounts)?.iter().for_each(|container| volumes.unmount(container));
         Ok(volumes)
     }
@@ -413,7 +434,7 @@ impl Volumes {
         if generation != 0 {
             doing(name, "record its removal", self.note_removal(name, generation))?;
         }
-        self.changes.send_replace(());
+        self.notify(name, false);
         drop(changing);
         doing(name, "remove it", fs::remove_dir_all(going))
     }
@@ -542,7 +563,7 @@ impl Volumes {
             if generation == 0 { Ok(()) } else { fs::File::open(&self.directory)?.sync_all() }
         });
         doing(name, "make it", write)?;
-        self.changes.send_replace(());
+        self.notify(name, true);
         Ok(record)
     }
 

@@ -18,11 +18,14 @@ pub(super) fn complete(
 ) -> Result<(), Refused> {
     let is_usual = state.level() >= level::API_SOCKETS && !before.is_some_and(has_node_socket);
     let usual = if is_usual { ApiSocket::Viewer } else { ApiSocket::Node };
-    let sockets = spec.task.containers.iter().map(|container| socket(spec, container, usual));
-    let sockets: Vec<ApiSocket> = sockets.collect::<Result<_, _>>()?;
-    if spec.task.containers.iter().map(|container| container.profile.api).ne(sockets.iter().copied()) {
-        let containers = &mut Arc::make_mut(&mut spec.task).containers;
-        containers.iter_mut().zip(sockets).for_each(|(container, socket)| container.profile.api = socket);
+    let is_upgraded = state.level() >= level::DOCKER_CLIENTS;
+    let sockets = spec.task.containers.iter().map(|container| socket(spec, container, usual, is_upgraded));
+    let sockets: Vec<(ApiSocket, bool)> = sockets.collect::<Result<_, _>>()?;
+    let current = spec.task.containers.iter().map(|it| (it.profile.api, it.profile.replaces_any_socket));
+    if current.ne(sockets.iter().copied()) {
+        for (container, socket) in Arc::make_mut(&mut spec.task).containers.iter_mut().zip(sockets) {
+            (container.profile.api, container.profile.replaces_any_socket) = socket;
+        }
     }
     Ok(())
 }
@@ -37,27 +40,54 @@ fn has_node_socket(spec: &ServiceSpec) -> bool {
     spec.task.containers.iter().any(has)
 }
 
-fn socket(spec: &ServiceSpec, container: &ContainerSpec, usual: ApiSocket) -> Result<ApiSocket, Refused> {
-    if !container.mounts.iter().any(Mount::is_docker_socket) {
-        return Ok(ApiSocket::default());
+/// A container's socket, and whether it replaces any `docker.sock`.
+fn socket(
+    spec: &ServiceSpec,
+    container: &ContainerSpec,
+    default: ApiSocket,
+    is_upgraded: bool,
+) -> Result<(ApiSocket, bool), Refused> {
+    let mounts = &container.mounts;
+    let label = ApiSocket::label(&spec.labels, &container.labels);
+    let role = label.and_then(ApiSocket::named);
+    if let (Some(ApiSocket::Viewer), Some(Mount::Bind { source, .. })) =
+        (role, mounts.iter().find(|mount| mount.exposes_daemon()))
+    {
+        return invalid(format!(
+            "the role viewer cannot be enforced: the mount of {source} contains the daemon's socket, which gives full \
+             access to the cluster\nhelp: remove that mount, and mount /var/run/docker.sock instead"
+        ));
     }
-    let asked = match ApiSocket::label(&spec.labels, &container.labels) {
-        None => usual,
-        Some(name) => match ApiSocket::named(name) {
-            Some(asked) => asked,
-            None => {
-                return invalid(format!(
-                    "label {API_LABEL}: `{}` is no role; there are {}",
-                    name.escape_debug().take(80).collect::<String>(),
-                    ApiSocket::ALL.map(ApiSocket::name).join(", ")
-                ));
-            }
-        },
+    let has_docker = mounts.iter().any(Mount::is_docker_socket);
+    let has_rswarm = mounts.iter().any(Mount::is_rswarm_socket);
+    let is_read_only =
+        mounts.iter().any(|it| it.is_rswarm_socket() && matches!(it, Mount::Bind { read_only: true, .. }));
+    let replaces_any = match role {
+        // The daemon's directory can be configured, so any such file may be its socket.
+        Some(ApiSocket::Viewer) => mounts.iter().any(|it| it.is_any_socket() && !it.is_docker_socket()),
+        Some(ApiSocket::Admin) => has_rswarm && (is_read_only || is_upgraded),
+        Some(ApiSocket::Node) | None => is_read_only && is_upgraded,
     };
-    Ok(match asked {
+    if let (Some(name), None, true) = (label, role, has_docker || has_rswarm) {
+        return invalid(format!(
+            "label {API_LABEL}: `{}` is no role; there are {}",
+            name.escape_debug().take(80).collect::<String>(),
+            ApiSocket::ALL.map(ApiSocket::name).join(", ")
+        ));
+    }
+    let socket = match role.unwrap_or(default) {
+        _ if !has_docker && !replaces_any => ApiSocket::default(),
+        ApiSocket::Node if has_docker && replaces_any => {
+            return invalid(
+                "a container that uses the Docker of its node cannot have restricted access to rswarm's socket\nhelp: \
+                 use two services, or mount rswarm's socket writable to give it full access",
+            );
+        }
+        ApiSocket::Node if replaces_any => ApiSocket::Viewer,
         ApiSocket::Admin if container.has_read_only_socket() => ApiSocket::Viewer,
-        asked => asked,
-    })
+        role => role,
+    };
+    Ok((socket, replaces_any))
 }
 
 #[cfg(test)]
@@ -100,6 +130,40 @@ mod tests {
             testbed.upgrade();
             testbed.service(asking(source, read_only, label));
             assert_eq!(given(&testbed), expected, "{source} {read_only} {label:?}");
+        }
+    }
+
+    #[test]
+    fn the_real_socket_is_restricted_by_a_role_or_a_read_only_mount() {
+        use ApiSocket::{Admin, Viewer};
+        for (source, read_only, label, expected) in [
+            ("/run/rswarm/docker.sock", false, None, None),
+            ("/run/rswarm/docker.sock", false, Some("node"), None),
+            ("/run/rswarm/docker.sock", true, None, Some(Viewer)),
+            ("/run/rswarm/docker.sock", true, Some("node"), Some(Viewer)),
+            ("/run/rswarm/docker.sock", true, Some("admin"), Some(Viewer)),
+            ("/run/rswarm/docker.sock", false, Some("admin"), Some(Admin)),
+            ("/run/rswarm/docker.sock", false, Some("viewer"), Some(Viewer)),
+            ("/var/run//rswarm/./docker.sock", true, None, Some(Viewer)),
+            ("/srv/run/docker.sock", false, Some("viewer"), Some(Viewer)),
+        ] {
+            let mut testbed = Testbed::new();
+            testbed.upgrade();
+            let id = testbed.service(asking(source, read_only, label));
+            let container = &testbed.state.service(id).expect("it exists").spec.task.containers[0];
+            let role = container.replaces(&container.mounts[0]).then_some(container.profile.api);
+            assert_eq!(role, expected, "{source} {read_only} {label:?}");
+        }
+    }
+
+    #[test]
+    fn a_role_that_cannot_be_enforced_is_rejected() {
+        let mut testbed = Testbed::new();
+        testbed.upgrade();
+        for source in ["/run/rswarm", "/var/run/rswarm/", "/run/rswarm/rswarm.sock", "/var/run", "/"] {
+            let spec = asking(source, true, Some("viewer"));
+            let error = testbed.words(&Request::CreateService { spec, networks: Vec::new() });
+            assert!(error.contains("the role viewer cannot be enforced"), "{source}: {error}");
         }
     }
 

@@ -49,6 +49,7 @@ pub(super) fn follow(state: &State, (mut changes, answer): (Vec<Change>, Answer)
     };
     let mut rest = ServiceSpec { mode: service.spec.mode.clone(), ..ServiceSpec::clone(spec) };
     Arc::make_mut(&mut rest.task).force = service.spec.task.force;
+    rest.spelling.clone_from(&service.spec.spelling);
     let mut pending = pending.clone();
     if spec.mode != service.spec.mode {
         pending.spec.mode = spec.mode.clone();

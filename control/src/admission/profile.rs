@@ -130,7 +130,7 @@ fn log(log: &LogDriver) -> Result<(), Refused> {
     }
     let known = log_options(name);
     for (option, value) in &log.options {
-        if !known.contains(&option.as_str()) {
+        if !known.contains(&option.as_str()) && !LogDriver::ATTRIBUTE_OPTIONS.contains(&option.as_str()) {
             let known = if known.is_empty() { "none".into() } else { known.join(", ") };
             return invalid(format!("log option `{}`: the driver {name} has {known}", shown(option)));
         }

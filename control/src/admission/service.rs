@@ -9,7 +9,9 @@ use crate::allocator;
 use crate::hidden;
 use crate::host_network;
 use crate::ids::ServiceId;
-use crate::model::{Endpoint, Meta, Rollout, Service, ServiceSpec, TaskSpec, UpdateState, UpdateStatus};
+use crate::model::{
+    Endpoint, Meta, Rollout, Service, ServiceSpec, Spelling, TaskSpec, UpdateState, UpdateStatus,
+};
 use crate::state::{Change, Rollback, State};
 use crate::support;
 use crate::time::Timestamp;
@@ -186,6 +188,13 @@ fn complete(
     let cluster = state.cluster().ok_or_else(no_cluster)?;
     let mut spec = spec.clone();
     hidden::reveal(&mut spec, before)?;
+    // Docker's clients must keep working while managers are being upgraded.
+    spec.spelling.take_if(|_| state.level() < crate::level::DOCKER_CLIENTS);
+    if spec.spelling.as_ref().is_some_and(|it| it.differences.len() > Spelling::DIFFERENCES_BYTES_MAX) {
+        return validate::invalid(
+            "the request is too large: more than 256 KiB of it have to be stored twice",
+        );
+    }
     let task = Arc::make_mut(&mut spec.task);
     for name in networks {
         match host_network::is_meant(state, name) {

@@ -398,9 +398,6 @@ fn endpoint(spec: &EndpointSpec) -> Result<(), Refused> {
         if port.proxy_protocol && port.protocol != Protocol::Tcp {
             return invalid(format!("publish: port {}: the PROXY protocol is for TCP", port.target));
         }
-        if port.mode == PortMode::Host && port.published.is_none() {
-            return invalid(format!("publish: port {} in host mode needs a published port", port.target));
-        }
     }
     allow(&spec.allow)
 }

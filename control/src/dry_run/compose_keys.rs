@@ -62,6 +62,7 @@ pub(super) fn entries(state: &State, spec: &ServiceSpec, owner: &str, secrets: &
         endpoint,
         depends_on,
         optional_dependencies,
+        spelling: _,
     } = spec;
     let short = |name: &'_ str| {
         name.strip_prefix(owner).and_then(|it| it.strip_prefix('_')).unwrap_or(name).to_owned()
@@ -297,6 +298,7 @@ impl Entries<'_> {
     fn profile(&mut self, profile: &Profile) {
         // The role at the API socket is shown as the label that asks for it.
         let Profile {
+            replaces_any_socket: _,
             groups,
             stdin,
             hosts,

@@ -8,6 +8,7 @@ pub const API_LABEL: &str = "rswarm.api";
 
 /// The places of the socket of a node's own Docker.
 const DOCKER_SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
+const SOCKET_NAME: &str = "docker.sock";
 
 declare! {
     /// The socket that a container gets where it mounts Docker's.
@@ -52,12 +53,49 @@ impl Mount {
     pub fn is_docker_socket(&self) -> bool {
         matches!(self, Self::Bind { source, .. } if DOCKER_SOCKETS.contains(&source.as_str()))
     }
+
+    /// Whether this mounts the socket at which rswarm serves Docker's API to the node itself.
+    pub fn is_rswarm_socket(&self) -> bool {
+        self.host_path().is_some_and(|path| path == ["run", "rswarm", SOCKET_NAME])
+    }
+
+    /// Whether this mounts a file named `docker.sock`.
+    pub fn is_any_socket(&self) -> bool {
+        self.host_path().is_some_and(|path| path.last() == Some(&SOCKET_NAME))
+    }
+
+    /// Whether this mounts the daemon's gRPC socket or a directory that contains it. No role can restrict that.
+    pub fn exposes_daemon(&self) -> bool {
+        self.host_path()
+            .is_some_and(|path| ["run", "rswarm"].starts_with(&path) || path.last() == Some(&"rswarm.sock"))
+    }
+
+    /// The components of a bind mount's source, with `.`, `..` and the link `/var/run` resolved.
+    pub(crate) fn host_path(&self) -> Option<Vec<&str>> {
+        let Self::Bind { source, .. } = self else { return None };
+        let mut path = Vec::new();
+        for name in source.split('/') {
+            match name {
+                "" | "." => {}
+                ".." => drop(path.pop()),
+                "run" if path == ["var"] => path = vec![name],
+                _ => path.push(name),
+            }
+        }
+        Some(path)
+    }
 }
 
 impl ContainerSpec {
-    /// Whether the container mounts that socket read-only, and so expects to change nothing there.
+    /// Whether the container gets a socket of its own in place of this mount.
+    pub fn replaces(&self, mount: &Mount) -> bool {
+        self.profile.api != ApiSocket::Node
+            && (mount.is_docker_socket() || self.profile.replaces_any_socket && mount.is_any_socket())
+    }
+
+    /// Whether the container mounts a socket for Docker's API read-only, and so expects to change nothing there.
     pub fn has_read_only_socket(&self) -> bool {
-        let is_read_only = |mount: &Mount| matches!(mount, Mount::Bind { read_only: true, .. });
-        self.mounts.iter().any(|mount| mount.is_docker_socket() && is_read_only(mount))
+        let is_read_only = |mount: &&Mount| matches!(mount, Mount::Bind { read_only: true, .. });
+        self.mounts.iter().filter(is_read_only).any(|it| it.is_docker_socket() || it.is_rswarm_socket())
     }
 }

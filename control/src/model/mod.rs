@@ -24,6 +24,7 @@ mod rollout;
 mod service;
 mod set;
 mod signal;
+mod spelling;
 mod stop_grace;
 mod subnet;
 mod task;
@@ -70,6 +71,7 @@ pub use rswarm_routes::{AddressBlock, GatewaySettings, LabelSettings};
 pub use service::{Mode, Rebalance, Revision, Service, ServiceSpec};
 pub use set::{ContentSpec, DeclaredService, DeclaredSet, Joined, NetworkSpec, Release};
 pub use signal::signal_number;
+pub use spelling::Spelling;
 pub use subnet::{NotASubnet, Subnet};
 pub use task::{Desired, Observed, Slot, Task, TaskStatus};
 pub use transition::{Actor, Step, Transition};
@@ -95,7 +97,7 @@ macro_rules! each_declared {
             Rebalance Release Report Resources RestartCondition RestartPolicy Revision Role Rollback Rotation
             Seccomp Service ServiceSpec Settings Slot Step Swap Task TaskResources TaskSpec TaskStatus
             Transition Ulimit UpdateConfig UpdateOrder UpdateState UpdateStatus Userns VolumeSpec
-            OnConflict Upload PendingSpec ReleaseOutcome Rollout HttpSettings InternalCa
+            OnConflict Upload PendingSpec ReleaseOutcome Rollout HttpSettings InternalCa Spelling
             ComposeProject CopyLocation MoveStage StaleCopy Volume VolumeCopy VolumeKind VolumeMove VolumeOrigin
             VolumeReport VolumeScope VolumeState
         }

@@ -37,6 +37,8 @@ words! {
         Certificate = "certificate",
         /// Visitors of an HTTP route get an error.
         Route = "route",
+        /// A service has more access to the cluster than its role allows.
+        Access = "access",
         /// The rotation of the root certificate waits for absent nodes.
         Rotation = "rotation",
         /// A node is silent, but not lost yet.

@@ -68,6 +68,8 @@ declare! {
         /// The socket that the container gets where it mounts that of Docker. `inspect` shows the label that
         /// asks for it.
         pub api: ApiSocket [level 6] [wire api_admin] [json elsewhere],
+        /// Whether that socket also replaces other mounts of a file named `docker.sock`, such as that of rswarm.
+        pub replaces_any_socket: bool [level 7] [json elsewhere],
     }
 }
 
@@ -255,6 +257,26 @@ pub fn is_namespaced(sysctl: &str) -> bool {
     let climbs = sysctl.split(['.', '/']).any(str::is_empty);
     let own = OWN.contains(&sysctl) || sysctl.starts_with("net.") || sysctl.starts_with("fs.mqueue.");
     own && !climbs && sysctl.chars().all(plain)
+}
+
+impl LogDriver {
+    /// The options with lists of variables and labels to attach to each log line.
+    pub const ATTRIBUTE_OPTIONS: [&str; 2] = ["env", "labels"];
+
+    /// Whether one of those options is set.
+    pub fn has_attributes(&self) -> bool {
+        Self::ATTRIBUTE_OPTIONS.iter().any(|option| self.options.contains_key(*option))
+    }
+}
+
+impl super::ContainerSpec {
+    /// The labels and variables that the log options attach to each line. A variable overrides a label.
+    pub fn log_attributes(&self) -> BTreeMap<&str, &str> {
+        let names = |option| self.profile.log.options.get(option).into_iter().flat_map(|it| it.split(','));
+        let labels = names("labels").filter_map(|name| Some((name, self.labels.get(name)?.as_str())));
+        let variable = |name| Some((name, self.env.iter().rfind(|it| it.name == name)?.value.as_str()));
+        labels.chain(names("env").filter_map(variable)).collect()
+    }
 }
 
 #[cfg(test)]

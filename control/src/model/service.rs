@@ -1,7 +1,7 @@
 //! Services, as users specify them and as the cluster runs them.
 
 use super::{ContainerSpec, Declaration, Dependencies, Endpoint, EndpointMode, EndpointSpec, Labels, Meta};
-use super::{PendingSpec, RestartCondition, Rollout, TaskSpec, UpdateConfig, UpdateStatus};
+use super::{PendingSpec, RestartCondition, Rollout, Spelling, TaskSpec, UpdateConfig, UpdateStatus};
 use crate::ids::{ContentId, NetworkId, ServiceId, TaskId};
 use crate::time::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
@@ -189,6 +189,8 @@ declare! {
         pub depends_on: Dependencies [level 6] [json "DependsOn"],
         /// Those of them that it stops waiting for when they fail.
         pub optional_dependencies: BTreeSet<String> [level 7] [json "OptionalDependencies"],
+        /// How the last client of Docker's API wrote the spec.
+        pub spelling: Option<Spelling> [level 7] [json elsewhere],
     }
 }
 
@@ -197,6 +199,16 @@ impl ServiceSpec {
     pub fn uses(&self, content: ContentId) -> bool {
         let mut files = self.task.containers.iter().flat_map(|container| container.profile.files());
         files.any(|(_, file)| file.content == content)
+    }
+
+    /// Whether two specs differ in their [spelling](Self::spelling) and in nothing else.
+    pub fn is_respelling_of(&self, other: &Self) -> bool {
+        self.spelling != other.spelling && Self { spelling: other.spelling.clone(), ..self.clone() } == *other
+    }
+
+    /// Whether the platforms are a client's own choice, which those of the image must not replace.
+    pub fn has_chosen_platforms(&self) -> bool {
+        self.spelling.as_ref().is_some_and(|it| it.omits_digest && !it.omits_platforms)
     }
 
     /// A replicated service whose tasks have this one container, with every default.
@@ -211,6 +223,7 @@ impl ServiceSpec {
             endpoint: EndpointSpec::default(),
             depends_on: Dependencies::new(),
             optional_dependencies: Default::default(),
+            spelling: None,
         }
     }
 }

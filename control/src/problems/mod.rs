@@ -124,6 +124,17 @@ pub fn problems(state: &State, now: Timestamp) -> Vec<Problem> {
     found.extend(state.services().filter_map(|service| updates::problem(state, service, now)));
     found.extend(volumes::problems(state));
     found.extend(certificates::ordered(state, now));
+    found.extend(state.services().filter_map(|service| {
+        let name = &service.spec.name;
+        Some(Problem {
+            words: crate::api_programs::unenforced_role(&service.spec)?,
+            severity: Severity::Warning,
+            kind: Kind::Access,
+            subject: Subject::Service(name.clone(), service.id),
+            since: None,
+            command: format!("rswarm service update --force {name}"),
+        })
+    }));
     found
 }
 

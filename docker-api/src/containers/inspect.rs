@@ -4,22 +4,31 @@ use super::list::health_word;
 use super::ports::Ports;
 use super::view::{Command, View};
 use super::{Container, Containers};
-use crate::{Api, Failure, Reply};
+use crate::{Api, Call, Failure, Reply, pb};
+use rswarm_formats::docker::Keys as _;
+use rswarm_formats::docker::value::Value;
 use rswarm_formats::short::rfc3339;
 use rswarm_proto::v1::Health;
 use rswarm_proto::v1::container::State;
-use serde_json::{Value as Json, json};
+use serde_json::{Map, Value as Json, json};
 
 /// Docker's text for a time that has not come.
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
-pub(crate) async fn inspect(api: &Api, name: &str) -> Result<Reply, Failure> {
+pub(crate) async fn inspect(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
     let mut client = api.client().await?;
-    let containers = Containers::ask(&mut client).await?;
-    let container = containers.find(name)?;
+    let request =
+        pb::ListContainersRequest { sizes: call.flag("size"), health_logs: true, ..Default::default() };
+    let containers = Containers::request(&mut client, request).await?;
+    // `docker inspect TASK` asks for a container first, and must go on to the task. But the default hostname is the task's
+    // ID, and tools such as Portainer's agent look up their own container by it.
+    let container = match api.own_task.as_deref() {
+        Some(own) if own.starts_with(name) => containers.find(name)?,
+        _ => containers.find_by(name, |container| vec![container.id.clone()])?,
+    };
     let images = Containers::images(&mut client, &[container]).await;
     let view = View { containers: &containers, images: &images };
-    Ok(Reply::json(&view.inspected(container)))
+    Ok(Reply::json(&view.with_sizes(container, view.inspected(container))))
 }
 
 impl View<'_> {
@@ -52,8 +61,9 @@ impl View<'_> {
     fn config(&self, container: &Container, command: Command) -> Json {
         let spec = container.spec();
         let of_image = |key: &str| self.image(container).and_then(|image| image.config[key].as_str());
-        let hostname = spec.and_then(|spec| spec.hostname.as_deref()).unwrap_or(&container.state.task);
-        json!({
+        let default = container.state.task.get(..12).unwrap_or(&container.state.task);
+        let hostname = spec.and_then(|spec| spec.hostname.as_deref()).unwrap_or(default);
+        let mut config = json!({
             "Hostname": hostname,
             "Domainname": spec.map_or("", |spec| spec.profile.domainname.as_str()),
             "User": spec.and_then(|spec| spec.user.as_deref()).or(of_image("User")).unwrap_or_default(),
@@ -69,7 +79,21 @@ impl View<'_> {
             "Image": spec.map(|spec| spec.pinned_image()).unwrap_or_default(),
             "WorkingDir": spec.and_then(|spec| spec.workdir.as_deref()).or(of_image("WorkingDir")).unwrap_or_default(),
             "Labels": container.labels(&self.containers.node),
-        })
+            "ExposedPorts": Ports::exposed(container, self.image(container)).names(),
+        });
+        if let Some(check) = self.health_check(container) {
+            config["Healthcheck"] = check;
+        }
+        config
+    }
+
+    /// The image's health check, overridden by the settings of the spec.
+    fn health_check(&self, container: &Container) -> Option<Json> {
+        let of_image = self.image(container).and_then(|image| image.config["Healthcheck"].as_object());
+        let mut check = of_image.cloned().unwrap_or_default();
+        let own = container.spec().map(|spec| Value::from(spec.health.keys()).to_json());
+        check.extend(own.and_then(|own| serde_json::from_str::<Map<_, _>>(&own).ok()).unwrap_or_default());
+        check.contains_key("Test").then(|| check.into())
     }
 }
 
@@ -90,7 +114,15 @@ fn state(container: &Container) -> Json {
         "FinishedAt": time(state.finished_at_ns),
     });
     if !matches!(state.health(), Health::Unspecified | Health::Unchecked) {
-        shown["Health"] = json!({ "Status": health_word(state.health()), "FailingStreak": 0, "Log": [] });
+        let pb::HealthLog { results, failing_streak } = state.health_log.clone().unwrap_or_default();
+        let result = |result: &pb::health_log::Result| {
+            let [start, end] =
+                [result.started_at_ms, result.finished_at_ms].map(|at| time(at.saturating_mul(1_000_000)));
+            json!({ "Start": start, "End": end, "ExitCode": u8::from(!result.healthy), "Output": result.output })
+        };
+        let log: Vec<Json> = results.iter().map(result).collect();
+        shown["Health"] =
+            json!({ "Status": health_word(state.health()), "FailingStreak": failing_streak, "Log": log });
     }
     shown
 }

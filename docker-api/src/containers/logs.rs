@@ -18,6 +18,8 @@ struct Form {
     stderr: bool,
     timestamps: bool,
     tty: bool,
+    /// The attributes that precede each line.
+    details: Option<String>,
 }
 
 pub(crate) async fn logs(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
@@ -39,7 +41,8 @@ pub(crate) async fn logs(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
     };
     let lines = client.containers.task_logs(request).await?.into_inner();
     let (sender, receiver) = mpsc::channel(AHEAD);
-    tokio::spawn(tell(lines, Form { stdout, stderr, timestamps, tty }, sender));
+    let details = container.spec().filter(|_| call.flag("details")).map(crate::logs::attributes);
+    tokio::spawn(tell(lines, Form { stdout, stderr, timestamps, tty, details }, sender));
     Ok(Reply::stream(streams::kind(tty, call.version), receiver))
 }
 
@@ -79,6 +82,9 @@ impl Form {
             text.extend(rfc3339(line.at_ns).bytes());
             text.push(b' ');
         }
+        if let Some(details) = self.details.as_ref().filter(|_| !continues) {
+            text.extend(details.bytes().chain(*b" "));
+        }
         text.extend_from_slice(&line.line);
         if !line.partial {
             text.push(b'\n');
@@ -93,7 +99,7 @@ mod tests {
 
     #[test]
     fn a_long_line_has_one_time_and_one_end() {
-        let form = Form { stdout: true, stderr: false, timestamps: true, tty: true };
+        let form = Form { stdout: true, stderr: false, timestamps: true, tty: true, details: None };
         let line = |text: &'static str, partial, stderr| pb::TaskLogLine {
             at_ns: 1_795_216_027_500_000_000,
             stderr,

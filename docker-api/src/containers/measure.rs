@@ -1,10 +1,9 @@
-//! The resources that a container uses, and its processes.
+//! The resources that a container uses.
 
 use super::Containers;
 use crate::moment::now_ms;
 use crate::{Api, Call, Client, Failure, Reply, machine, pb};
 use bytes::Bytes;
-use http::StatusCode;
 use rswarm_formats::short::rfc3339;
 use rswarm_proto::v1::task_ask::What;
 use serde_json::{Value as Json, json};
@@ -121,78 +120,4 @@ fn processors(usage: &pb::TaskUsage) -> Json {
         "online_cpus": count,
         "throttling_data": { "periods": 0, "throttled_periods": usage.throttled_periods, "throttled_time": 0 },
     })
-}
-
-pub(crate) async fn top(api: &Api, name: &str) -> Result<Reply, Failure> {
-    let mut client = api.client().await?;
-    let containers = Containers::ask(&mut client).await?;
-    let container = containers.find(name)?;
-    if !container.runs() {
-        let words = format!("container {} is not running", container.id);
-        return Err(Failure::new(StatusCode::CONFLICT, words));
-    }
-    let task = container.state.task.clone();
-    let ask = pb::TaskAsk { task, what: What::Top.into(), ..Default::default() };
-    let processes = client.containers.ask(ask).await?.into_inner().processes;
-    let now = now_ms();
-    Ok(Reply::json(&json!({
-        "Titles": ["UID", "PID", "PPID", "C", "STIME", "TTY", "TIME", "CMD"],
-        "Processes": processes.iter().map(|process| row(process, now)).collect::<Vec<_>>(),
-    })))
-}
-
-fn row(process: &pb::TaskProcess, now_ms: u64) -> [String; 8] {
-    let age_ms = now_ms.saturating_sub(process.started_at_ms).max(1);
-    let seconds = process.cpu_ns / 1_000_000_000;
-    let started = rfc3339(process.started_at_ms.saturating_mul(1_000_000));
-    // The time for processes of the last 24 hours, and the date for older ones.
-    let started = if age_ms < 24 * 60 * 60 * 1000 { started.get(11..16) } else { started.get(5..10) };
-    [
-        process.uid.to_string(),
-        process.pid.to_string(),
-        process.ppid.to_string(),
-        (process.cpu_ns / 10_000 / age_ms).min(99).to_string(),
-        started.unwrap_or_default().to_owned(),
-        process.tty.map_or("?".to_owned(), |number| format!("pts/{number}")),
-        format!("{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60),
-        process.command.clone(),
-    ]
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_process_has_as_many_columns_as_titles() {
-        let now_ms = 1_795_216_027_500;
-        let process = pb::TaskProcess {
-            uid: 33,
-            pid: 4242,
-            ppid: 1,
-            started_at_ms: now_ms - 10_000,
-            cpu_ns: 5_000_000_000,
-            tty: Some(0),
-            command: "nginx: master".into(),
-        };
-        let row = row(&process, now_ms);
-        assert_eq!(row.join(" "), "33 4242 1 50 23:06 pts/0 00:00:05 nginx: master");
-    }
-
-    #[test]
-    fn the_share_of_a_processor_follows_from_two_measurements() {
-        let usage = |seconds: u64, cpu: u64| pb::TaskUsage {
-            at_ns: seconds * 1_000_000_000,
-            cpu_ns: cpu * 1_000_000_000,
-            ..Default::default()
-        };
-        let [before, now] = [usage(1, 0), usage(3, 1)].map(|usage| processors(&usage));
-        let moved = |path: &str| {
-            let number = |json: &Json| json.pointer(path).and_then(Json::as_u64).expect("a number");
-            number(&now) - number(&before)
-        };
-        let count = now["online_cpus"].as_u64().expect("a number");
-        let percent = moved("/cpu_usage/total_usage") * count * 100 / moved("/system_cpu_usage");
-        assert_eq!(percent, 50);
-    }
 }

@@ -6,12 +6,16 @@ mod list;
 mod logs;
 mod measure;
 mod ports;
+mod top;
 mod view;
+mod wait;
 
 pub(crate) use inspect::inspect;
 pub(crate) use list::{all, list};
 pub(crate) use logs::logs;
-pub(crate) use measure::{stats, top};
+pub(crate) use measure::stats;
+pub(crate) use top::top;
+pub(crate) use wait::wait;
 
 use crate::lookup::find;
 use crate::{Api, Call, Failure, Reply, pb};
@@ -23,6 +27,8 @@ use rswarm_control::model::RestartCondition;
 use rswarm_control::model::{ContainerSpec, Network, Resources, STACK_LABEL, signal_number};
 pub(crate) use rswarm_formats::docker::container::swarm_labels;
 use rswarm_formats::docker::container_id;
+use rswarm_formats::docker::network::address;
+use rswarm_formats::docker::value::{Struct, Value};
 use rswarm_proto::v1::container::State;
 use rswarm_proto::v1::task_ask::What;
 use serde_json::{Value as Json, json};
@@ -56,6 +62,7 @@ pub(crate) struct Image {
     id: String,
     /// The settings for the container's process.
     config: Json,
+    size_bytes: u64,
 }
 
 impl Containers {
@@ -65,7 +72,7 @@ impl Containers {
 
     /// Asks with one call for all containers and the resources that they use, without the pressure.
     pub(crate) async fn measure(client: &mut Client) -> Result<Self, Failure> {
-        let request = pb::ListContainersRequest { usage: true, without_pressure: true };
+        let request = pb::ListContainersRequest { usage: true, without_pressure: true, ..Default::default() };
         Self::request(client, request).await
     }
 
@@ -88,13 +95,31 @@ impl Containers {
 
     /// The container that `text` names. The name of a task is that of its last container.
     pub(crate) fn find(&self, text: &str) -> Result<&Container, Failure> {
+        self.find_by(text, |container| vec![container.id.clone(), container.state.task.clone()])
+    }
+
+    /// The containers on a network, by their IDs.
+    pub(crate) fn on_network(&self, network: &Network) -> Value {
+        let endpoint = |container: &Container| {
+            let addresses = &container.task.as_ref().filter(|_| container.runs())?.addresses;
+            let (_, at) = addresses.iter().find(|(id, _)| *id == network.id)?;
+            let endpoint = Struct::new("EndpointResource")
+                .with("Name", container.name())
+                .with("EndpointID", &container.state.task)
+                .with("MacAddress", "")
+                .with("IPv4Address", address(*at, Some(network)))
+                .with("IPv6Address", "");
+            Some((container.id.clone(), endpoint.into()))
+        };
+        Value::Map(self.all.iter().filter_map(endpoint).collect())
+    }
+
+    fn find_by(&self, text: &str, ids: impl Fn(&Container) -> Vec<String>) -> Result<&Container, Failure> {
         let text = text.trim_start_matches('/');
         let of_task = self.all.iter().filter(|container| container.state.name == text);
         match of_task.max_by_key(|container| (container.runs(), container.created_ms())) {
             Some(container) => Ok(container),
-            None => find("container", text, &self.all, |container| {
-                (vec![container.id.clone(), container.state.task.clone()], vec![container.name()])
-            }),
+            None => find("container", text, &self.all, |container| (ids(container), vec![container.name()])),
         }
     }
 
@@ -109,8 +134,8 @@ impl Containers {
             let Ok(answer) = client.local.inspect_images(request).await else { continue };
             let Some(details) = answer.into_inner().images.pop() else { continue };
             let config: Json = serde_json::from_slice(&details.config).unwrap_or_default();
-            let id = details.image.unwrap_or_default().id;
-            images.insert(name, Image { id, config: config["config"].clone() });
+            let pb::Image { id, size_bytes, .. } = details.image.unwrap_or_default();
+            images.insert(name, Image { id, size_bytes, config: config["config"].clone() });
         }
         images
     }
@@ -235,21 +260,10 @@ pub(crate) async fn stop(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
     Ok(Reply::empty(StatusCode::NO_CONTENT))
 }
 
-/// Waits until a container has ended, and answers its exit code.
-pub(crate) async fn wait(api: &Api, name: &str) -> Result<Reply, Failure> {
-    const AGAIN: Duration = Duration::from_millis(250);
-    let mut client = api.client().await?;
-    let task = Containers::ask(&mut client).await?.find(name)?.state.task.clone();
-    loop {
-        let containers = Containers::ask(&mut client).await?;
-        match containers.all.iter().find(|container| container.state.task == task) {
-            Some(container) if container.state.state() != State::Exited => tokio::time::sleep(AGAIN).await,
-            ended => {
-                let code = ended.map_or(0, |container| container.state.exit_code);
-                return Ok(Reply::json(&json!({ "StatusCode": code })));
-            }
-        }
-    }
+/// Rejects the removal of a container. Terraform removes those of a deleted service, and expects 404.
+pub(crate) async fn remove(api: &Api, name: &str) -> Result<Reply, Failure> {
+    Containers::ask(&mut api.client().await?).await?.find(name)?;
+    refuse()
 }
 
 /// Removes nothing: ended containers stay for as long as the managers remember their tasks.

@@ -15,9 +15,14 @@ type Binding = (String, u32);
 
 impl Ports {
     pub(super) fn of(container: &Container, image: Option<&Image>) -> Self {
+        Self::exposed(container, image.filter(|_| container.runs()))
+    }
+
+    /// The ports of a container, with those of its image even if it does not run.
+    pub(super) fn exposed(container: &Container, image: Option<&Image>) -> Self {
         let mut ports: BTreeMap<(u32, String), Vec<Binding>> = BTreeMap::new();
         let exposed = image.and_then(|image| image.config["ExposedPorts"].as_object());
-        for name in exposed.filter(|_| container.runs()).into_iter().flat_map(Map::keys) {
+        for name in exposed.into_iter().flat_map(Map::keys) {
             let (port, protocol) = name.split_once('/').unwrap_or((name.as_str(), "tcp"));
             if let Ok(port) = port.parse::<u32>() {
                 ports.entry((port, protocol.to_owned())).or_default();
@@ -31,6 +36,18 @@ impl Ports {
             }
         }
         Self(ports)
+    }
+
+    /// The ports as a set of names such as `80/tcp`.
+    pub(super) fn names(&self) -> Json {
+        Json::Object(
+            self.0.keys().map(|(port, protocol)| (format!("{port}/{protocol}"), json!({}))).collect(),
+        )
+    }
+
+    /// Whether one of the ports passes the filter `expose`.
+    pub(super) fn includes(&self, wanted: &str) -> bool {
+        self.0.keys().any(|(port, protocol)| includes(wanted, *port, protocol))
     }
 
     /// The ports in a list of containers.
@@ -107,7 +124,7 @@ mod tests {
         };
         let mut container = Container { id: String::new(), state, task: None };
         let config = json!({ "ExposedPorts": { "80/tcp": {}, "53/udp": {} } });
-        let image = Image { id: String::new(), config };
+        let image = Image { size_bytes: 0, id: String::new(), config };
         let ports = Ports::of(&container, Some(&image));
         assert_eq!(
             ports.listed(),

@@ -29,7 +29,7 @@ impl View<'_> {
     pub(super) fn listed(&self, container: &Container) -> Json {
         let image = self.image(container);
         let Command { entrypoint, args } = container.command(image);
-        json!({
+        let listed = json!({
             "Id": container.id,
             "Names": [format!("/{}", container.name())],
             "Image": container.spec().map(ContainerSpec::pinned_image).unwrap_or_default(),
@@ -43,7 +43,18 @@ impl View<'_> {
             "HostConfig": { "NetworkMode": container.network_mode() },
             "NetworkSettings": { "Networks": self.networks(container) },
             "Mounts": self.mounts(container),
-        })
+        });
+        self.with_sizes(container, listed)
+    }
+
+    /// Adds the sizes of a container, if they were measured.
+    pub(super) fn with_sizes(&self, container: &Container, mut json: Json) -> Json {
+        if let Some(bytes) = container.state.layer_bytes {
+            json["SizeRw"] = bytes.into();
+            json["SizeRootFs"] =
+                bytes.saturating_add(self.image(container).map_or(0, |it| it.size_bytes)).into();
+        }
+        json
     }
 
     pub(super) fn image(&self, container: &Container) -> Option<&Image> {

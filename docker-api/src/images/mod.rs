@@ -5,7 +5,6 @@ mod view;
 
 pub(crate) use transfer::{load, pull, push, save};
 
-use crate::moment::moment;
 use crate::{Api, Call, Client, Failure, Filters, Reply, pb};
 use http::StatusCode;
 use rswarm_formats::short::glob;
@@ -51,10 +50,13 @@ pub(crate) async fn list(api: &Api, call: &Call) -> Result<Reply, Failure> {
         }
     }
     let [since, before] = bounds;
+    let before = before.into_iter().chain(filters.until_ms()?).min();
+    let dangling = filters.boolean("dangling")?;
     let shown = images
         .iter()
         .filter(|image| since.is_none_or(|since| image.created_ms() > since))
         .filter(|image| before.is_none_or(|before| image.created_ms() < before))
+        .filter(|image| dangling.is_none_or(|dangling| dangling == image.references().is_empty()))
         .filter(|image| passes(image, &filters));
     Ok(Reply::json(&shown.map(|image| for_version(image.listed(), call.version)).collect()))
 }
@@ -65,9 +67,7 @@ fn passes(image: &Image, filters: &Filters) -> bool {
         let repository = |name: &String| view::repository_and_tag(name).0.to_owned();
         names.iter().any(|name| glob::matches(pattern, name) || glob::matches(pattern, &repository(name)))
     };
-    filters.passes("dangling", |is| (is == "true" || is == "1") == names.is_empty())
-        && filters.passes("reference", is)
-        && filters.labels("label", &image.labels())
+    filters.passes("reference", is) && filters.labels("label", &image.labels())
 }
 
 pub(crate) async fn inspect(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
@@ -116,12 +116,13 @@ fn gone(untagged: Vec<String>, deleted: Vec<String>) -> Json {
 }
 
 pub(crate) async fn prune(api: &Api, call: &Call) -> Result<Reply, Failure> {
-    let filters = Filters::read(call.query("filters"), &["dangling", "label", "until"])?;
-    let until = filters.values("until").first().map_or("", String::as_str);
+    let filters = Filters::read(call.query("filters"), &["dangling", "label", "label!", "until"])?;
     let request = pb::PruneImagesRequest {
-        all: filters.values("dangling").iter().any(|is| is == "false" || is == "0"),
-        before_ms: moment(until)?,
+        all: filters.boolean("dangling")? == Some(false),
+        // The daemon takes 0 for no limit.
+        before_ms: filters.until_ms()?.map_or(0, |until_ms| until_ms.max(1)),
         labels: filters.values("label").to_vec(),
+        excluded_labels: filters.values("label!").to_vec(),
     };
     let pruned = api.client().await?.local.prune_images(request).await?.into_inner();
     Ok(Reply::json(&json!({

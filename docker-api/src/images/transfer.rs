@@ -88,11 +88,12 @@ fn told(step: Result<Option<pb::ImageProgress>, Status>, last: Last) -> (Vec<Jso
             (vec![json!({ "status": step.status, "progressDetail": detail, "id": step.id })], false)
         }
         Ok(None) => (Vec::new(), true),
-        Err(status) => {
-            let words = Failure::from(status).words;
-            (vec![json!({ "errorDetail": { "message": words }, "error": words })], true)
-        }
+        Err(status) => (vec![error_line(&status.into())], true),
     }
+}
+
+fn error_line(failure: &Failure) -> Json {
+    json!({ "errorDetail": { "message": failure.words }, "error": failure.words })
 }
 
 pub(crate) async fn load(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
@@ -112,7 +113,14 @@ pub(crate) async fn load(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
         return Err(failure);
     }
     let line = |name: &String| format!("{}\r\n", json!({ "stream": format!("Loaded image: {name}\n") }));
-    let lines: String = loaded?.into_inner().references.iter().map(line).collect();
+    let lines: String = match loaded.map_err(Failure::from) {
+        Ok(loaded) => loaded.into_inner().references.iter().map(line).collect(),
+        // Docker reports a bad archive in the stream.
+        Err(failure) if failure.status == http::StatusCode::BAD_REQUEST => {
+            format!("{}\r\n", error_line(&failure))
+        }
+        Err(failure) => return Err(failure),
+    };
     let (sender, receiver) = mpsc::channel(1);
     // There is room for it, and the receiver is here.
     let _ = sender.send(Ok(lines.into())).await;

@@ -1,5 +1,7 @@
 //! How Docker's users find the containers of services: by their labels and names.
 
+use regex::{RegexSet, RegexSetBuilder};
+
 /// The labels by which Docker's tools recognise a task's container. `name` is the task's: `web.1`.
 pub fn swarm_labels(node: &str, service: &str, name: &str, task: &str) -> [(String, String); 6] {
     let service_name = name.rsplit_once('.').map_or(name, |(service, _)| service);
@@ -15,16 +17,31 @@ pub fn swarm_labels(node: &str, service: &str, name: &str, task: &str) -> [(Stri
     labels.map(|(key, value)| (format!("com.docker.swarm.{key}"), value.to_owned()))
 }
 
-/// Whether a container's name matches Docker's filter: a part of it, or with `^` and `$` its beginning or its end.
-pub fn is_named(name: &str, wanted: &str) -> bool {
-    let (begins, wanted) = wanted.strip_prefix('^').map_or((false, wanted), |rest| (true, rest));
-    let (ends, wanted) = wanted.strip_suffix('$').map_or((false, wanted), |rest| (true, rest));
-    let wanted = wanted.trim_start_matches('/');
-    match (begins, ends) {
-        (true, true) => name == wanted,
-        (true, false) => name.starts_with(wanted),
-        (false, true) => name.ends_with(wanted),
-        (false, false) => name.contains(wanted),
+/// Docker's `name` filter: regular expressions, one of which must match a part of the name.
+#[derive(Debug)]
+pub struct NameFilter(RegexSet);
+
+impl NameFilter {
+    /// The size limit of the compiled expressions.
+    const BYTES_MAX: usize = 1 << 20;
+
+    /// Compiles the values of the filter. Without any, all names pass.
+    ///
+    /// # Errors
+    /// If a value is not a regular expression, or they are too large.
+    pub fn new(patterns: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Self, String> {
+        let set = RegexSetBuilder::new(patterns).size_limit(Self::BYTES_MAX).build();
+        set.map(Self).map_err(|error| format!("invalid filter 'name': {error}"))
+    }
+
+    /// Whether a name passes the filter.
+    pub fn matches(&self, name: &str) -> bool {
+        self.0.is_empty() || self.0.is_match(name)
+    }
+
+    /// Whether the name of a container passes, with or without Docker's leading slash.
+    pub fn matches_container(&self, name: &str) -> bool {
+        self.matches(name) || self.matches(&format!("/{name}"))
     }
 }
 
@@ -33,9 +50,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_matched_in_part_unless_they_are_anchored() {
-        let is = |wanted| is_named("web.1.t1", wanted);
+    fn names_are_matched_by_regular_expressions() {
+        let is = |wanted| NameFilter::new([wanted]).expect("it is valid").matches_container("web.1.t1");
         assert!(is("web") && is("eb.1") && is("^/web") && is("^web.1.t1$") && is("t1$"));
+        assert!(is("web.*") && is(r"web\.[0-9]") && is("db|web"));
         assert!(!is("^eb") && !is("web$") && !is("db"));
+        assert!(NameFilter::new(["web("]).is_err());
     }
 }

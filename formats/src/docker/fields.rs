@@ -1,10 +1,10 @@
-//! Reads JSON objects key by key. A key that is not taken is refused, unless its value is empty: it would change
-//! something that the model does not have.
+//! Reads JSON objects key by key. Keys match in any case, as in Docker's engine. A key that is not taken is rejected,
+//! unless its value is empty: it would change something that the model does not have.
 
 use crate::named::Named;
 use crate::note::{Note, Place, Refused};
 use crate::short::permille;
-use serde_json::Value as Json;
+use serde_json::{Map, Value as Json};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,10 @@ use std::time::Duration;
 /// mistakes. As in Docker, null and an absent key mean the same; only [`Fields::kept`] tells them apart.
 pub(super) struct Fields<'a> {
     place: Place,
-    values: BTreeMap<&'a str, &'a Json>,
+    /// The keys as they were written, and their values, by the keys in lower case.
+    values: BTreeMap<String, (&'a str, &'a Json)>,
+    /// The values that were taken, under their canonical keys.
+    taken: Map<String, Json>,
     remarks: &'a Remarks,
 }
 
@@ -27,16 +30,39 @@ const NOTES_MAX: usize = 100;
 struct Remarks {
     refused: RefCell<Vec<Note>>,
     noted: RefCell<Vec<Note>>,
+    keeps_spelling: bool,
 }
 
 /// Reads a whole object. The result comes with the harmless remarks.
 pub(super) fn read<T>(json: &Json, read: impl FnOnce(&mut Fields) -> T) -> Result<(T, Vec<Note>), Refused> {
-    let remarks = Remarks::default();
-    let value = within(Place::default(), Some(json), &remarks, read);
+    run(json, Remarks::default(), read).map(|(value, _, notes)| (value, notes))
+}
+
+/// Like [`read`], and also returns the object with its keys in their canonical case, without nulls and empty strings.
+pub(super) fn read_canonical<T>(
+    json: &Json,
+    read: impl FnOnce(&mut Fields) -> T,
+) -> Result<(T, Json, Vec<Note>), Refused> {
+    run(json, Remarks { keeps_spelling: true, ..Remarks::default() }, read)
+}
+
+fn run<T>(
+    json: &Json,
+    remarks: Remarks,
+    read: impl FnOnce(&mut Fields) -> T,
+) -> Result<(T, Json, Vec<Note>), Refused> {
+    let (value, canonical) = within(Place::default(), Some(json), &remarks, read);
     match remarks.refused.into_inner() {
-        refused if refused.is_empty() => Ok((value, remarks.noted.into_inner())),
+        refused if refused.is_empty() => Ok((value, canonical, remarks.noted.into_inner())),
         refused => Err(Refused(refused)),
     }
+}
+
+/// The value of a key in any case; null if there is none.
+pub fn field<'a>(object: &'a Json, key: &str) -> &'a Json {
+    let mut values = object.as_object().into_iter().flatten();
+    let found = values.find(|(name, value)| name.eq_ignore_ascii_case(key) && !value.is_null());
+    found.map_or(&Json::Null, |(_, value)| value)
 }
 
 fn within<'a, T>(
@@ -44,23 +70,50 @@ fn within<'a, T>(
     json: Option<&'a Json>,
     remarks: &'a Remarks,
     read: impl FnOnce(&mut Fields<'a>) -> T,
-) -> T {
-    let mut fields = Fields { place, values: BTreeMap::new(), remarks };
+) -> (T, Json) {
+    let mut fields = Fields { place, values: BTreeMap::new(), taken: Map::new(), remarks };
     match json {
         None | Some(Json::Null) => {}
-        Some(Json::Object(object)) => {
-            fields.values = object.iter().map(|(key, value)| (key.as_str(), value)).collect();
-        }
+        Some(Json::Object(object)) => object.iter().for_each(|(key, value)| fields.add(key, value)),
         Some(other) => fields.refuse_at(fields.place.clone(), format!("{} is not an object", shown(other))),
     }
     let value = read(&mut fields);
-    for (key, _) in fields.values.iter().filter(|(_, value)| !is_empty(value)) {
+    for (key, _) in fields.values.values().filter(|(_, value)| !is_empty(value)) {
         fields.refuse(key, "rswarm has no such setting");
     }
-    value
+    (value, if json.is_some_and(Json::is_object) { Json::Object(fields.taken) } else { Json::Null })
 }
 
 impl<'a> Fields<'a> {
+    fn add(&mut self, key: &'a str, value: &'a Json) {
+        let lower = key.to_ascii_lowercase();
+        match self.values.get(&lower) {
+            Some(_) if value.is_null() => {}
+            // Docker would take the last one, but the order of keys is not known here.
+            Some((other, known)) if !known.is_null() && *known != value => {
+                self.refuse(key, format!("it is given twice, also as `{other}`"));
+            }
+            _ => drop(self.values.insert(lower, (key, value))),
+        }
+    }
+
+    fn remove(&mut self, key: &str) -> Option<&'a Json> {
+        self.values.remove(&key.to_ascii_lowercase()).map(|(_, value)| value).filter(|value| !value.is_null())
+    }
+
+    fn record(&mut self, key: &str, value: Json) {
+        if !value.is_null() && value != "" {
+            self.taken.insert(key.to_owned(), value);
+        }
+    }
+
+    /// Rejects the remaining keys even if they are empty, where the mere presence of a key selects something.
+    pub(super) fn reject_rest(&mut self, reason: &str) {
+        for (key, _) in std::mem::take(&mut self.values).into_values().filter(|(_, value)| !value.is_null()) {
+            self.refuse(key, reason);
+        }
+    }
+
     pub(super) fn refuse(&self, key: &str, text: impl Into<String>) {
         self.refuse_at(self.place.key(key), text);
     }
@@ -80,14 +133,21 @@ impl<'a> Fields<'a> {
         }
     }
 
+    /// Whether values that the model lacks are stored as the [spelling](super::spelling) of the request.
+    pub(super) fn keeps_spelling(&self) -> bool {
+        self.remarks.keeps_spelling
+    }
+
     /// Whether the key is still to be read, and has a value other than null.
     pub(super) fn has(&self, key: &str) -> bool {
-        self.values.get(key).is_some_and(|value| !value.is_null())
+        self.values.get(&key.to_ascii_lowercase()).is_some_and(|(_, value)| !value.is_null())
     }
 
     /// Takes keys that do not say what is wanted.
     pub(super) fn skip(&mut self, keys: &[&str]) {
-        self.values.retain(|key, _| !keys.contains(key));
+        for key in keys {
+            self.take(key, "", Some);
+        }
     }
 
     /// The value of a key that only rswarm has. Docker's clients drop such keys, so an absent one leaves the value
@@ -98,12 +158,13 @@ impl<'a> Fields<'a> {
         before: &T,
         read: impl FnOnce(&mut Self, &str) -> T,
     ) -> T {
-        if self.values.contains_key(key) { read(self, key) } else { before.clone() }
+        if self.values.contains_key(&key.to_ascii_lowercase()) { read(self, key) } else { before.clone() }
     }
 
     /// Takes a value with a function that returns nothing for a wrong one.
     fn take<T>(&mut self, key: &str, what: &str, read: impl FnOnce(&'a Json) -> Option<T>) -> Option<T> {
-        let json = self.values.remove(key).filter(|value| !value.is_null())?;
+        let json = self.remove(key)?;
+        self.record(key, json.clone());
         let value = read(json);
         if value.is_none() {
             self.refuse(key, format!("{} is not {what}", shown(json)));
@@ -129,7 +190,7 @@ impl<'a> Fields<'a> {
     /// A value of the model, by its name.
     pub(super) fn named<T: Named>(&mut self, key: &str) -> Option<T> {
         self.parsed(key, |text| {
-            let found = T::ALL.iter().copied().find(|value| value.name() == text);
+            let found = T::ALL.iter().copied().find(|value| value.name().eq_ignore_ascii_case(text));
             found.ok_or_else(|| unknown(text, &T::ALL.iter().map(|value| value.name()).collect::<Vec<_>>()))
         })
     }
@@ -214,7 +275,9 @@ impl<'a> Fields<'a> {
 
     /// An object. If it is absent, the function finds no keys.
     pub(super) fn object<T>(&mut self, key: &str, read: impl FnOnce(&mut Fields<'a>) -> T) -> T {
-        within(self.place.key(key), self.values.remove(key), self.remarks, read)
+        let (value, canonical) = within(self.place.key(key), self.remove(key), self.remarks, read);
+        self.record(key, canonical);
+        value
     }
 
     /// A list of objects. The function also gets the position of each, and returns nothing for those without
@@ -229,7 +292,11 @@ impl<'a> Fields<'a> {
         let one = |(index, json): (usize, &'a Json)| {
             within(place.item(index), Some(json), self.remarks, |fields| read(fields, index))
         };
-        list.into_iter().flatten().enumerate().filter_map(one).collect()
+        let (values, canonical): (Vec<_>, Vec<_>) = list.into_iter().flatten().enumerate().map(one).unzip();
+        if list.is_some() {
+            self.record(key, canonical.into());
+        }
+        values.into_iter().flatten().collect()
     }
 }
 

@@ -11,6 +11,7 @@ pub mod network;
 pub mod node;
 pub mod read;
 pub mod service;
+pub mod spelling;
 pub mod task;
 pub mod task_list;
 pub mod value;
@@ -22,6 +23,7 @@ mod lines;
 mod profile;
 
 pub use declared::Keys;
+pub use fields::field;
 
 use rswarm_control::model::Meta;
 use value::Struct;

@@ -7,6 +7,7 @@ mod manual_keys;
 mod round_trip;
 mod short_forms;
 mod sparse_specs;
+mod spelling;
 #[path = "../../../proto/tests/strategies/mod.rs"]
 #[allow(dead_code, reason = "most of them are for other objects")]
 mod strategies;

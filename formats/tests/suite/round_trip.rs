@@ -50,7 +50,7 @@ const OURS: [&str; 32] = [
     "Scope",
 ];
 
-fn written(spec: &ServiceSpec) -> Json {
+pub(crate) fn written(spec: &ServiceSpec) -> Json {
     serde_json::from_str(&Value::from(service::spec(spec)).to_json()).expect("it is JSON")
 }
 
@@ -160,7 +160,7 @@ fn places(json: &Json, at: String, all: &mut Vec<String>) {
     all.push(at);
 }
 
-fn drop_keys(json: &mut Json) {
+pub(crate) fn drop_keys(json: &mut Json) {
     match json {
         Json::Object(object) => {
             object.retain(|key, _| !OURS.contains(&key.as_str()));
@@ -172,7 +172,8 @@ fn drop_keys(json: &mut Json) {
 }
 
 /// The spec, with possible values in place of those that admission refuses or the JSON cannot hold.
-fn possible(mut spec: ServiceSpec) -> ServiceSpec {
+pub(crate) fn possible(mut spec: ServiceSpec) -> ServiceSpec {
+    spec.spelling = None;
     let task = Arc::make_mut(&mut spec.task);
     task.containers.truncate(1);
     if task.containers.is_empty() {
@@ -310,7 +311,7 @@ fn shown(mut spec: ServiceSpec) -> ServiceSpec {
     container.name = "main".into();
     let profile = &mut container.profile;
     (profile.standalone, profile.awaits_listener) = (false, false);
-    profile.api = ApiSocket::default();
+    (profile.api, profile.replaces_any_socket) = (ApiSocket::default(), false);
     for (_, file) in profile.files_mut() {
         (file.payload, file.template) = (PayloadId::default(), false);
     }

@@ -80,7 +80,11 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
         .with_context(|| format!("cannot open the uploads in {}", config.state_dir.display()))?;
     let executor = open_executor(&config, "/sys/fs/cgroup").await?;
     let (task_sockets, from_containers) = TaskSockets::new(sockets);
+    let activity = Arc::<crate::activity::Activity>::default();
+    let observer = activity.clone();
+    volumes.observe(move |name, exists| observer.volume(name, exists));
     let host_services = HostServices {
+        activity,
         config: config.clone(),
         executor: Arc::new(executor),
         images: Arc::new(images),

@@ -1,5 +1,6 @@
 //! The services of this machine that a member of a cluster uses: containers, images and volumes.
 
+use crate::activity::Activity;
 use crate::config::Config;
 use crate::task_sockets::TaskSockets;
 use rswarm_containers::executor::Executor;
@@ -12,6 +13,7 @@ use std::sync::Arc;
 #[derive(Clone)]
 #[allow(missing_docs, reason = "the names and types say it")]
 pub struct HostServices {
+    pub activity: Arc<Activity>,
     pub config: Arc<Config>,
     pub executor: Arc<Executor>,
     pub images: Arc<Store>,

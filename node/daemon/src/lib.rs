@@ -1,5 +1,6 @@
 //! The daemon: everything that rswarm does on a machine while no command is typed.
 
+mod activity;
 mod address;
 mod address_change;
 pub mod agent;

@@ -24,6 +24,8 @@ type Connection = io::Result<IdentifiedConnection<UnixStream>>;
 
 /// A new socket in a container.
 pub struct TaskSocket {
+    /// The ID of the container's task.
+    pub task: String,
     /// Accepts the connections of the container's programs.
     pub listener: UnixListener,
     /// Connects to the daemon with the container's rights.
@@ -83,7 +85,7 @@ impl TaskSockets {
         let access = TaskAccess { peer: Peer::Container { task, socket }, arrived: self.arrived.clone() };
         let ended = CancellationToken::new();
         self.sockets().insert(id.clone(), ended.clone());
-        place.send(TaskSocket { listener, access, ended });
+        place.send(TaskSocket { task: id.clone(), listener, access, ended });
         // Its end may have been noticed before the socket was listed.
         if !executor.inspect(id).is_ok_and(|now| !matches!(now.state, State::Exited(_))) {
             self.close(id);
@@ -105,7 +107,7 @@ impl TaskSockets {
 
 /// Whether a container gets a socket of its own in place of this mount.
 pub fn is_replaced(spec: &ContainerSpec, mount: &Mount) -> bool {
-    spec.profile.api != ApiSocket::Node && mount.is_docker_socket()
+    spec.replaces(mount)
 }
 
 /// The paths at which a container finds its own socket.

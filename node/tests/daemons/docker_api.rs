@@ -1,5 +1,6 @@
 //! Docker's API on real daemons: asked with plain HTTP, and with the docker command if that is installed.
 
+mod fidelity;
 mod shepherd;
 mod tls;
 

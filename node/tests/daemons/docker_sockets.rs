@@ -57,6 +57,10 @@ fn a_container_on_a_worker_sees_the_cluster_and_changes_it_only_as_admin() {
     let (_, tasks) = answer(&nodes[1], "GET", "/tasks", &Json::Null).expect("an answer");
     let env = &tasks[0]["Spec"]["ContainerSpec"]["Env"];
     assert_eq!(env, &json!(["DB_PASSWORD=***", "COLOR=blue"]));
+    let hostname =
+        fs::read_to_string(root(&nodes[1]).expect("it runs").join("etc/hostname")).expect("it has one");
+    let own = answer(&nodes[1], "GET", &format!("/containers/{}/json", hostname.trim()), &Json::Null);
+    assert_eq!(own.map(|(status, _)| status), Some(200), "a container finds itself by its hostname");
     let other = json!({ "Name": "other", "TaskTemplate": { "ContainerSpec": { "Image": "rswarm/demo" } } });
     let (status, refusal) = answer(&nodes[1], "POST", "/services/create", &other).expect("an answer");
     let words = refusal["message"].as_str().unwrap_or_default();
@@ -78,4 +82,24 @@ fn a_container_on_a_worker_sees_the_cluster_and_changes_it_only_as_admin() {
     nodes[1].until("the socket has left with its container", |node| {
         !node.room.path(&node.name).join("containers/.memory").exists()
     });
+}
+
+#[test]
+fn a_read_only_mount_of_the_real_socket_is_a_viewer_that_sees_no_passwords() {
+    let Some(room) = Room::open() else { return };
+    let nodes = cluster(&room, 1, 0);
+    let node = &nodes[0];
+    let share =
+        ["--opt", "type=cifs", "--opt", "device=//127.0.0.1/team", "--opt", "o=username=u,password=hunter2"];
+    node.rswarm(&[&["volume", "create"][..], &share, &["team"]].concat()).done();
+    let mount = "type=bind,src=/run/rswarm/docker.sock,dst=/run/docker.sock,ro";
+    let create = ["service", "create", "--name", "watcher", "--mount", mount];
+    node.rswarm(&[&create[..], &["--env", "DSN=host=db password=hunter2", "rswarm/demo"]].concat()).done();
+    node.until("the container sees the cluster", |node| services(node).is_some());
+    for path in ["/services", "/tasks", "/containers/watcher.1/json", "/volumes", "/v1.41/system/df"] {
+        let (_, json) = answer(node, "GET", path, &Json::Null).expect("a response");
+        assert!(json.to_string().contains("***") && !json.to_string().contains("hunter2"), "{path}: {json}");
+    }
+    let created = answer(node, "POST", "/networks/create", &json!({ "Name": "front" }));
+    assert_eq!(created.map(|(status, _)| status), Some(403));
 }

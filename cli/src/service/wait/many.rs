@@ -8,6 +8,7 @@ use anyhow::Result;
 use futures_util::stream::{self, StreamExt};
 use pb::service_progress::State;
 use std::collections::BTreeMap;
+use std::io::Write as _;
 use std::time::Instant;
 
 /// The number of services that are watched at the same time: a connection carries at most 200 calls.

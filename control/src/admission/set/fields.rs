@@ -114,5 +114,6 @@ pub(super) fn merged(
     }
     // The counter of forced updates is no wish: another value would replace all tasks.
     Arc::make_mut(&mut spec.task).force = service.spec.task.force;
+    spec.spelling.clone_from(&service.spec.spelling);
     spec
 }

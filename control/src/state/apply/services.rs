@@ -52,6 +52,11 @@ impl Turn {
     ) -> Result<(), Stale> {
         let old = self.versioned_service(id, version)?;
         self.check_service(id, spec, endpoint)?;
+        // Another spelling is not a revision: a rollback would return to the same spec.
+        if spec.is_respelling_of(&old.spec) && *endpoint == old.endpoint && rollback.is_none() {
+            self.put_service(Service { spec: spec.clone(), ..Service::clone(&old) });
+            return Ok(());
+        }
         self.state.unindex_service(&old);
         let mut service = Service::clone(&old);
         service.previous.push(Revision {

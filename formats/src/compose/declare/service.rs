@@ -233,6 +233,7 @@ impl Draft {
             rollback: self.rollback,
             endpoint: self.endpoint,
             depends_on: waits.map(|(key, condition)| (from.scope.service_name(&key), condition)).collect(),
+            spelling: None,
             optional_dependencies: self.optional.iter().map(|key| from.scope.service_name(key)).collect(),
         };
         ServiceDraft { spec, networks, fields: self.fields.into_iter().map(str::to_owned).collect() }

@@ -64,8 +64,8 @@ fn mount(from: &mut Fields, before: &[Mount]) -> Option<Mount> {
         Mount::Tmpfs { .. } => false,
     });
     let scope = from.parsed("Scope", crate::short::scope).or(former.map(Mount::scope)).unwrap_or_default();
-    match from.text("Type").as_deref() {
-        Some("bind") => {
+    match from.text("Type").map(|kind| kind.to_ascii_lowercase()).as_deref() {
+        None | Some("bind") => {
             let named = |text: &str| Propagation::named(text).ok_or("it is rprivate, rslave or rshared");
             let propagation = from.object("BindOptions", |from| from.parsed("Propagation", named));
             Some(Mount::Bind {

@@ -48,6 +48,7 @@ impl Absent<'_> {
             endpoint: EndpointSpec::default(),
             depends_on: Dependencies::new(),
             optional_dependencies: Default::default(),
+            spelling: None,
         }
     }
 }
@@ -59,6 +60,16 @@ impl Absent<'_> {
 pub fn service(json: &Json, absent: Absent) -> Result<(ServiceDraft, Vec<Note>), Refused> {
     let before = absent.spec();
     fields::read(json, |from| service::spec(from, &before))
+}
+
+/// Like [`service`], and also returns the request with its keys in their canonical case, for its
+/// [spelling](super::spelling).
+///
+/// # Errors
+/// As for [`service`].
+pub fn submitted_service(json: &Json, absent: Absent) -> Result<(ServiceDraft, Json, Vec<Note>), Refused> {
+    let before = absent.spec();
+    fields::read_canonical(json, |from| service::spec(from, &before))
 }
 
 /// Reads a network: the body of `networks/create`, or what `network inspect` shows.
@@ -269,6 +280,23 @@ mod tests {
             other.task.containers[0].profile.secrets[0].version, 0,
             "another secret: the current version"
         );
+    }
+
+    #[test]
+    fn keys_match_in_any_case_and_an_empty_mode_has_its_meaning() {
+        for (json, mode) in [
+            (json!({ "replicated": { "Replicas": 0 } }), Mode::Replicated { replicas: 0 }),
+            (json!({ "REPLICATED": { "replicas": 2 }, "Global": null }), Mode::Replicated { replicas: 2 }),
+            (json!({ "global": {} }), Mode::Global),
+            (json!({ "globaljob": {} }), Mode::GlobalJob { deadline: Duration::ZERO }),
+        ] {
+            let (draft, _) = service(&with("/mode", json), Absent::Default).expect("it is a service");
+            assert_eq!(draft.spec.mode, mode);
+        }
+        for json in [json!({ "Global": {}, "Replicated": {} }), json!({ "global-job": {} })] {
+            assert!(refused(&with("/Mode", json)).contains("exactly one mode"));
+        }
+        assert!(refused(&with("/name", json!("db"))).contains("given twice"));
     }
 
     #[test]

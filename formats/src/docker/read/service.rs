@@ -23,11 +23,18 @@ pub(super) fn spec(from: &mut Fields, before: &ServiceSpec) -> ServiceDraft {
     let spec = ServiceSpec {
         name: from.text("Name").unwrap_or_else(|| before.name.clone()),
         labels: from.pairs("Labels"),
-        mode: from.object("Mode", |from| mode(from, &before.mode)),
+        mode: from.object("Mode", |from| {
+            let mode = mode(from, &before.mode);
+            from.reject_rest(
+                "a service has exactly one mode: Replicated, Global, ReplicatedJob or GlobalJob",
+            );
+            mode
+        }),
         task: Arc::new(task),
         update: update(from, "UpdateConfig", &before.update),
         rollback: update(from, "RollbackConfig", &before.rollback),
         endpoint: from.object("EndpointSpec", |from| endpoint(from, &before.endpoint)),
+        spelling: before.spelling.clone(),
         depends_on: from.kept("DependsOn", &before.depends_on, dependencies),
         optional_dependencies: from.kept(
             "OptionalDependencies",
@@ -55,6 +62,17 @@ fn dependencies(from: &mut Fields, key: &str) -> Dependencies {
 fn joined(from: &mut Fields) -> Option<Joined> {
     let aliases = from.texts("Aliases").into_iter().collect();
     let address = from.parsed("IPv4Address", str::parse);
+    for option in from.pairs("DriverOpts").into_keys() {
+        // These are the only options that Docker applies on an overlay network.
+        if option.starts_with("com.docker.network.endpoint.") {
+            from.refuse(
+                "DriverOpts",
+                format!("`{option}` is not supported; set sysctls on the container instead"),
+            );
+        } else {
+            from.note("DriverOpts", format!("`{option}` has no effect on an overlay network"));
+        }
+    }
     match from.text("Target") {
         Some(network) => Some(Joined { network, aliases, address }),
         None => {
@@ -120,7 +138,7 @@ fn endpoint(from: &mut Fields, before: &EndpointSpec) -> EndpointSpec {
 }
 
 fn port(from: &mut Fields, index: usize, before: &[PortSpec]) -> PortSpec {
-    if from.text("Name").is_some() {
+    if from.text("Name").is_some() && !from.keeps_spelling() {
         from.note("Name", "ports have no names here");
     }
     let mut port = PortSpec {

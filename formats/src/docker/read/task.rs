@@ -66,7 +66,17 @@ fn generic(from: &mut Fields) -> BTreeMap<String, u64> {
         let (kind, count) = (from.text("Kind"), from.number("Value").unwrap_or(0));
         Some((kind?, count))
     };
-    let all = from.objects("GenericResources", |from, _| from.object("DiscreteResourceSpec", one));
+    let all = from.objects("GenericResources", |from, _| {
+        // Swarm stores such a request, but never schedules its tasks.
+        if from.has("NamedResourceSpec") {
+            from.refuse(
+                "NamedResourceSpec",
+                "a service reserves a number of resources: use DiscreteResourceSpec",
+            );
+            from.skip(&["NamedResourceSpec"]);
+        }
+        from.object("DiscreteResourceSpec", one)
+    });
     all.into_iter().collect()
 }
 

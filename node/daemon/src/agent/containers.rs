@@ -39,12 +39,9 @@ pub fn event(executor: &Executor, agent: &Agent, event: Event) -> Option<pb::Eve
         Event::Exited { id, exit } => (id, "die", Some(exit.code)),
         Event::Missed => return None,
     };
-    let assignment = agent.assignment();
-    let task = assignment.tasks.get(&task_runner::task_of(&id)?);
-    let attribute = |name: &str, value: String| pb::event::Attribute { name: name.into(), value };
-    let image = task.and_then(|task| task.spec.containers.first()).map(|spec| spec.image.clone());
-    let image = image.map(|image| attribute("image", image));
-    Some(pb::Event {
+    task_runner::task_of(&id)?;
+    let exit = exit.map(|code| pb::event::Attribute { name: "exitCode".into(), value: code.to_string() });
+    let mut event = pb::Event {
         // Clients skip entries of the log that they know, and this is none.
         index: u64::MAX,
         at_ms: crate::clock::now().0,
@@ -52,14 +49,27 @@ pub fn event(executor: &Executor, agent: &Agent, event: Event) -> Option<pb::Eve
         action: action.into(),
         name: executor.inspect(&id).ok()?.labels.remove(task_runner::NAME_LABEL)?,
         id,
-        service: task.map(|task| task.service.to_string()).unwrap_or_default(),
-        node: agent.node.clone(),
-        attributes: exit
-            .map(|code| attribute("exitCode", code.to_string()))
-            .into_iter()
-            .chain(image)
-            .collect(),
-    })
+        attributes: exit.into_iter().collect(),
+        ..Default::default()
+    };
+    describe_event(agent, &mut event);
+    Some(event)
+}
+
+/// Adds to an event of a container what the node knows about its task.
+pub fn describe_event(agent: &Agent, event: &mut pb::Event) {
+    let Some(task) = task_runner::task_of(&event.id).filter(|_| event.r#type == "container") else { return };
+    event.node.clone_from(&agent.node);
+    if let Some(task) = agent.assignment().tasks.get(&task) {
+        event.service = task.service.to_string();
+        let image = task.spec.containers.first().map(|spec| spec.image.clone());
+        event.attributes.extend(image.map(|value| pb::event::Attribute { name: "image".into(), value }));
+    }
+}
+
+/// Adds the results of the last health checks.
+pub fn add_health_logs(agent: &Agent, containers: &mut [pb::Container]) {
+    containers.iter_mut().for_each(|container| container.health_log = agent.health_logs.get(&container.task));
 }
 
 /// Adds the resources that the running containers use now, with the pressure only if it is asked for.

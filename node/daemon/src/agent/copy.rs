@@ -128,7 +128,7 @@ async fn into(
 ) -> io::Result<()> {
     let (sender, receiver) = mpsc::channel(AHEAD);
     let name = Some(door.name).filter(|name| !name.is_empty()).map(Into::into);
-    let target = Target { name, contents: door.contents, archive: door.archive };
+    let target = Target { name, contents: door.contents, archive: door.archive, replace: door.replace };
     let work = crate::background::spawn_blocking(move || {
         let reader = Inward { pieces: receiver, piece: bytes::Bytes::new(), ended: false };
         files::unpack(&root, &path, &target, reader)

@@ -33,12 +33,14 @@ pub async fn say(sink: &Sink, what: Output) -> bool {
 /// Docker, unless it has a terminal, which hangs up.
 pub async fn exec(
     executor: Arc<Executor>,
+    activity: Arc<crate::activity::Activity>,
     id: String,
     door: pb::ExecDoor,
     input: Streaming<pb::EnterInput>,
     sink: Sink,
 ) {
-    let detach = door.detach;
+    let (detach, command) = (door.detach, door.args.join(" "));
+    activity.container(&executor, &id, &format!("exec_create: {command}"), &[]);
     let (execution, streams) = match begin(&executor, &id, door).await {
         Ok(begun) => begun,
         Err(Error::Start { code, message }) => {
@@ -50,10 +52,14 @@ pub async fn exec(
             return;
         }
     };
+    activity.container(&executor, &id, &format!("exec_start: {command}"), &[]);
     if !say(&sink, Output::Room(ROOM as u64)).await || !say(&sink, Output::Opened(true)).await || detach {
         return;
     }
-    relay(executor, id, execution, streams, input, &sink).await;
+    if let Some(code) = relay(executor.clone(), id.clone(), execution, streams, input, &sink).await {
+        activity.container(&executor, &id, "exec_die", &[("exitCode", &code.to_string())]);
+        say(&sink, Output::ExitCode(code)).await;
+    }
 }
 
 /// The output message for one of a program's streams.
@@ -222,7 +228,7 @@ async fn relay(
     streams: Streams,
     input: Streaming<pb::EnterInput>,
     sink: &Sink,
-) {
+) -> Option<i32> {
     // These tasks end when this function returns.
     let (mut readers, mut feeding) = (JoinSet::new(), JoinSet::new());
     listen(streams.outputs, sink, &mut readers);
@@ -242,16 +248,15 @@ async fn relay(
     feeding.spawn(forward_input(executor, id, target, streams.stdin, streams.terminal, input, sink.clone()));
     let ended = tokio::select! {
         ended = execution.wait() => ended,
-        () = sink.closed() => return,
+        () = sink.closed() => return None,
     };
     let drained = async { while readers.join_next().await.is_some() {} };
     let _ = tokio::time::timeout(DRAIN, drained).await;
     match ended {
-        Ok(exit) => {
-            say(sink, Output::ExitCode(exit.code)).await;
-        }
+        Ok(exit) => Some(exit.code),
         Err(error) => {
             let _ = sink.send(Err(Status::unavailable(error.to_string()))).await;
+            None
         }
     }
 }

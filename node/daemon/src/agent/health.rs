@@ -2,6 +2,7 @@
 //! and reports changes. Checks do not wait for each other, except that only a limited number start at the
 //! same time.
 
+use super::health_log::HealthLogs;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use prost::Message;
@@ -98,14 +99,19 @@ pub struct Watches {
     executor: Arc<Executor>,
     found: mpsc::Sender<(TaskId, Observation)>,
     beginning: Arc<Semaphore>,
+    logs: HealthLogs,
     of_tasks: BTreeMap<TaskId, JoinSet<()>>,
 }
 
 impl Watches {
     /// No checks yet. Their results are sent to `found`.
-    pub fn new(executor: Arc<Executor>, found: mpsc::Sender<(TaskId, Observation)>) -> Self {
+    pub fn new(
+        executor: Arc<Executor>,
+        found: mpsc::Sender<(TaskId, Observation)>,
+        logs: HealthLogs,
+    ) -> Self {
         let beginning = Arc::new(Semaphore::new(BEGINNING_MAX));
-        Self { executor, found, beginning, of_tasks: BTreeMap::new() }
+        Self { executor, found, beginning, logs, of_tasks: BTreeMap::new() }
     }
 
     /// Starts the checks of a running container by its labels, unless they run already.
@@ -119,11 +125,13 @@ impl Watches {
             executor: self.executor.clone(),
             found: self.found.clone(),
             beginning: self.beginning.clone(),
+            logs: self.logs.clone(),
             clock: Clock::start(),
         };
         let mut watches = JoinSet::new();
         if let Some(check) = label::<pb::HealthCheck, HealthCheck>(labels, HEALTH_LABEL) {
             let started_at = Timestamp(running.started_unix_ns / 1_000_000);
+            self.logs.retain(|container| self.executor.inspect(container).is_ok());
             watches.spawn(watch().health(check, started_at));
         } else if is_checked(labels) {
             // A task without a check is better than one that never counts as healthy.
@@ -173,6 +181,7 @@ struct Watch {
     executor: Arc<Executor>,
     found: mpsc::Sender<(TaskId, Observation)>,
     beginning: Arc<Semaphore>,
+    logs: HealthLogs,
     clock: Clock,
 }
 
@@ -180,6 +189,7 @@ struct Watch {
 struct Answer {
     well: bool,
     words: String,
+    output: String,
     asked_at: Timestamp,
 }
 
@@ -196,6 +206,15 @@ impl Watch {
                 continue;
             };
             let before = monitor.status();
+            let result = pb::health_log::Result {
+                started_at_ms: answer.asked_at.0,
+                finished_at_ms: self.clock.now().0,
+                healthy: answer.well,
+                output: answer.output,
+            };
+            let is_starting =
+                before == Status::Starting && answer.asked_at < started_at.after(check.start_period);
+            self.logs.record(&self.container, result, is_starting);
             let after = monitor.answered(answer.well, answer.asked_at, self.clock.now());
             match after {
                 Status::Starting if !ailing => {
@@ -259,7 +278,12 @@ impl Watch {
         if !outcome.healthy && self.executor.is_paused(&self.container) {
             return None;
         }
-        Some(Answer { well: outcome.healthy, words: words(&outcome.output), asked_at })
+        Some(Answer {
+            well: outcome.healthy,
+            words: words(&outcome.output),
+            output: outcome.output,
+            asked_at,
+        })
     }
 
     async fn tell(&self, seen: Observation) {

@@ -9,6 +9,7 @@ mod copy;
 mod directory_replica;
 mod enter;
 mod health;
+mod health_log;
 mod host_paths;
 mod node_api;
 mod payloads;
@@ -30,12 +31,16 @@ mod usage;
 mod volume_reports;
 mod volumes;
 
+pub(crate) use task_runner::NAME_LABEL;
+
+use crate::activity::Activity;
 use crate::gateway::{self, Keeper};
 use crate::host::HostServices;
 use crate::identity::tls::Credentials;
 use crate::identity::{Identity, ManagerAddr, ca};
 use crate::rpc::dial::Dialer;
 use crate::supervisor::Supervised;
+use health_log::HealthLogs;
 pub use task_runner::image_lease;
 
 use crate::uploads::Fetcher;
@@ -138,6 +143,8 @@ pub struct Settings {
 
 /// A running agent.
 pub struct Agent {
+    activity: Arc<Activity>,
+    health_logs: HealthLogs,
     managers: Arc<Mutex<Managers>>,
     elsewhere: Arc<Notify>,
     contact: watch::Receiver<Option<Instant>>,
@@ -194,7 +201,8 @@ impl Agent {
         let stop_plan = shutdown::load_plan(&host_services.config.run_dir).await;
         let (done_sender, done) = mpsc::channel(256);
         let (found_sender, found) = mpsc::channel(256);
-        let watches = Watches::new(executor.clone(), found_sender.clone());
+        let health_logs = HealthLogs::default();
+        let watches = Watches::new(executor.clone(), found_sender.clone(), health_logs.clone());
         let managers =
             Arc::new(Mutex::new(Managers { known: identity.managers.clone(), ..Managers::default() }));
         let (outbox, elsewhere) = (Outbox::default(), Arc::new(Notify::new()));
@@ -239,6 +247,7 @@ impl Agent {
             leader_first,
         ));
         let runner = TaskRunner {
+            activity: host_services.activity.clone(),
             uploads: uploads.clone(),
             executor: executor.clone(),
             images: host_services.images.clone(),
@@ -316,6 +325,8 @@ impl Agent {
         tracker.spawn(usage::history::keep(executor.clone(), history.clone(), stop.clone()));
         tracker.spawn(agent.run(Inbox { heard, events, done, found, clears, shutdowns }, stop));
         Ok(Self {
+            activity: host_services.activity.clone(),
+            health_logs,
             managers,
             elsewhere,
             contact,
@@ -467,6 +478,7 @@ impl Agent {
             self.overlay.clone(),
             things,
             self.copies.clone(),
+            self.activity.clone(),
         )
     }
 

@@ -4,6 +4,7 @@
 use super::usage::Measured;
 use super::volumes::{self, NodeVolumes};
 use super::{copy, enter, set_volumes, task_runner};
+use crate::activity::Activity;
 use crate::rpc::{Reply, Stream, streamed};
 use rswarm_containers::executor::{Error as ExecutorError, Executor, LogQuery, LogStream, Traffic, Usage};
 use rswarm_containers::image::Store;
@@ -29,6 +30,7 @@ pub struct NodeApi {
     overlay: Overlay,
     things: Measured,
     copies: NodeVolumes,
+    activity: Arc<Activity>,
 }
 
 /// Probes of each overlay peer: how many in a round, how many rounds, and how long to wait for an answer. One
@@ -51,8 +53,9 @@ impl NodeApi {
         overlay: Overlay,
         things: Measured,
         copies: NodeVolumes,
+        activity: Arc<Activity>,
     ) -> Self {
-        Self { executor, images, overlay, things, copies }
+        Self { executor, images, overlay, things, copies, activity }
     }
 }
 
@@ -115,7 +118,9 @@ impl pb::agent_server::Agent for NodeApi {
         let (sink, receiver) = mpsc::channel(AHEAD);
         let executor = self.executor.clone();
         match open.door {
-            Some(Door::Exec(door)) => crate::background::spawn(enter::exec(executor, id, door, input, sink)),
+            Some(Door::Exec(door)) => {
+                crate::background::spawn(enter::exec(executor, self.activity.clone(), id, door, input, sink))
+            }
             Some(Door::Forward(door)) => {
                 crate::background::spawn(enter::forward(executor, id, door, input, sink))
             }
@@ -155,6 +160,16 @@ impl pb::agent_server::Agent for NodeApi {
                 self.executor.stop(&id, grace).await.map_err(refused)?;
             }
             What::Stats => answer.usage = Some(usage(&self.executor, &id).await.map_err(refused)?),
+        }
+        let record = |action, attributes: &[(&str, &str)]| {
+            self.activity.container(&self.executor, &id, action, attributes)
+        };
+        match what {
+            What::Pause => record("pause", &[]),
+            What::Unpause => record("unpause", &[]),
+            What::Stop => record("stop", &[]),
+            What::Kill => record("kill", &[("signal", &ask.signal.to_string())]),
+            What::Unspecified | What::Top | What::Stats => {}
         }
         Ok(Response::new(answer))
     }

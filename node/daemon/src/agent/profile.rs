@@ -95,14 +95,20 @@ pub fn journal(task: &AssignedTask, spec: &ContainerSpec, id: &str) -> Vec<(Stri
     let name = format!("{}.{}", task.service_name, task.slot);
     let tag = spec.profile.log.options.get("tag").cloned().unwrap_or_else(|| name.clone());
     let field = |name: &str, value: &str| (name.to_owned(), value.to_owned());
-    vec![
+    let mut fields = vec![
         field("CONTAINER_ID", id),
         field("CONTAINER_NAME", &name),
         field("CONTAINER_TAG", &tag),
         field("SYSLOG_IDENTIFIER", &tag),
         field("IMAGE_NAME", &spec.image),
         field("RSWARM_SERVICE", &task.service_name),
-    ]
+    ];
+    for (name, value) in spec.log_attributes() {
+        // The journal reserves names that begin with an underscore.
+        let name = name.replace(|c: char| !c.is_ascii_alphanumeric(), "_").to_ascii_uppercase();
+        fields.push(field(name.trim_start_matches('_'), &value.replace('\n', " ")));
+    }
+    fields
 }
 
 /// A task's resource limits on this node.

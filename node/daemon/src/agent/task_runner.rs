@@ -35,6 +35,7 @@ pub fn image_lease(container: &str) -> String {
 #[derive(Clone)]
 #[allow(missing_docs, reason = "the names and types say it")]
 pub struct TaskRunner {
+    pub activity: Arc<crate::activity::Activity>,
     pub executor: Arc<Executor>,
     pub images: Arc<Store>,
     pub registries: Arc<Registries>,
@@ -216,7 +217,10 @@ impl TaskRunner {
             accept_queue::accepted(running.pid, self.overlay.settle(accept_queue::PATIENCE)).await;
         }
         match self.executor.stop(&container_id(task), grace).await {
-            Ok(Some(_)) => None,
+            Ok(Some(_)) => {
+                self.activity.container(&self.executor, &container_id(task), "stop", &[]);
+                None
+            }
             Ok(None) => nothing,
             Err(executor::Error::Unknown(_)) => {
                 // An aborted preparation may have left a sandbox.

@@ -48,7 +48,14 @@ impl pb::containers_server::Containers for Containers {
                 container.owner = declared.map(|set| set.owner.clone()).unwrap_or_default();
             }
         }
-        let &pb::ListContainersRequest { usage, without_pressure } = request.get_ref();
+        let &pb::ListContainersRequest { usage, without_pressure, sizes, health_logs } = request.get_ref();
+        if let Some(agent) = agent.filter(|_| health_logs) {
+            containers::add_health_logs(agent, &mut answer.containers);
+        }
+        for container in answer.containers.iter_mut().filter(|_| sizes) {
+            let (executor, id) = (self.daemon.host_services.executor.clone(), container.task.clone());
+            container.layer_bytes = super::volumes::measure(move || executor.layer_bytes(&id)).await;
+        }
         if usage {
             let host = &self.daemon.host_services;
             let measured = containers::measure(&host.executor, &mut answer.containers, !without_pressure);
@@ -96,6 +103,42 @@ impl pb::containers_server::Containers for Containers {
         Ok(Response::new(streamed(receiver)))
     }
 
+    type WatchActivityStream = Stream<pb::EventBatch>;
+
+    async fn watch_activity(
+        &self,
+        request: Request<pb::WatchActivityRequest>,
+    ) -> Reply<Self::WatchActivityStream> {
+        let (daemon, is_viewer) = (self.daemon.clone(), is_viewer(&request));
+        let (mut events, mut later) = daemon.host_services.activity.subscribe(request.get_ref().since_ms);
+        let (sender, receiver) = mpsc::channel(AHEAD);
+        crate::background::spawn(async move {
+            loop {
+                if let Ok(member) = daemon.member() {
+                    events.iter_mut().for_each(|event| containers::describe_event(member.agent(), event));
+                }
+                if is_viewer {
+                    events.iter_mut().for_each(hidden::event);
+                }
+                if sender.send(Ok(pb::EventBatch { events, forgotten: 0 })).await.is_err() {
+                    return;
+                }
+                let event = tokio::select! {
+                    () = sender.closed() => return,
+                    event = later.recv() => event,
+                };
+                let Ok(event) = event else {
+                    let _ = sender
+                        .send(Err(Status::resource_exhausted("the client reads events too slowly")))
+                        .await;
+                    return;
+                };
+                events = vec![event];
+            }
+        });
+        Ok(Response::new(streamed(receiver)))
+    }
+
     async fn stop_container(
         &self,
         request: Request<pb::StopContainerRequest>,
@@ -106,6 +149,7 @@ impl pb::containers_server::Containers for Containers {
             Error::Unknown(_) => Status::not_found(error.to_string()),
             _ => Status::failed_precondition(error.to_string()),
         })?;
+        self.daemon.host_services.activity.container(executor, &task, "stop", &[]);
         Ok(Response::new(pb::StopContainerResponse {}))
     }
 

@@ -1,15 +1,57 @@
-//! Hides secrets in environment variables from clients that may only look.
+//! Hides secrets from viewers.
 
-use rswarm_control::hidden::{HIDDEN, is_secret};
+use rswarm_control::hidden::{HIDDEN, contains_secret, is_secret, is_secret_option};
 use rswarm_proto::v1 as pb;
+use serde_json::Value as Json;
+use std::collections::BTreeMap;
 
-/// Hides the secrets of services, also in their earlier specs.
+/// Hides the secrets of services, also in their earlier and pending specs.
 pub fn services(services: &mut [pb::Service]) {
     for service in services {
         let previous = service.previous.iter_mut().filter_map(|revision| revision.spec.as_mut());
-        for spec in service.spec.iter_mut().chain(previous) {
+        let pending = service.pending.iter_mut().filter_map(|pending| pending.spec.as_mut());
+        for spec in service.spec.iter_mut().chain(previous).chain(pending) {
             spec.task.iter_mut().for_each(task_spec);
+            spec.spelling.iter_mut().for_each(|spelling| spelling.differences.clear());
         }
+    }
+}
+
+/// Hides the secrets in the options of a volume.
+pub fn volume_options(options: &mut BTreeMap<String, String>) {
+    for (_, value) in options.iter_mut().filter(|(name, value)| is_secret_option(name, value)) {
+        HIDDEN.clone_into(value);
+    }
+}
+
+/// Hides the secrets in the environment of an image, and in the build steps that set them.
+pub fn image(image: &mut pb::ImageDetails) {
+    let mut config: Json = serde_json::from_slice(&image.config).unwrap_or_default();
+    for path in ["/config/Env", "/container_config/Env"] {
+        for entry in config.pointer_mut(path).and_then(Json::as_array_mut).into_iter().flatten() {
+            let variable = entry.as_str().and_then(|text| text.split_once('='));
+            if let Some((name, _)) = variable.filter(|(name, value)| is_secret(name, value)) {
+                *entry = format!("{name}={HIDDEN}").into();
+            }
+        }
+    }
+    for step in config.get_mut("history").and_then(Json::as_array_mut).into_iter().flatten() {
+        let sets_secret = |line: &str| {
+            let mut variables = line.split_whitespace().filter_map(|it| it.split_once('='));
+            contains_secret(line) || variables.any(|(name, value)| is_secret(name, value))
+        };
+        if let Some(line) = step.get_mut("created_by").filter(|line| line.as_str().is_some_and(sets_secret)) {
+            *line = HIDDEN.into();
+        }
+    }
+    image.config = config.to_string().into();
+}
+
+/// Hides the command line of an exec, which may contain a password.
+pub fn event(event: &mut pb::Event) {
+    if let Some((action, _)) = event.action.split_once(": ").filter(|(action, _)| action.starts_with("exec_"))
+    {
+        event.action = format!("{action}: {HIDDEN}");
     }
 }
 
@@ -30,11 +72,28 @@ fn task_spec(spec: &mut pb::TaskSpec) {
             HIDDEN.clone_into(&mut variable.value);
         }
     }
+    for mount in spec.containers.iter_mut().flat_map(|container| &mut container.mounts) {
+        if let Some(pb::mount::Kind::Volume(volume)) = &mut mount.kind {
+            volume_options(&mut volume.options);
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_secrets_of_an_image_are_hidden_in_its_history_too() {
+        let config = serde_json::json!({
+            "config": { "Env": ["API_TOKEN=hunter2", "PATH=/bin"] },
+            "history": [{ "created_by": "ENV API_TOKEN=hunter2" }, { "created_by": "COPY . /app" }],
+        });
+        let mut details = pb::ImageDetails { config: config.to_string().into(), ..Default::default() };
+        image(&mut details);
+        let text = String::from_utf8_lossy(&details.config);
+        assert!(!text.contains("hunter2") && text.contains("PATH=/bin") && text.contains("COPY"), "{text}");
+    }
 
     #[test]
     fn former_specs_are_hidden_too() {
@@ -44,11 +103,12 @@ mod tests {
         let task = pb::TaskSpec { containers: vec![container], ..Default::default() };
         let spec = pb::ServiceSpec { task: Some(task), ..Default::default() };
         let previous = vec![pb::Revision { spec: Some(spec.clone()), ..Default::default() }];
-        let mut all = [pb::Service { spec: Some(spec), previous, ..Default::default() }];
+        let pending = Some(pb::PendingSpec { spec: Some(spec.clone()), ..Default::default() });
+        let mut all = [pb::Service { spec: Some(spec), previous, pending, ..Default::default() }];
         services(&mut all);
         let [service] = all;
         let former = service.previous.into_iter().filter_map(|revision| revision.spec);
-        for spec in service.spec.into_iter().chain(former) {
+        for spec in service.spec.into_iter().chain(former).chain(service.pending.and_then(|it| it.spec)) {
             let task = spec.task.expect("a task");
             let env = &task.containers[0].env;
             assert_eq!((env[0].value.as_str(), env[1].value.as_str()), (HIDDEN, "hunter2"));

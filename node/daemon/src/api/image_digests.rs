@@ -56,6 +56,7 @@ impl Control {
         before: Option<&ServiceSpec>,
     ) -> Result<Meaning, tonic::Status> {
         let mut meaning = Meaning::default();
+        let has_chosen_platforms = spec.has_chosen_platforms();
         let task = Arc::make_mut(&mut spec.task);
         // A node must be able to run all containers of a task; the platforms of the first one stand for all.
         let mut platforms = None;
@@ -104,7 +105,7 @@ impl Control {
                 )),
             }
         }
-        if let Some(platforms) = platforms {
+        if let Some(platforms) = platforms.filter(|_| !has_chosen_platforms) {
             task.placement.platforms = platforms;
         }
         Ok(meaning)

@@ -60,12 +60,15 @@ pub async fn inspect(host_services: &HostServices, names: Vec<String>) -> Result
 
 /// Adds a name to an image.
 pub async fn tag(host_services: &HostServices, request: pb::TagImageRequest) -> Result<()> {
-    let store = host_services.images.clone();
+    let (store, activity) = (host_services.images.clone(), host_services.activity.clone());
     blocking(move || {
         let target: Reference = request.target.parse()?;
         anyhow::ensure!(target.digest().is_none(), "`{}`: a digest cannot be given away", request.target);
         anyhow::ensure!(!is_builtin(&target), "`{}`: this name belongs to rswarm", request.target);
-        Ok(store.tag(&store.resolve(&request.source)?, &target)?)
+        let image = store.resolve(&request.source)?;
+        store.tag(&image, &target)?;
+        activity.image("tag", &image.id.to_string(), &target.familiar());
+        Ok(())
     })
     .await
 }
@@ -75,18 +78,23 @@ pub async fn prune(
     host_services: &HostServices,
     request: pb::PruneImagesRequest,
 ) -> Result<pb::PruneImagesResponse> {
-    let store = host_services.images.clone();
+    let (store, activity) = (host_services.images.clone(), host_services.activity.clone());
     blocking(move || {
         let unwanted = |image: &Image, config: &ImageConfig| {
             let made = image.created.as_deref().and_then(nanos).map_or(0, |nanos| nanos / 1_000_000);
             let old = request.before_ms == 0 || made < request.before_ms;
-            let labelled = request.labels.iter().all(|label| match label.split_once('=') {
+            let has = |label: &String| match label.split_once('=') {
                 Some((name, value)) => config.labels.get(name).is_some_and(|is| is == value),
                 None => config.labels.contains_key(label),
-            });
-            old && labelled
+            };
+            old && request.labels.iter().all(has) && !request.excluded_labels.iter().any(has)
         };
         let pruned = store.prune_if(request.all, unwanted)?;
+        for image in &pruned.images {
+            let id = image.id.to_string();
+            image.references.iter().for_each(|name| activity.image("untag", &id, &name.familiar()));
+            activity.image("delete", &id, &id);
+        }
         let names = pruned.images.iter().flat_map(|image| &image.references);
         Ok(pb::PruneImagesResponse {
             untagged: names.map(Reference::familiar).collect(),
@@ -163,6 +171,7 @@ pub fn pull(host_services: &HostServices, request: &pb::PullImageRequest) -> Res
         };
         let last = match host_services.images.pull_for(&platform, &reference, &registries, report).await {
             Ok(image) => {
+                host_services.activity.image("pull", &reference.familiar(), &reference.familiar());
                 let same = known.is_some_and(|known| known.digest == image.digest);
                 let status = if same { "Image is up to date" } else { "Downloaded newer image" };
                 Ok(pb::ImageProgress {
@@ -193,7 +202,9 @@ pub fn push(host_services: &HostServices, request: &pb::PushImageRequest) -> Res
                 let _ = steps.try_send(Ok(step));
             }
         };
-        let last = match host_services.images.push(&reference, &registries, report).await {
+        let pushed = host_services.images.push(&reference, &registries, report).await;
+        let name = reference.familiar();
+        let last = match pushed.inspect(|_| host_services.activity.image("push", &name, &name)) {
             Ok(pushed) => Ok(pb::ImageProgress {
                 status: "Pushed".into(),
                 digest: pushed.digest.to_string(),
@@ -280,6 +291,9 @@ pub async fn load(
     let reader = tokio_util::io::SyncIoBridge::new(Box::pin(reader));
     let store = host_services.images.clone();
     let loaded = blocking(move || Ok(store.load(reader)?)).await?;
+    for id in loaded.iter().map(|loaded| loaded.image.id.to_string()) {
+        host_services.activity.image("load", &id, &id);
+    }
     Ok(loaded
         .into_iter()
         .flat_map(|loaded| match loaded.references.is_empty() {
@@ -295,7 +309,7 @@ pub async fn remove(
     name: String,
     force: bool,
 ) -> Result<pb::RemoveImageResponse> {
-    let store = host_services.images.clone();
+    let (store, activity) = (host_services.images.clone(), host_services.activity.clone());
     blocking(move || {
         let image = store.resolve(&name)?;
         store.remove(&name, force)?;
@@ -305,6 +319,8 @@ pub async fn remove(
             _ => image.references.iter().map(Reference::familiar).collect(),
         };
         let deleted = if gone { vec![image.id.to_string()] } else { Vec::new() };
+        untagged.iter().for_each(|name| activity.image("untag", &image.id.to_string(), name));
+        deleted.iter().for_each(|id| activity.image("delete", id, id));
         Ok(pb::RemoveImageResponse { untagged, deleted })
     })
     .await

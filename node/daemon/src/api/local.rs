@@ -15,6 +15,7 @@ use crate::manager::{self, Manager};
 use crate::member::{self, Founded, Member};
 use crate::membership::{Daemon, Membership};
 use crate::rpc::Reply;
+use crate::rpc::container_access::is_viewer;
 use crate::rpc::dial::{self, Purpose};
 use crate::rpc::listen;
 use crate::{config, doctor};
@@ -636,7 +637,9 @@ impl pb::local_server::Local for Local {
         &self,
         request: Request<pb::InspectImagesRequest>,
     ) -> Reply<pb::InspectImagesResponse> {
-        let images = images::inspect(self.host(), request.into_inner().names).await.map_err(failed)?;
+        let is_viewer = is_viewer(&request);
+        let mut images = images::inspect(self.host(), request.into_inner().names).await.map_err(failed)?;
+        images.iter_mut().filter(|_| is_viewer).for_each(super::hidden::image);
         Ok(Response::new(pb::InspectImagesResponse { images }))
     }
 
@@ -666,7 +669,16 @@ impl pb::local_server::Local for Local {
     }
 
     async fn list_volumes(&self, request: Request<pb::ListVolumesRequest>) -> Reply<pb::ListVolumesResponse> {
-        let volumes = volumes::list(self.host(), request.into_inner().names).await.map_err(failed)?;
+        let is_viewer = is_viewer(&request);
+        let pb::ListVolumesRequest { names, sizes } = request.into_inner();
+        let mut volumes = volumes::list(self.host(), names).await.map_err(failed)?;
+        if sizes {
+            volumes::add_sizes(&mut volumes).await;
+        }
+        volumes
+            .iter_mut()
+            .filter(|_| is_viewer)
+            .for_each(|it| super::hidden::volume_options(&mut it.options));
         Ok(Response::new(pb::ListVolumesResponse { volumes }))
     }
 

@@ -3,7 +3,7 @@
 use crate::host::HostServices;
 use anyhow::{Context as _, Result};
 use rswarm_containers::host_path;
-use rswarm_containers::volume::{Error, LABEL, Volume};
+use rswarm_containers::volume::{Error, LABEL, Volume, sync};
 use rswarm_control::model::VolumeSpec;
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeSet;
@@ -28,6 +28,7 @@ fn message(host_services: &HostServices, volume: Volume) -> pb::Volume {
         options: volume.spec.options,
         path: volume.path.display().to_string(),
         snapshots: volume.snapshots,
+        size_bytes: None,
     }
 }
 
@@ -55,6 +56,27 @@ pub async fn list(host_services: &HostServices, names: Vec<String>) -> Result<Ve
         Ok(volumes.into_iter().map(|volume| message(host_services, volume)).collect())
     })
     .await
+}
+
+/// Adds the sizes of the volumes whose files are on this machine.
+pub async fn add_sizes(volumes: &mut [pb::Volume]) {
+    for volume in volumes.iter_mut().filter(|volume| volume.options.is_empty()) {
+        let path = std::path::PathBuf::from(&volume.path);
+        if host_path::ensure_responsive(&path).await.is_ok() {
+            volume.size_bytes = measure(move || Some(sync::usage(&path).ok()?.bytes)).await;
+        }
+    }
+}
+
+/// Runs a function that walks a file tree. Only one runs at a time, however many clients ask.
+pub async fn measure(walk: impl FnOnce() -> Option<u64> + Send + 'static) -> Option<u64> {
+    static RUNNING: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(1);
+    let permit = RUNNING.acquire().await.ok()?;
+    let walk = move || {
+        let _permit = permit;
+        walk()
+    };
+    crate::background::spawn_blocking(walk).await.ok()?
 }
 
 /// Removes a volume that no container has. With `force`, a missing volume is no error.

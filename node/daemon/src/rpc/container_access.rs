@@ -28,11 +28,12 @@ enum Viewer {
 }
 
 /// The calls of clients that may only look, besides those that read the state.
-const LOOK: [&str; 10] = [
+const LOOK: [&str; 11] = [
     // Its handler allows some questions only.
     "/rswarm.v1.Containers/Ask",
     "/rswarm.v1.Containers/ListContainers",
     "/rswarm.v1.Containers/TaskLogs",
+    "/rswarm.v1.Containers/WatchActivity",
     "/rswarm.v1.Containers/WatchContainers",
     "/rswarm.v1.Control/Logs",
     "/rswarm.v1.EventLog/Events",

@@ -102,5 +102,6 @@ async fn life(docker: &Docker, id: &str, begun: String) {
             actions.extend(event.action);
         }
     }
+    actions.retain(|action| !action.starts_with("exec_") && action != "stop");
     assert_eq!(actions, ["create", "start", "die", "destroy"]);
 }

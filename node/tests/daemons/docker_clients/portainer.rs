@@ -53,11 +53,9 @@ async fn snapshot(docker: &Docker, id: &str) {
     docker.version().await.expect("a version");
 }
 
-/// In its container, the agent knows only its host name.
+/// The agent looks up its own container, and through it its network and node.
 async fn agent(docker: &Docker, id: &str) {
-    let config = docker.inspect_container(id, None).await.expect("it runs").config.expect("a config");
-    let hostname = config.hostname.expect("a host name");
-    let own = docker.inspect_container(&hostname, None).await.expect("the host name is enough");
+    let own = docker.inspect_container(id, None).await.expect("it runs");
     let labels = own.config.and_then(|config| config.labels).expect("labels");
     assert_eq!(labels["com.docker.swarm.service.name"], "portainer_agent");
     let networks = own.network_settings.and_then(|settings| settings.networks).expect("networks");

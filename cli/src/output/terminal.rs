@@ -1,0 +1,87 @@
+//! The one place where text is made safe for a terminal. Specs, labels and containers supply much of what commands
+//! print, and an escape sequence in it could rewrite the screen.
+
+use std::fmt::Write as _;
+use std::io::{self, Write};
+
+/// The colors in the output.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "they are colors")]
+pub enum Color {
+    Red,
+    Green,
+    Yellow,
+}
+
+/// Unicode noncharacters that stand for the colors and for their end, with the escape sequences that replace them.
+const MARKS: [(char, &str); 4] =
+    [('\u{fdd0}', "\x1b[31m"), ('\u{fdd1}', "\x1b[32m"), ('\u{fdd2}', "\x1b[33m"), ('\u{fdd3}', "\x1b[0m")];
+
+impl Color {
+    /// The text in this color, for an [`Output`] with colors.
+    pub fn paint(self, text: &str) -> String {
+        format!("{}{text}{}", MARKS[self as usize].0, MARKS[3].0)
+    }
+}
+
+/// A writer that shows control characters as `\u001b`, which also keeps JSON valid.
+#[derive(Debug)]
+pub struct Output<W = Box<dyn Write>> {
+    inner: W,
+    colors: bool,
+    verbatim: bool,
+}
+
+impl<W: Write> Output<W> {
+    /// A writer that makes all text safe. With `colors`, it shows text that was [painted](Color::paint).
+    pub fn new(inner: W, colors: bool) -> Self {
+        Self { inner, colors, verbatim: false }
+    }
+
+    /// A writer that changes nothing, for values that a script reads.
+    pub fn verbatim(inner: W) -> Self {
+        Self { inner, colors: false, verbatim: true }
+    }
+
+    /// The underlying writer, for archives, the streams of containers, and our own escape sequences.
+    pub fn raw(&mut self) -> &mut W {
+        &mut self.inner
+    }
+}
+
+impl<W: Write> Write for Output<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.verbatim {
+            return self.inner.write(bytes);
+        }
+        let mut safe = String::with_capacity(bytes.len());
+        for c in String::from_utf8_lossy(bytes).chars() {
+            let is_bidi = matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+            match MARKS.iter().find(|(mark, _)| *mark == c).filter(|_| self.colors) {
+                Some((_, sequence)) => safe.push_str(sequence),
+                None if is_bidi || c.is_control() && !matches!(c, '\n' | '\t') => {
+                    write!(safe, "\\u{:04x}", u32::from(c)).map_err(io::Error::other)?;
+                }
+                None => safe.push(c),
+            }
+        }
+        self.inner.write_all(safe.as_bytes()).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.inner.flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_our_own_colors_reach_the_terminal() {
+        let mut out = Output::new(Vec::new(), true);
+        let text = "a\x1b[2J\r\u{9b}\u{202e}\té\n";
+        write!(out, "{}", Color::Red.paint(text)).expect("a vector takes everything");
+        assert_eq!(out.raw(), "\x1b[31ma\\u001b[2J\\u000d\\u009b\\u202e\té\n\x1b[0m".as_bytes());
+    }
+}

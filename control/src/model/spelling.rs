@@ -1,0 +1,28 @@
+//! How a client of Docker's API wrote a service. Tools such as Terraform and Ansible compare what they read with what they
+//! sent, so that API returns their spelling wherever it means the same as the model. It has no effect on tasks.
+
+declare! {
+    /// The differences between a request to Docker's API and the service's spec.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct Spelling [level 7] [wire Spelling] {
+        /// The client named no network, so the service joined the default one.
+        pub omits_networks: bool,
+        /// The client named the image without a digest.
+        pub omits_digest: bool,
+        /// The client named no platforms, so they are those of the image.
+        pub omits_platforms: bool,
+        /// The client named no versions of secrets and configs.
+        pub omits_versions: bool,
+        /// The client listed the networks outside of the task template, as API versions before 1.44 allow.
+        pub has_legacy_networks: bool,
+        /// Counts the requests, so that each update gives the service a new version, as it does in Docker.
+        pub updates: u64,
+        /// The other differences, as JSON that only `formats` interprets. They may contain secrets.
+        pub differences: String,
+    }
+}
+
+impl Spelling {
+    /// The size limit of [`Spelling::differences`].
+    pub const DIFFERENCES_BYTES_MAX: usize = 256 << 10;
+}

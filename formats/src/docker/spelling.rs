@@ -1,0 +1,284 @@
+//! Returns a service to Docker's clients as they wrote it.
+//!
+//! A request is compared with the JSON of the spec that it means, and each difference is stored with both values. A
+//! difference applies for as long as the spec still has the value that it was recorded for, so changes by other clients
+//! show through. What the cluster adds after the request (the default network, a digest, platforms and versions of
+//! secrets) cannot be compared in advance, and has flags of its own in [`Spelling`].
+
+use super::read::{self, Absent};
+use super::service::{described, sparse_spec, spec as full_spec};
+use super::value::{Struct, Value};
+use rswarm_control::NetworkId;
+use rswarm_control::model::{RestartCondition, Service, ServiceSpec, Spelling};
+use serde_json::{Value as Json, json};
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+const NETWORKS: &str = "/TaskTemplate/Networks";
+const IMAGE: &str = "/TaskTemplate/ContainerSpec/Image";
+const PLATFORMS: &str = "/TaskTemplate/Placement/Platforms";
+const FILES: [&str; 2] = ["/TaskTemplate/ContainerSpec/Secrets", "/TaskTemplate/ContainerSpec/Configs"];
+
+/// Keys that are returned even if the client omitted them, because Docker fills them in too.
+const FILLED_IN: [&str; 18] = [
+    "Condition",
+    "EndpointSpec",
+    "FailureAction",
+    "ForceUpdate",
+    "MaxAttempts",
+    "MaxConcurrent",
+    "MaxFailureRatio",
+    "Mode",
+    "Order",
+    "Parallelism",
+    "Protocol",
+    "PublishMode",
+    "Replicas",
+    "Replicated",
+    "Runtime",
+    "TotalCompletions",
+    "Type",
+    // This one is not Docker's, and is removed by `omits_versions`.
+    "Version",
+];
+
+/// The settings whose defaults a client gets with `insertDefaults`.
+const DEFAULTS: [&str; 4] = [
+    "/UpdateConfig",
+    "/RollbackConfig",
+    "/TaskTemplate/RestartPolicy",
+    "/TaskTemplate/ContainerSpec/StopGracePeriod",
+];
+
+/// A JSON pointer, the spec's value there, and the client's. Null means absent.
+type Difference = (String, Json, Json);
+
+/// Records in `spec` how it was written. `sent` comes from [`read::submitted_service`], `before` is the spec that is
+/// being replaced, and `network_id` resolves the names of networks.
+pub fn record(
+    spec: &mut ServiceSpec,
+    mut sent: Json,
+    before: Option<&ServiceSpec>,
+    network_id: impl Fn(&str) -> Option<NetworkId>,
+) {
+    let has_legacy_networks = sent.get("Networks").is_some() && sent.pointer(NETWORKS).is_none();
+    resolve_networks(&mut sent, network_id);
+    let is_omitted = |path| sent.pointer(path).and_then(Json::as_array).is_none_or(Vec::is_empty);
+    let files: Vec<&Json> =
+        FILES.iter().filter_map(|path| sent.pointer(path)?.as_array()).flatten().collect();
+    let mut spelling = Spelling {
+        omits_networks: spec.task.networks.is_empty() && !spec.task.is_on_host(),
+        omits_digest: sent.pointer(IMAGE).and_then(Json::as_str).is_some_and(|image| !image.contains('@')),
+        omits_platforms: is_omitted(PLATFORMS),
+        omits_versions: files.iter().any(|file| file.get("Version").is_none()),
+        has_legacy_networks,
+        updates: before.and_then(|it| it.spelling.as_ref()).map_or(0, |it| it.updates.wrapping_add(1)),
+        differences: String::new(),
+    };
+    if let Some(before) = before {
+        keep_resolved_image(spec, &spelling, before);
+    }
+    // Settings that only other clients know are not compared, so they stay visible.
+    let mut differences = Vec::new();
+    if let Some(meant) = meaning(&sent, Absent::Default) {
+        compare("", &to_json(sparse_spec(&meant)), &sent, &mut differences);
+    }
+    if !differences.is_empty() {
+        spelling.differences = json!(differences).to_string();
+    }
+    spec.spelling = Some(spelling);
+}
+
+/// Makes a job's tasks able to complete. Docker treats the restart condition `any` of a job as `on-failure`.
+pub fn let_job_complete(spec: &mut ServiceSpec) {
+    if spec.mode.is_job() && spec.task.restart.condition == RestartCondition::Any {
+        Arc::make_mut(&mut spec.task).restart.condition = RestartCondition::OnFailure;
+    }
+}
+
+/// What a client's view of a service depends on.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct View {
+    /// The client asks for the defaults of settings that were omitted.
+    pub with_defaults: bool,
+    /// The client knows networks outside of the task template.
+    pub with_legacy_networks: bool,
+    /// The network of services that name none.
+    pub default_network: Option<NetworkId>,
+}
+
+/// A service for Docker's API. `address` formats its virtual IPs.
+pub fn service(service: &Service, view: View, address: impl Fn(NetworkId, Ipv4Addr) -> String) -> Struct {
+    let render = |spec: &ServiceSpec| match &spec.spelling {
+        Some(spelling) => Struct::of_json("ServiceSpec", render(spec, spelling, view).to_string().into()),
+        None if view.with_defaults => full_spec(spec),
+        None => sparse_spec(spec),
+    };
+    let mut rendered = described(service, render, address);
+    if !view.with_defaults {
+        // In JSON with this key, an absent setting means none, and not the default one.
+        rendered.remove(&["Revision"]);
+    }
+    if let (Some(spelling), Some(Value::Struct(endpoint))) =
+        (&service.spec.spelling, rendered.get("Endpoint"))
+        && let Some(endpoint) = with_port_names(endpoint, spelling)
+    {
+        rendered.set("Endpoint", endpoint);
+    }
+    rendered
+}
+
+/// An endpoint with the names of its ports, if they have any. Terraform reads them there.
+fn with_port_names(endpoint: &Struct, spelling: &Spelling) -> Option<Struct> {
+    let differences: Vec<Difference> = serde_json::from_str(&spelling.differences).ok()?;
+    let mut json = None;
+    for (path, _, name) in differences {
+        if let Some(path) = path.strip_prefix("/EndpointSpec").filter(|path| path.ends_with("/Name")) {
+            let json = json.get_or_insert_with(|| to_json(endpoint.clone()));
+            set(json, &format!("/Spec{path}"), name.clone());
+            set(json, path, name);
+        }
+    }
+    Some(Struct::of_json("Endpoint", json?.to_string().into()))
+}
+
+fn render(spec: &ServiceSpec, spelling: &Spelling, view: View) -> Json {
+    let mut json = respell(spec, &spelling.differences);
+    if view.with_defaults {
+        let full = to_json(full_spec(spec));
+        for (path, defaults) in DEFAULTS.iter().filter_map(|path| Some((path, full.pointer(path)?))) {
+            match (json.pointer_mut(path), defaults) {
+                (Some(Json::Object(given)), Json::Object(defaults)) => {
+                    for (key, value) in defaults {
+                        given.entry(key).or_insert_with(|| value.clone());
+                    }
+                }
+                (Some(_), _) => {}
+                (None, _) => set(&mut json, path, defaults.clone()),
+            }
+        }
+    }
+    let implicit = view.default_network.map(|id| json!([{ "Target": id.to_string() }]));
+    if spelling.omits_networks && json.pointer(NETWORKS) == implicit.as_ref() {
+        set(&mut json, NETWORKS, Json::Null);
+    }
+    if let Some(container) = spec.task.containers.first().filter(|_| spelling.omits_digest) {
+        set(&mut json, IMAGE, container.image.as_str().into());
+    }
+    if spelling.omits_platforms {
+        set(&mut json, PLATFORMS, Json::Null);
+    }
+    for path in FILES.into_iter().filter(|_| spelling.omits_versions) {
+        for file in json.pointer_mut(path).and_then(Json::as_array_mut).into_iter().flatten() {
+            set(file, "/Version", Json::Null);
+        }
+    }
+    if spelling.has_legacy_networks && view.with_legacy_networks {
+        let networks = json.pointer(NETWORKS).cloned().unwrap_or_default();
+        set(&mut json, "/Networks", networks);
+        set(&mut json, NETWORKS, Json::Null);
+    }
+    json
+}
+
+/// A client that was not shown the digest and the platforms cannot send them back. They stay, so that scaling a service
+/// does not deploy a tag that has moved. A forced update resolves the tag again, as it does in Docker.
+fn keep_resolved_image(spec: &mut ServiceSpec, spelling: &Spelling, before: &ServiceSpec) {
+    let (Some(hidden), Some(old)) = (&before.spelling, before.task.containers.first()) else { return };
+    let task = Arc::make_mut(&mut spec.task);
+    let Some(container) = task.containers.first_mut().filter(|it| it.image == old.image) else { return };
+    if hidden.omits_digest && task.force == before.task.force {
+        container.image_digest.clone_from(&old.image_digest);
+    }
+    if hidden.omits_platforms && spelling.omits_platforms {
+        task.placement.platforms.clone_from(&before.task.placement.platforms);
+    }
+}
+
+/// Docker returns networks by their IDs. Old clients list them outside of the task template.
+fn resolve_networks(sent: &mut Json, network_id: impl Fn(&str) -> Option<NetworkId>) {
+    let lists = [NETWORKS, "/Networks"].map(|path| {
+        let list = sent.pointer(path).and_then(Json::as_array).cloned().unwrap_or_default();
+        set(sent, path, Json::Null);
+        list
+    });
+    let Some(mut networks) = lists.into_iter().find(|list| !list.is_empty()) else { return };
+    for network in &mut networks {
+        if let Some(id) = network["Target"].as_str().and_then(&network_id) {
+            network["Target"] = id.to_string().into();
+        }
+    }
+    set(sent, NETWORKS, networks.into());
+}
+
+fn compare(path: &str, model: &Json, sent: &Json, differences: &mut Vec<Difference>) {
+    match (model, sent) {
+        _ if model == sent => {}
+        (Json::Object(of_model), Json::Object(of_client)) => {
+            for key in of_model.keys().chain(of_client.keys()).collect::<BTreeSet<_>>() {
+                let is_filled_in = FILLED_IN.contains(&key.as_str())
+                    || model[key] == json!({})
+                    || path.is_empty() && key == "Name";
+                if of_client.contains_key(key) || !is_filled_in {
+                    // RFC 6901
+                    let path = format!("{path}/{}", key.replace('~', "~0").replace('/', "~1"));
+                    compare(&path, &model[key], &sent[key], differences);
+                }
+            }
+        }
+        (Json::Array(model), Json::Array(sent)) if model.len() == sent.len() => {
+            for (index, (model, sent)) in model.iter().zip(sent).enumerate() {
+                compare(&format!("{path}/{index}"), model, sent, differences);
+            }
+        }
+        // An empty list of platforms is the same as none, which has a flag.
+        _ if path == PLATFORMS => {}
+        _ => differences.push((path.to_owned(), model.clone(), sent.clone())),
+    }
+}
+
+/// The JSON of a spec with the differences that still apply.
+fn respell(spec: &ServiceSpec, differences: &str) -> Json {
+    let canonical = to_json(sparse_spec(spec));
+    let mut differences: Vec<Difference> = serde_json::from_str(differences).unwrap_or_default();
+    differences.retain(|(path, model, _)| canonical.pointer(path).unwrap_or(&Json::Null) == model);
+    if differences.is_empty() {
+        return canonical;
+    }
+    let mut respelled = canonical.clone();
+    differences.into_iter().for_each(|(path, _, sent)| set(&mut respelled, &path, sent));
+    // A value can depend on its neighbors, which another client may have changed.
+    let means = |json| meaning(json, Absent::Kept(spec));
+    if means(&respelled).is_some_and(|meant| Some(meant) == means(&canonical)) {
+        respelled
+    } else {
+        canonical
+    }
+}
+
+fn meaning(json: &Json, absent: Absent) -> Option<ServiceSpec> {
+    let mut spec = read::service(json, absent).ok()?.0.resolved(str::parse::<NetworkId>).ok()?;
+    let_job_complete(&mut spec);
+    Some(spec)
+}
+
+fn to_json(spec: Struct) -> Json {
+    serde_json::from_str(&Value::from(spec).to_json()).unwrap_or_default()
+}
+
+/// Sets the value at a JSON pointer if its parent exists. Null removes a key.
+fn set(json: &mut Json, path: &str, value: Json) {
+    let Some((parent, key)) = path.rsplit_once('/') else { return };
+    let key = key.replace("~1", "/").replace("~0", "~");
+    match json.pointer_mut(parent) {
+        Some(Json::Object(object)) if value.is_null() => drop(object.remove(&key)),
+        Some(Json::Object(object)) => drop(object.insert(key, value)),
+        Some(Json::Array(list)) => {
+            if let Some(item) = key.parse().ok().and_then(|index: usize| list.get_mut(index)) {
+                *item = value;
+            }
+        }
+        _ => {}
+    }
+}

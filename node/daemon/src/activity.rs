@@ -1,0 +1,93 @@
+//! Events of this machine that are not in the Raft log: pauses, stops, signals and execs, and changes of images and
+//! volumes. Like Docker, the daemon keeps the most recent ones in memory.
+
+use rswarm_containers::executor::Executor;
+use rswarm_proto::v1 as pb;
+use std::collections::VecDeque;
+use std::sync::{Mutex, PoisonError};
+use tokio::sync::broadcast;
+
+/// How many events are kept, and how far a subscriber may fall behind.
+const EVENTS_MAX: usize = 1024;
+/// The length limit of an action, which may contain a command line.
+const ACTION_CHARS_MAX: usize = 512;
+
+/// The recent events, and their subscribers.
+pub struct Activity {
+    recent: Mutex<VecDeque<pb::Event>>,
+    sender: broadcast::Sender<pb::Event>,
+}
+
+impl Default for Activity {
+    fn default() -> Self {
+        Self { recent: Mutex::default(), sender: broadcast::Sender::new(EVENTS_MAX) }
+    }
+}
+
+impl Activity {
+    /// Records an event of a container, with Docker's name for the action.
+    pub fn container(&self, executor: &Executor, id: &str, action: &str, attributes: &[(&str, &str)]) {
+        let name = executor.inspect(id).ok().and_then(|mut it| it.labels.remove(crate::agent::NAME_LABEL));
+        self.record("container", action, (id, &name.unwrap_or_default()), attributes);
+    }
+
+    /// Records an event of an image.
+    pub fn image(&self, action: &str, id: &str, name: &str) {
+        self.record("image", action, (id, name), &[]);
+    }
+
+    /// Records that a volume was created or removed.
+    pub fn volume(&self, name: &str, exists: bool) {
+        self.record(
+            "volume",
+            if exists { "create" } else { "destroy" },
+            (name, name),
+            &[("driver", "local")],
+        );
+    }
+
+    /// The events since a time, and a receiver of all later ones.
+    pub fn subscribe(&self, since_ms: u64) -> (Vec<pb::Event>, broadcast::Receiver<pb::Event>) {
+        let recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        (recent.iter().filter(|event| event.at_ms >= since_ms).cloned().collect(), self.sender.subscribe())
+    }
+
+    fn record(&self, kind: &str, action: &str, (id, name): (&str, &str), attributes: &[(&str, &str)]) {
+        let attribute =
+            |&(name, value): &(&str, &str)| pb::event::Attribute { name: name.into(), value: value.into() };
+        let event = pb::Event {
+            // Clients skip the log entries that they know, and this is none.
+            index: u64::MAX,
+            at_ms: crate::clock::now().0,
+            r#type: kind.into(),
+            action: action.chars().take(ACTION_CHARS_MAX).collect(),
+            id: id.into(),
+            name: name.into(),
+            attributes: attributes.iter().map(attribute).collect(),
+            ..Default::default()
+        };
+        let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        if recent.len() == EVENTS_MAX {
+            recent.pop_front();
+        }
+        recent.push_back(event.clone());
+        // An error means that there is no subscriber.
+        let _ = self.sender.send(event);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_subscriber_gets_the_recent_events_and_then_each_new_one() {
+        let activity = Activity::default();
+        (0..=EVENTS_MAX).for_each(|number| activity.volume(&number.to_string(), true));
+        let (recent, mut later) = activity.subscribe(0);
+        assert_eq!((recent.len(), recent[0].id.as_str()), (EVENTS_MAX, "1"));
+        activity.volume("data", false);
+        assert_eq!(later.try_recv().map(|event| event.action), Ok("destroy".into()));
+        assert!(activity.subscribe(u64::MAX).0.is_empty());
+    }
+}
