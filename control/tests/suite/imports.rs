@@ -14,7 +14,7 @@ const CRATES: [&str; 12] = [
     "formats",
     "cli",
     "docker-api",
-    "gateway/routes",
+    "routes",
     "node/daemon",
     "bench",
     "chaos-tests",
