@@ -1,5 +1,6 @@
 //! Tests that break rswarm on purpose, and check that it keeps its promises.
 
+pub mod command;
 pub mod drill;
 pub mod history;
 pub mod invariants;

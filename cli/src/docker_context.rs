@@ -3,7 +3,6 @@
 use crate::{Context, Failure};
 use anyhow::{Context as _, Result};
 use clap::Subcommand;
-use rswarm_containers::image::Digest;
 use serde_json::json;
 use std::io;
 use std::io::Write as _;
@@ -73,7 +72,9 @@ fn directory() -> Result<PathBuf> {
 
 /// Writes the context where the docker command looks for it, and returns the file.
 fn write(directory: &Path, name: &str, socket: &Path) -> io::Result<PathBuf> {
-    let directory = directory.join("contexts/meta").join(Digest::of(name.as_bytes()).hex());
+    let directory = directory
+        .join("contexts/meta")
+        .join(rswarm_system::manifest::hex(ring::digest::digest(&ring::digest::SHA256, name.as_bytes())));
     std::fs::create_dir_all(&directory)?;
     let host = format!("unix://{}", socket.display());
     let meta = json!({

@@ -84,7 +84,7 @@ fn render_anew(answer: &pb::InitResponse) -> String {
          Remove those that never will with `rswarm node rm --force NODE`, and add managers in their place:\n\n    {}\n\n\
          Then take a new backup with `rswarm backup`.\n",
         answer.node_id,
-        rswarm_raft::Incarnation(answer.incarnation),
+        rswarm_proto::epoch_number(answer.incarnation),
         join_command(&answer.manager_token, &answer.addr)
     )
 }

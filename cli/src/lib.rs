@@ -18,7 +18,6 @@ mod dashboard;
 mod docker_context;
 pub mod doctor;
 mod down;
-pub mod drill;
 mod events;
 pub mod failure;
 mod http;
@@ -27,7 +26,6 @@ mod init;
 mod inspect;
 mod join;
 mod join_token;
-pub mod lab;
 mod leave;
 mod local_tasks;
 mod login;
@@ -45,12 +43,10 @@ mod restart;
 mod restore;
 mod run;
 mod service;
-pub mod sim;
 mod stack;
 pub mod start;
 mod status;
 mod task;
-pub mod ui;
 mod up;
 mod update;
 pub mod usage;
@@ -58,6 +54,15 @@ mod version;
 pub mod view;
 mod volume;
 mod why;
+
+/// The parts of commands that the web UI shares with them.
+pub mod for_ui {
+    pub use crate::service::dry_run::{diff as plan_diff, file as plan_file};
+    pub use crate::service::results::line as result_line;
+    pub use crate::stack::project::checked as checked_project_name;
+    pub use crate::stack::request::{Mode, ResolveImage, request};
+    pub use crate::why::view as why_view;
+}
 
 pub use node::ls::LISTING as NODES;
 pub use service::ls::LISTING as SERVICES;
@@ -91,7 +96,6 @@ pub enum Command {
     Why(why::Why),
     Inspect(inspect::Inspect),
     Events(events::Events),
-    Ui(ui::Ui),
     Dashboard(dashboard::Dashboard),
     Update(update::Update),
     Version(version::Version),
@@ -185,7 +189,6 @@ impl Command {
             Self::Why(command) => Box::pin(command.run(cx)),
             Self::Inspect(command) => Box::pin(command.run(cx)),
             Self::Events(command) => Box::pin(command.run(cx)),
-            Self::Ui(command) => Box::pin(command.run(cx)),
             Self::Dashboard(command) => Box::pin(command.run(cx)),
             Self::Update(command) => Box::pin(command.run(cx)),
             Self::Version(command) => Box::pin(command.run(cx)),
@@ -240,13 +243,23 @@ fn user_name(id: Uid) -> String {
 }
 
 /// Carries out a command that talks to a daemon, and returns the exit code. Prints the error, if there is one.
-pub fn run_with_daemon(command: Command, mut cx: Context) -> ExitCode {
-    if cx.stale.is_some() && !command.only_reads() {
+pub fn run_with_daemon(command: Command, cx: Context) -> ExitCode {
+    let only_reads = command.only_reads();
+    run_in_context(cx, only_reads, async |cx| command.run(cx).await)
+}
+
+/// Like [`run_with_daemon`], for commands of other crates. `--stale` is accepted if the command `only_reads`.
+pub fn run_in_context(
+    mut cx: Context,
+    only_reads: bool,
+    run: impl AsyncFnOnce(&mut Context) -> Result<()>,
+) -> ExitCode {
+    if cx.stale.is_some() && !only_reads {
         let why = "--stale is for what lists or inspects nodes, services, tasks, networks, secrets, configs and stacks";
         return ExitCode::from(report_error(Err(Failure::usage(why).into()), &mut cx));
     }
     let done = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime.block_on(command.run(&mut cx)),
+        Ok(runtime) => runtime.block_on(run(&mut cx)),
         Err(error) => Err(anyhow::Error::new(error).context("cannot start")),
     };
     let done = done.and_then(|()| Ok(cx.tell_age()?));

@@ -147,7 +147,7 @@ fn render(answer: &pb::RestoreResponse, now_ms: u64) -> String {
         answer.cluster_name,
         answer.services,
         answer.node_id,
-        rswarm_raft::Incarnation(answer.incarnation),
+        rswarm_proto::epoch_number(answer.incarnation),
     );
     if !answer.nodes.is_empty() {
         text += &format!(

@@ -5,8 +5,8 @@ use crate::output::units::{cpus, memory, size};
 use crate::output::{Struct, Value};
 use rswarm_client::Client;
 use rswarm_control::model::{Node, Resources};
+use rswarm_formats::docker::huge_pages;
 use rswarm_proto::v1 as pb;
-use rswarm_shim::huge_pages;
 use std::collections::BTreeMap;
 
 /// The columns of the list of nodes for which the sizes of files are measured.

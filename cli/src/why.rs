@@ -149,7 +149,7 @@ fn clock(ms: u64) -> String {
 }
 
 /// The explanation as `--format json` prints it.
-pub(crate) fn view(told: &pb::Explanation) -> Value {
+pub fn view(told: &pb::Explanation) -> Value {
     let time = |ms: u64| if ms == 0 { Value::from("") } else { Value::time_ms(ms) };
     let facts = told
         .facts

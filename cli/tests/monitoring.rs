@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::Command;
 
 /// The metrics of a small cluster. One of its nodes is down, and two tasks do not run.
-const METRICS: &str = include_str!("../../docker-api/src/metrics/small_cluster.prom");
+const METRICS: &str = include_str!("../../metrics/src/small_cluster.prom");
 const DASHBOARD: &str = include_str!("../src/stack/builtin/monitoring/cluster.json");
 const RULES: &str = include_str!("../src/stack/builtin/monitoring/rules.yml");
 

@@ -15,7 +15,8 @@ pub struct Error {
 }
 
 impl Error {
-    pub(crate) fn new(code: Code, what: impl Into<String>) -> Self {
+    /// An error without advice.
+    pub fn new(code: Code, what: impl Into<String>) -> Self {
         Self { code, what: what.into(), help: None }
     }
 

@@ -4,10 +4,13 @@
 //! Requests go in; answers or an [`Error`] with advice come out. A request to the cluster gets an id and is
 //! repeated if the daemon restarts. Deliberately absent are policy, the text of results, and exit codes.
 
+mod container;
 mod error;
+pub mod lists;
 mod newer_options;
 mod retrying_channel;
 
+pub use container::Container;
 pub use error::Error;
 pub use retrying_channel::{Ages, RetryingChannel};
 

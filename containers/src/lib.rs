@@ -11,7 +11,6 @@
 pub mod cdi;
 pub mod disk;
 pub mod executor;
-pub mod files;
 pub mod host_path;
 pub mod image;
 mod layer_tree;
@@ -20,4 +19,5 @@ pub mod name_service;
 pub mod rfc3339;
 pub mod upload;
 pub mod volume;
-pub mod wall_clock;
+
+pub use rswarm_system::{files, wall_clock};

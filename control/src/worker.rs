@@ -477,6 +477,9 @@ pub const UNTUNED: &str = "has not been given ";
 /// The start of a task's message while its preparation or its start waits for something.
 pub const WAITING_FOR: &str = "waiting for ";
 
+/// The reason for the end of a container for which the machine, or its limit, had too little memory.
+pub const OUT_OF_MEMORY: &str = "killed by the kernel: out of memory";
+
 /// The error of a fenced task that its node stopped by itself.
 pub const FENCED: &str = "stopped by its node, which could not reach the managers";
 

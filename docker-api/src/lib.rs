@@ -25,7 +25,6 @@ mod filters;
 pub mod fuzz;
 mod images;
 mod known_services;
-mod listed;
 mod logs;
 mod long_list;
 mod lookup;
@@ -53,7 +52,6 @@ mod upload;
 mod versions;
 mod volumes;
 
-pub use metrics::{OtlpEndpoint, export_otlp, serve_metrics};
 pub use socket::{serve, serve_container};
 pub use tls_port::{TlsFiles, TlsPort};
 
@@ -64,6 +62,7 @@ use futures_util::future::BoxFuture;
 use reply::Reply;
 use rswarm_client::Client;
 use rswarm_control::State;
+use rswarm_metrics::Metrics;
 use rswarm_proto::v1 as pb;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -93,7 +92,7 @@ pub(crate) struct Api {
     /// The programs that clients run in containers.
     execs: Arc<exec::Execs>,
     unchanged: unchanged::Unchanged,
-    latest: metrics::Latest,
+    metrics: Metrics,
     share: shares::Share,
     events: event_feed::Feed,
 }
@@ -101,13 +100,13 @@ pub(crate) struct Api {
 impl Api {
     pub(crate) fn new(daemon: PathBuf) -> Self {
         Self {
+            metrics: Metrics::new(daemon.clone()),
             daemon,
             client: OnceCell::new(),
             read_state: None,
             own_task: None,
             execs: Arc::default(),
             unchanged: unchanged::Unchanged::default(),
-            latest: metrics::Latest::default(),
             share: shares::Share::of_machine(),
             events: event_feed::Feed::default(),
         }
@@ -120,15 +119,16 @@ impl Api {
 
     /// An API for the clients in a container, with a client that has the container's rights.
     pub(crate) fn for_container(task: String, client: Client) -> Self {
+        let metrics = Metrics::with_client(client.clone());
         let client = OnceCell::new_with(Some(client));
         Self {
+            metrics,
             daemon: PathBuf::new(),
             client,
             read_state: None,
             own_task: Some(task),
             execs: Arc::default(),
             unchanged: unchanged::Unchanged::default(),
-            latest: metrics::Latest::default(),
             share: shares::Share::of_container(),
             events: event_feed::Feed::default(),
         }

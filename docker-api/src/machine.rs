@@ -7,15 +7,6 @@ pub(crate) fn kernel() -> String {
     read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default().trim().to_owned()
 }
 
-pub(crate) fn distribution() -> String {
-    pretty_name(&read_to_string("/etc/os-release").unwrap_or_default()).unwrap_or_else(|| "Linux".into())
-}
-
-fn pretty_name(release: &str) -> Option<String> {
-    let name = release.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="))?;
-    Some(name.trim_matches('"').to_owned())
-}
-
 pub(crate) fn processors() -> u64 {
     std::thread::available_parallelism().map_or(1, |count| count.get() as u64)
 }
@@ -40,10 +31,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_and_amounts_are_found_among_others() {
-        let release = "NAME=\"Debian\"\nPRETTY_NAME=\"Debian GNU/Linux 12\"\n";
-        assert_eq!(pretty_name(release).as_deref(), Some("Debian GNU/Linux 12"));
+    fn amounts_are_found_among_others() {
         assert_eq!(total("MemTotal:        2048 kB\nMemFree: 1 kB\n"), Some(2 << 20));
-        assert_eq!((pretty_name(""), total("")), (None, None));
+        assert_eq!(total(""), None);
     }
 }

@@ -1,9 +1,9 @@
 //! Networks.
 
 use crate::containers::Containers;
-use crate::{Api, Call, Failure, Filters, Reply, listed, pb};
+use crate::{Api, Call, Failure, Filters, Reply, pb};
 use http::StatusCode;
-use rswarm_client::{Client, checked, one};
+use rswarm_client::{Client, lists, one};
 use rswarm_control::admission::DEFAULT_NETWORK;
 use rswarm_control::model::{HOST_NETWORK, Network, PublishedPort, Service, Task};
 use rswarm_control::{NetworkId, State};
@@ -19,12 +19,7 @@ use tonic::Code;
 const TASKS_END_WITHIN: Duration = Duration::from_secs(120);
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
 
-pub(crate) async fn all(client: &mut Client) -> Result<BTreeMap<NetworkId, Network>, Failure> {
-    let networks: Vec<Network> = checked(client.networks(&[]).await?)?;
-    Ok(networks.into_iter().map(|network| (network.id, network)).collect())
-}
-
-/// As [`all`], from the state.
+/// All networks, from the state.
 pub(crate) fn of(state: &State) -> BTreeMap<NetworkId, Network> {
     state.networks().map(|network| (network.id, Network::clone(network))).collect()
 }
@@ -40,7 +35,7 @@ pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let known = ["dangling", "driver", "id", "label", "name", "scope", "type"];
     let filters = Filters::read(call.query("filters"), &known)?;
     let mut client = api.client().await?;
-    let networks = all(&mut client).await?;
+    let networks = lists::networks(&mut client).await?;
     let (names, dangling) = (filters.names()?, filters.boolean("dangling")?);
     filters.check("type", &["builtin", "custom"])?;
     let used = if dangling.is_some() { used(&mut client).await? } else { BTreeSet::new() };
@@ -66,8 +61,8 @@ pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure
     if !is_verbose {
         return Ok(Reply::value(&view.into()));
     }
-    let services = listed::services(&mut client).await?;
-    let tasks = listed::tasks(client, &[], &[]).await?;
+    let services = lists::services(&mut client).await?;
+    let tasks = lists::tasks(client, &[], &[]).await?;
     Ok(Reply::value(&view.with("Services", members(&network, &services, &tasks)).into()))
 }
 
@@ -105,7 +100,7 @@ pub(crate) async fn remove(api: &Api, call: &mut Call) -> Result<Reply, Failure>
 
 /// Whether a network has more than tasks that are about to end.
 async fn is_wanted(client: &mut Client, network: &Network) -> Result<bool, Failure> {
-    let services = listed::services(client).await?;
+    let services = lists::services(client).await?;
     let is_joined = services.iter().any(|service| service.spec.task.networks.contains(&network.id));
     Ok(is_joined || network.name == DEFAULT_NETWORK)
 }
@@ -114,7 +109,7 @@ pub(crate) async fn prune(api: &Api, call: &mut Call) -> Result<Reply, Failure> 
     let filters = Filters::read(call.query("filters"), &["label", "label!", "until"])?;
     let until_ms = filters.until_ms()?;
     let mut client = api.client().await?;
-    let (networks, used) = (all(&mut client).await?, used(&mut client).await?);
+    let (networks, used) = (lists::networks(&mut client).await?, used(&mut client).await?);
     let mut removed = Vec::new();
     for network in networks.into_values() {
         let is_unused = network.name != DEFAULT_NETWORK && !used.contains(&network.id);
@@ -143,8 +138,8 @@ pub(crate) async fn reconnect(_: &Api, _: &mut Call) -> Result<Reply, Failure> {
 
 /// The networks that services or tasks have.
 async fn used(client: &mut Client) -> Result<BTreeSet<NetworkId>, Failure> {
-    let services = listed::services(client).await?;
-    let tasks = listed::tasks(client.clone(), &[], &[]).await?;
+    let services = lists::services(client).await?;
+    let tasks = lists::tasks(client.clone(), &[], &[]).await?;
     let of_services = services.iter().flat_map(|service| service.spec.task.networks.iter().copied());
     let of_tasks = tasks.iter().filter(|task| task.is_live()).flat_map(|task| &task.addresses);
     Ok(of_services.chain(of_tasks.map(|(network, _)| *network)).collect())

@@ -4,9 +4,9 @@ use crate::lookup::find;
 use crate::{Api, Call, Failure, Filters, Reply, drivers, pb, versions};
 use http::StatusCode;
 use rswarm_client::checked;
-use rswarm_control::model::{Node, NodeStatus, Role};
+use rswarm_control::model::Node;
 use rswarm_formats::docker::field;
-use rswarm_formats::docker::node::{self, Manager};
+use rswarm_formats::docker::node;
 use rswarm_formats::docker::value::Value;
 use serde_json::Value as Json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,26 +36,8 @@ impl Nodes {
     }
 
     fn shown(&self, node: &Node) -> Value {
-        let manager = manager(node, &self.rest);
-        drivers::added(node::node(node, manager, state(node.status), &self.root)).into()
-    }
-}
-
-/// The state of a manager, as the list of nodes has it; nothing for a worker.
-pub(crate) fn manager(node: &Node, list: &pb::ListNodesResponse) -> Option<Manager> {
-    let id = node.id.to_string();
-    let leader = id == list.leader_id;
-    let reachable = leader || list.reachable_managers.contains(&id);
-    (node.role == Role::Manager).then_some(Manager { leader, reachable })
-}
-
-/// Docker's word for a node's status.
-pub(crate) fn state(status: NodeStatus) -> &'static str {
-    match status {
-        NodeStatus::Unknown => "unknown",
-        NodeStatus::Ready => "ready",
-        NodeStatus::Suspect => "disconnected",
-        NodeStatus::Down | NodeStatus::Left => "down",
+        let manager = rswarm_client::lists::manager(node, &self.rest);
+        drivers::added(node::node(node, manager, node::state(node.status), &self.root)).into()
     }
 }
 
@@ -138,6 +120,7 @@ fn change(node: &Node, version: u64, spec: &Json) -> Result<pb::UpdateNodeReques
 mod tests {
     use super::*;
     use rswarm_control::model::{Availability, Description, Meta};
+    use rswarm_control::model::{NodeStatus, Role};
     use rswarm_control::{NodeId, Timestamp};
     use serde_json::json;
 

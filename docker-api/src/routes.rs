@@ -1,6 +1,5 @@
 //! Which function answers which request.
 
-use crate::metrics::discovery;
 use crate::{
     Api, Call, Failure, Reply, archive, containers, contents, disk, events, exec, images, logs, metrics,
     networks, nodes, services, swarm, system, tasks, volumes,
@@ -18,9 +17,9 @@ pub(crate) async fn answer(api: &Api, call: &mut Call) -> Result<Reply, Failure>
         ("GET", ["_ping"]) => system::ping(api).await,
         ("GET", ["version"]) => system::version(api).await,
         ("GET", ["info"]) => system::info(api).await,
-        ("GET", ["metrics"]) => metrics::answer(api, &call.headers, call.query("part")).await,
-        ("GET", ["v1", "sd", "tasks"]) => discovery::tasks(api, call.query("client").parse().ok()).await,
-        ("GET", ["v1", "sd", "nodes"]) => discovery::nodes(api, discovery::NODE_PORT).await,
+        ("GET", ["metrics"]) => metrics::scrape(api, call).await,
+        ("GET", ["v1", "sd", "tasks"]) => metrics::task_targets(api, call).await,
+        ("GET", ["v1", "sd", "nodes"]) => metrics::node_targets(api).await,
         ("GET", ["services"]) => services::list(api, call).await,
         ("POST", ["services", "create"]) => services::create(api, call).await,
         ("GET", ["services", _]) => services::inspect(api, call).await,

@@ -4,7 +4,7 @@ use crate::known_services::KnownServices;
 use crate::{AUTHOR, Api, Call, Failure, Filters, Reply, networks, pb, registry_auth, versions};
 use http::StatusCode;
 use http::header::USER_AGENT;
-use rswarm_client::{Client, one};
+use rswarm_client::{Client, lists, one};
 use rswarm_control::admission::{DEFAULT_NETWORK, Joined};
 use rswarm_control::model::{HOST_NETWORK, Network, Service, ServiceSpec};
 use rswarm_control::{NetworkId, State, convergence};
@@ -27,7 +27,7 @@ pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let mut client = api.client().await?;
     let request = pb::ListServicesRequest { previous_max: Some(1), ..Default::default() };
     let mut control = client.control.clone();
-    let (answer, networks) = tokio::join!(control.list_services(request), networks::all(&mut client));
+    let (answer, networks) = tokio::join!(control.list_services(request), lists::networks(&mut client));
     let (pb::ListServicesResponse { services, statuses }, networks) = (answer?.into_inner(), networks?);
     let all = services.into_iter().zip(statuses);
     let all = all.map(|(service, status)| (service, with_status.then_some(status)));
@@ -98,7 +98,7 @@ pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure
     let mut client = api.client().await?;
     let mut service = find(&mut client, &name).await?;
     api.unchanged.complete(&mut service);
-    let networks = networks::all(&mut client).await?;
+    let networks = lists::networks(&mut client).await?;
     Ok(Reply::value(&shown(&service, &networks, view).into()))
 }
 

@@ -96,7 +96,7 @@ pub(crate) async fn info(api: &Api) -> Result<Reply, Failure> {
         "CgroupDriver": "cgroupfs",
         "CgroupVersion": machine::cgroup_version(),
         "KernelVersion": machine::kernel(),
-        "OperatingSystem": machine::distribution(),
+        "OperatingSystem": rswarm_system::os_release::distribution(),
         "OSType": "linux",
         "Architecture": std::env::consts::ARCH,
         "IndexServerAddress": "https://index.docker.io/v1/",

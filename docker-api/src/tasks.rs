@@ -1,8 +1,8 @@
 //! Tasks.
 
-use crate::{Api, Call, Failure, Filters, Reply, listed, networks, pb};
+use crate::{Api, Call, Failure, Filters, Reply, networks, pb};
 use http::StatusCode;
-use rswarm_client::{Client, one};
+use rswarm_client::{Client, lists, one};
 use rswarm_control::admission::{AskedTasks, Refused};
 use rswarm_control::model::{Network, Node, Service, Slot, Task};
 use rswarm_control::{NetworkId, NodeId, ServiceId, State, convergence};
@@ -56,13 +56,13 @@ impl Found {
         let is_progress = !filters.values(UP_TO_DATE).is_empty();
         // The daemon writes one answer while another is read.
         let (owners, tasks, networks) = tokio::join!(
-            listed::owners(client.clone(), services, is_progress),
-            listed::tasks(client.clone(), services, nodes),
-            networks::all(&mut client),
+            lists::owners(client.clone(), services, is_progress),
+            lists::tasks(client.clone(), services, nodes),
+            lists::networks(&mut client),
         );
         let (owners, tasks, networks) = (owners?, tasks?, networks?);
         let homes = match is_progress {
-            true => listed::nodes(&mut client).await?,
+            true => lists::nodes(&mut client).await?,
             false => BTreeMap::new(),
         };
         Ok(Self {
@@ -96,7 +96,7 @@ pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure
         owner => owner?.services.into_iter().next(),
     };
     let owner: Option<Service> = owner.map(one).transpose()?;
-    let networks = networks::all(&mut client).await?;
+    let networks = lists::networks(&mut client).await?;
     Ok(Reply::value(&with_dockers_slot(task(&found, owner.as_ref(), &networks), &found, owner.as_ref())))
 }
 

@@ -2,7 +2,7 @@
 
 use crate::{Api, Call, Client, Failure, Filters, Reply, pb};
 use http::StatusCode;
-use rswarm_control::model::Upload;
+use rswarm_control::model::{Upload, is_generated_volume_name};
 use rswarm_formats::docker::field;
 use rswarm_formats::docker::value::{Struct, Value};
 use serde_json::{Value as Json, json};
@@ -75,7 +75,8 @@ pub(crate) async fn prune(api: &Api, call: &mut Call) -> Result<Reply, Failure> 
     for volume in all(&mut client).await? {
         let is_needed = Upload::is_volume(&volume.name)
             || needed.iter().any(|listed| listed.name == volume.name && !listed.services.is_empty());
-        let is_unwanted = volume.users.is_empty() && !is_needed && (with_named || is_made_up(&volume.name));
+        let is_unwanted =
+            volume.users.is_empty() && !is_needed && (with_named || is_generated_volume_name(&volume.name));
         if !is_unwanted || !filters.selects_for_pruning(&volume.labels) {
             continue;
         }
@@ -103,11 +104,6 @@ async fn all(client: &mut Client) -> Result<Vec<pb::Volume>, Failure> {
 
 fn missing(name: &str) -> Failure {
     Failure::new(StatusCode::NOT_FOUND, format!("get {name}: no such volume"))
-}
-
-/// Whether the daemon has chosen the name.
-fn is_made_up(name: &str) -> bool {
-    name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// The body of `volumes/create`.

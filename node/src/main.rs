@@ -12,10 +12,12 @@ use rswarm::idle_memory;
 use rswarm::own_state::OwnState;
 use rswarm::task_sockets::TaskSocket;
 use rswarm_bench as bench;
+use rswarm_chaos::command::{drill, lab, sim};
 use rswarm_cli::context::Context;
-use rswarm_cli::{drill, lab, run_with_daemon, run_without_daemon, sim};
+use rswarm_cli::{run_in_context, run_with_daemon, run_without_daemon};
 use rswarm_demo::Demo;
-use rswarm_docker_api::{OtlpEndpoint, ReadState, TlsFiles, TlsPort};
+use rswarm_docker_api::{ReadState, TlsFiles, TlsPort};
+use rswarm_metrics::OtlpEndpoint;
 use std::io::Write as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -47,6 +49,7 @@ struct Cli {
 enum Command {
     #[command(flatten)]
     WithDaemon(rswarm_cli::Command),
+    Ui(rswarm_ui::Ui),
     Lab(lab::Command),
     Bench(bench::command::Command),
     Sim(sim::Command),
@@ -71,11 +74,10 @@ fn main() -> ExitCode {
     }
     let parsed = rswarm_cli::parser::parse(std::env::args_os());
     let Cli { socket, stale, command } = parsed.unwrap_or_else(|error| error.exit());
+    let context = |socket| Context::of_process(socket, stale, Cli::command, rswarm::doctor::without_daemon);
     match command {
-        Command::WithDaemon(command) => run_with_daemon(
-            command,
-            Context::of_process(socket, stale, Cli::command, rswarm::doctor::without_daemon),
-        ),
+        Command::WithDaemon(command) => run_with_daemon(command, context(socket)),
+        Command::Ui(ui) => run_in_context(context(socket), false, async |cx| ui.run(cx).await),
         Command::Lab(lab) => run_without_daemon(|out| lab.run(out)),
         Command::Drill(drill) => run_without_daemon(|out| drill.run(socket, out)),
         Command::Sim(sim) => run_without_daemon(|out| sim.run(out)),
@@ -137,7 +139,7 @@ async fn speak_docker_in_containers(mut sockets: mpsc::Receiver<TaskSocket>) {
 /// Serves metrics at this address, if there is one.
 async fn serve_metrics(addr: Option<SocketAddr>, daemon: PathBuf) {
     if let Some(addr) = addr {
-        rswarm_docker_api::serve_metrics(addr, daemon).await;
+        rswarm_metrics::serve_metrics(addr, daemon).await;
     }
     std::future::pending().await
 }
@@ -151,7 +153,7 @@ fn otlp(config: &Config) -> Result<Option<OtlpEndpoint>> {
 /// Sends data for OpenTelemetry to this address, if there is one.
 async fn export(endpoint: Option<OtlpEndpoint>, daemon: PathBuf) {
     if let Some(endpoint) = endpoint {
-        rswarm_docker_api::export_otlp(endpoint, daemon).await;
+        rswarm_metrics::export_otlp(endpoint, daemon).await;
     }
     std::future::pending().await
 }

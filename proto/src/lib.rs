@@ -29,3 +29,8 @@ pub mod v1 {
 pub mod etcd {
     tonic::include_proto!("etcdserverpb");
 }
+
+/// The position of a cluster's epoch (`incarnation` in messages) in the sequence of forced restarts, from 1.
+pub fn epoch_number(epoch: u64) -> u64 {
+    (epoch >> 32) + 1
+}

@@ -3,7 +3,7 @@
 use crate::output::{Listing, Options, Struct, Value, units};
 use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
-use rswarm_containers::rfc3339::nanos;
+use rswarm_formats::short::parse_moment;
 use serde::Deserialize;
 
 /// Show how an image was made, the latest step first
@@ -80,7 +80,7 @@ fn rows(details: &pb::ImageDetails, no_trunc: bool, now_ms: u64) -> Result<Vec<S
     };
     let row = |step: Step| {
         let size = if step.empty_layer { 0 } else { sizes.next().unwrap_or(0) };
-        let at_ms = step.created.as_deref().and_then(nanos).map_or(0, |nanos| nanos / 1_000_000);
+        let at_ms = step.created.as_deref().and_then(|text| parse_moment(text, 0).ok()).unwrap_or(0);
         let by = step.created_by.split_whitespace().collect::<Vec<_>>().join(" ");
         let by = match no_trunc || by.chars().count() <= STEP_MAX {
             true => by,

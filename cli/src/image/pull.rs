@@ -4,7 +4,7 @@ use crate::output::progress::Progress;
 use crate::output::units;
 use crate::{Answered, Context, Failure, pb};
 use anyhow::{Context as _, Result};
-use rswarm_containers::image::Platform;
+use rswarm_system::platform::Platform;
 use std::io::Write as _;
 
 /// Fetch an image from its registry to this node

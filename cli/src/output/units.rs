@@ -1,6 +1,6 @@
 //! Sizes and ages, as people read them.
 
-pub use rswarm_formats::short::{cpus, duration, long_time, rfc3339, rough};
+pub use rswarm_formats::short::{cpus, duration, long_time, memory, rfc3339, rough, size};
 pub use rswarm_formats::short::{parse_bytes, parse_cpus, parse_duration};
 
 /// Parses a time or a duration before `now_ms`, into milliseconds since the Unix epoch. A time without a zone is local.
@@ -23,30 +23,6 @@ pub fn parse_moment(text: &str, now_ms: u64) -> Result<u64, String> {
 
 use std::time::Duration;
 
-/// A size in powers of 1000, with three digits: `13.3kB`, `187MB`.
-pub fn size(bytes: u64) -> String {
-    scaled(bytes, 1000.0, &["B", "kB", "MB", "GB", "TB", "PB", "EB"], 3)
-}
-
-/// A size in powers of 1024, with four digits: `64MiB`.
-pub fn memory(bytes: u64) -> String {
-    scaled(bytes, 1024.0, &["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"], 4)
-}
-
-#[allow(clippy::cast_precision_loss, clippy::cast_possible_truncation, clippy::cast_sign_loss)]
-fn scaled(bytes: u64, base: f64, units: &[&str], digits: usize) -> String {
-    let mut value = bytes as f64;
-    let mut unit = 0;
-    while value >= base && unit + 1 < units.len() {
-        value /= base;
-        unit += 1;
-    }
-    let before = if value < 1.0 { 1 } else { value.log10() as usize + 1 };
-    let text = format!("{:.*}", digits.saturating_sub(before), value);
-    let text = if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { &text };
-    format!("{text}{}", units[unit])
-}
-
 /// A rough age, such as `3 minutes ago`, from two times in milliseconds since the Unix epoch.
 pub fn ago(at_ms: u64, now_ms: u64) -> String {
     format!("{} ago", rough(Duration::from_millis(now_ms.saturating_sub(at_ms))))
@@ -54,8 +30,7 @@ pub fn ago(at_ms: u64, now_ms: u64) -> String {
 
 /// Milliseconds since the Unix epoch, by this machine's clock.
 pub fn now_ms() -> u64 {
-    let since =
-        rswarm_containers::wall_clock::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+    let since = rswarm_system::wall_clock::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 

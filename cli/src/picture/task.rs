@@ -2,9 +2,9 @@
 
 use super::Mood;
 use crate::output::units::memory;
-use rswarm_containers::executor::OUT_OF_MEMORY;
 use rswarm_control::health::health_text;
 use rswarm_control::model::{self, Desired, Health, Observed, Slot};
+use rswarm_control::worker::OUT_OF_MEMORY;
 use rswarm_control::{ServiceId, Timestamp};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};

@@ -69,7 +69,7 @@ fn only_the_last_failure_of_a_slot_is_kept() {
 #[test]
 fn a_task_that_was_killed_for_its_memory_names_its_limit() {
     let mut killed = samples::task(1, 1, Some(1), Desired::Shutdown, Observed::Failed);
-    killed.status.error = rswarm_containers::executor::OUT_OF_MEMORY.into();
+    killed.status.error = rswarm_control::worker::OUT_OF_MEMORY.into();
     let mut spec = (*killed.spec).clone();
     spec.resources.limits.memory_bytes = 128 << 20;
     killed.spec = spec.into();

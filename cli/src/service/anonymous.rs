@@ -4,7 +4,7 @@
 use crate::{Client, Context, pb};
 use anyhow::Result;
 use rswarm_client::checked;
-use rswarm_containers::volume::declared;
+use rswarm_control::model::image_volume_paths;
 use rswarm_control::model::{ContainerSpec, Mount, Service};
 use serde_json::Value;
 
@@ -73,9 +73,5 @@ async fn of_image(client: &mut Client, container: &ContainerSpec) -> Vec<String>
     let volumes = config.as_ref().and_then(|config| config.pointer("/config/Volumes")?.as_object());
     let volumes: Vec<String> = volumes.into_iter().flat_map(|paths| paths.keys().cloned()).collect();
     let mounted: Vec<&str> = container.mounts.iter().map(Mount::target).collect();
-    declared(&volumes, &mounted)
-        .unwrap_or_default()
-        .into_iter()
-        .map(|path| path.escape_debug().to_string())
-        .collect()
+    image_volume_paths(&volumes, &mounted).into_iter().map(|path| path.escape_debug().to_string()).collect()
 }

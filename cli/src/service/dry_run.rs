@@ -115,7 +115,7 @@ async fn moving_volumes(client: &mut Client, told: &pb::Rehearsal) -> Vec<String
 }
 
 /// The changes as the lines of a diff, by object.
-pub(crate) fn diff(told: &pb::Rehearsal) -> Vec<(Action, String)> {
+pub fn diff(told: &pb::Rehearsal) -> Vec<(Action, String)> {
     // An older leader sends only the fields of the model.
     if told.changes.is_empty() {
         return told.differences.iter().map(|difference| (Action::Change, changed(difference))).collect();
@@ -216,7 +216,7 @@ fn fate(place: &Place) -> &'static str {
 }
 
 /// The contents of a plan file: descriptions for people and tools, and the plan itself.
-pub(crate) fn file(told: &pb::Rehearsal) -> Value {
+pub fn file(told: &pb::Rehearsal) -> Value {
     let places = told.places.iter().map(
         |place| json!({ "name": place.name, "now": place.before, "then": place.after, "what": fate(place) }),
     );

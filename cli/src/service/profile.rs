@@ -9,8 +9,8 @@ use crate::output::units::memory;
 use rswarm_control::model::{
     Bounds, ContainerSpec, Device, IoBound, Profile, Seccomp, Swap, TaskSpec, Ulimit, Userns,
 };
+use rswarm_formats::docker::huge_pages;
 use rswarm_formats::short::{self, capability, parse_bytes, storage, swap, userns};
-use rswarm_shim::huge_pages;
 use std::fmt::Write as _;
 use std::net::IpAddr;
 

@@ -58,7 +58,7 @@ fn is_changed(object: &Object) -> bool {
 }
 
 /// The result for one object.
-pub(crate) fn line(object: &Object) -> String {
+pub fn line(object: &Object) -> String {
     let done = match object.done() {
         Done::Created => "created",
         Done::Updated => "updated",

@@ -1,8 +1,8 @@
 //! `--security-opt`, with Docker's values.
 
 use crate::Failure;
-use rswarm_containers::executor::check_seccomp;
 use rswarm_control::model::{Profile, Seccomp};
+use rswarm_system::seccomp::check_seccomp;
 use std::fs::File;
 use std::io::Read;
 use std::str::FromStr;

@@ -2,8 +2,8 @@
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use ignore::{DirEntry, WalkBuilder};
-use rswarm_containers::upload::{BYTES_MAX, Content, Entry, FILES_MAX, Manifest, hash};
 use rswarm_control::model::Upload;
+use rswarm_system::manifest::{BYTES_MAX, Content, Entry, FILES_MAX, Manifest, hash};
 use std::collections::{BTreeMap, HashSet};
 use std::fs::{self, File, Metadata};
 use std::os::unix::fs::MetadataExt as _;

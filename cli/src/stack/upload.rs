@@ -5,11 +5,12 @@ use super::scan::{Scanned, TooLarge, is_ignored, modified_after};
 use crate::output::units;
 use crate::{Answered, Client, Context, Failure, pb};
 use anyhow::{Context as _, Result, ensure};
-use rswarm_containers::upload::{self, Content, Manifest, Paths};
-use rswarm_containers::volume::sync::open_for_writing;
 use rswarm_control::model::{Mount, OnConflict, Upload};
 use rswarm_formats::files::{Declared, MountedPath};
 use rswarm_proto::upload::Batcher;
+use rswarm_system::manifest::{Content, Manifest};
+use rswarm_system::paths::Paths;
+use rswarm_system::tree_usage::open_for_writing;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
@@ -159,7 +160,7 @@ impl Uploader<'_> {
         let has_files = !mounted.is_file && !scanned.manifest.blobs().is_empty();
         scanned.add_covered(local, &mounted.covered);
         let (manifest, bytes) = (scanned.manifest.encode(), scanned.manifest.bytes());
-        let digest = upload::digest(&manifest);
+        let digest = rswarm_system::manifest::digest(&manifest);
         let mut upload =
             Upload { path: path.to_owned(), digest, bytes, is_file: mounted.is_file, ..Upload::default() };
         let is_changed = former.as_ref().is_none_or(|former| former.digest != upload.digest);

@@ -3,10 +3,10 @@
 use super::{enter, input};
 use crate::{Answered, Context, Failure, pb, refused};
 use anyhow::{Context as _, Result, bail};
-use rswarm_containers::files::{self, Target};
 use rswarm_proto::v1::enter_input::What as Input;
 use rswarm_proto::v1::enter_open::Door;
 use rswarm_proto::v1::enter_output::What as Output;
+use rswarm_system::files::{self, Target};
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};

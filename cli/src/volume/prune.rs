@@ -3,8 +3,8 @@
 use crate::output::{Filter, filter};
 use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
-use rswarm_containers::volume::is_made_up;
 use rswarm_control::model::Upload;
+use rswarm_control::model::is_generated_volume_name;
 use std::io::Write as _;
 
 /// Remove unused volumes from this node
@@ -33,7 +33,7 @@ impl Prune {
             volume.users.is_empty()
                 && !is_needed(&volume.name)
                 && !Upload::is_volume(&volume.name)
-                && (self.all || is_made_up(&volume.name))
+                && (self.all || is_generated_volume_name(&volume.name))
                 && filter::labels(&self.filters, "label", &volume.labels)
         };
         let unwanted: Vec<&pb::Volume> = volumes.iter().filter(unwanted).collect();

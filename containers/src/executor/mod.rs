@@ -21,7 +21,6 @@ mod probe;
 mod quota;
 mod request;
 mod runtime;
-mod seccomp;
 mod shim;
 mod usage;
 mod users;
@@ -54,6 +53,7 @@ pub use rswarm_shim::cgroup::{Pressure, Usage};
 use rswarm_shim::in_user_namespace;
 pub use rswarm_shim::protocol::{Exec, Exit, Running, WindowSize};
 use rswarm_shim::protocol::{Ready, Reply, Request};
+use rswarm_system::seccomp;
 use runtime::Runtime;
 pub use seccomp::{check_seccomp, seccomp_filter};
 use shim::{Client, Program};
@@ -76,8 +76,7 @@ const CODE_LOST: i32 = 255;
 /// The error in the exit record of such a container. Records on disk have it, so it does not change; people read
 /// [`ending`].
 pub const LOST: &str = "the container's shim is gone, and with it how the container ended";
-/// The reason for the end of a container for which the machine, or its limit, had too little memory.
-pub const OUT_OF_MEMORY: &str = "killed by the kernel: out of memory";
+pub use rswarm_control::worker::OUT_OF_MEMORY;
 
 /// The settings of an executor.
 #[derive(Clone, Debug)]

@@ -100,7 +100,7 @@ impl Store {
     fn add_version(&self, tag: &str, version: &str) -> Result<(Reference, Digest, Record)> {
         let (diff_id, layer_size) = &*LAYER;
         let config = json!({
-            "architecture": architecture(),
+            "architecture": rswarm_system::platform::architecture(),
             "os": "linux",
             "created": EPOCH,
             "config": {
@@ -131,17 +131,6 @@ impl Store {
         };
         let name = format!("{REPOSITORY}:{tag}").parse()?;
         Ok((name, manifest, record))
-    }
-}
-
-pub(super) fn architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        "x86" => "386",
-        "powerpc64" => "ppc64le",
-        "loongarch64" => "loong64",
-        other => other,
     }
 }
 

@@ -12,9 +12,9 @@ use super::plan::{Plan, at, content};
 use super::store::Store;
 use super::tree::{Tree, set_metadata};
 use rswarm_control::model::{OnConflict, Upload};
+use rswarm_system::paths::Paths;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, lchown, symlink};
@@ -24,8 +24,6 @@ const BASE: &str = "base";
 const LAST: &str = "last";
 const JOURNAL: &str = "journal";
 const STAGING: &str = "staging";
-/// The most paths that a message names.
-const PATHS_MAX: usize = 10;
 
 /// A directory that receives uploads.
 pub struct Target {
@@ -45,37 +43,10 @@ struct Last {
     replaces: bool,
 }
 
-/// Some paths of a volume, and the number of all.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names and types say it")]
-pub struct Paths {
-    pub paths: Vec<String>,
-    pub count: u64,
-}
-
-impl Paths {
-    /// Counts a path.
-    pub fn add(&mut self, path: &str) {
-        self.paths.extend((self.paths.len() < PATHS_MAX).then(|| path.to_owned()));
-        self.count += 1;
-    }
-
-    fn of(plan: &Plan) -> Self {
-        let mut conflicts = Self::default();
-        plan.conflicts.iter().for_each(|path| conflicts.add(path));
-        conflicts
-    }
-}
-
-impl fmt::Display for Paths {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let paths: Vec<String> = self.paths.iter().map(|path| path.escape_debug().to_string()).collect();
-        f.write_str(&paths.join(", "))?;
-        match self.count.saturating_sub(paths.len() as u64) {
-            0 => Ok(()),
-            others => write!(f, " and {others} more"),
-        }
-    }
+fn conflicting_paths(plan: &Plan) -> Paths {
+    let mut conflicts = Paths::default();
+    plan.conflicts.iter().for_each(|path| conflicts.add(path));
+    conflicts
 }
 
 impl Target {
@@ -115,7 +86,7 @@ impl Target {
         let (plan, mut deleted) = (Plan::new(&tree, &base, &upload.over(&base), false)?, Paths::default());
         let is_file = |path: &str| base.entries.get(path).is_some_and(|entry| !entry.is_directory());
         plan.removals.iter().filter(|(path, _)| is_file(path)).for_each(|(path, _)| deleted.add(path));
-        Ok([Paths::of(&plan), deleted])
+        Ok([conflicting_paths(&plan), deleted])
     }
 
     /// The files at or below a path that did not come from an upload.
@@ -139,7 +110,7 @@ impl Target {
         let mut new = upload.over(&base);
         let plan = Plan::new(&tree, &base, &new, policy == OnConflict::Replace)?;
         new.untracked.extend(plan.adopted.iter().cloned());
-        let conflicts = Paths::of(&plan);
+        let conflicts = conflicting_paths(&plan);
         match policy {
             OnConflict::Reject if conflicts.count > 0 => return Ok(conflicts),
             OnConflict::Replace if conflicts.count > 0 => snapshot()?,

@@ -3,7 +3,6 @@
 //! A [`Manifest`] lists a tree, and the [`Store`] has manifests and file contents by their SHA-256. A read-only mount
 //! gets an immutable tree from the store. A writable one is [merged](Target) into its volume.
 
-mod manifest;
 mod merge;
 mod plan;
 mod store;
@@ -12,7 +11,9 @@ mod tree;
 pub use manifest::{
     BYTES_MAX, Content, Entry, FILES_MAX, MANIFEST_BYTES_MAX, Manifest, digest, hash, is_placeholder,
 };
-pub use merge::{Paths, Target};
+pub use merge::Target;
+use rswarm_system::manifest;
+pub use rswarm_system::paths::Paths;
 pub use store::{Receiver, Store};
 
 #[cfg(test)]

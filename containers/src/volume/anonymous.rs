@@ -4,12 +4,14 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
 
 use rswarm_control::model::VolumeSpec;
 
-use super::{DATA, Error, Hold, RECORD, Record, Result, Volumes, copy, doing, files, is_made_up, names};
+use super::{
+    DATA, Error, Hold, RECORD, Record, Result, Volumes, copy, doing, files, is_generated_volume_name, names,
+};
 use crate::disk::write_atomically;
 use crate::image::Digest;
 
@@ -37,20 +39,11 @@ pub fn slot_name(prefix: &str, target: &str) -> String {
 /// # Errors
 /// [`Error::Declared`].
 pub fn declared<'a>(image: &'a [String], mounts: &[&str]) -> Result<Vec<&'a str>> {
-    let is_covered = |path: &Path| {
-        let mut kernel = ["/dev", "/proc", "/sys"].iter();
-        kernel.any(|own| path.starts_with(own)) || mounts.iter().any(|mount| path.starts_with(mount))
-    };
-    let is_usable = |path: &Path| {
-        let climbs = path.components().any(|part| part == std::path::Component::ParentDir);
-        path.is_absolute() && path.parent().is_some() && !climbs
-    };
-    let written = image.iter().map(|path| path.trim_end_matches('/'));
-    let paths: BTreeSet<&Path> = written.map(Path::new).filter(|path| is_usable(path)).collect();
+    let paths = rswarm_control::model::image_volume_paths(image, mounts);
     if paths.len() > DECLARED_MAX {
         return Err(Error::Declared(paths.len()));
     }
-    Ok(paths.into_iter().filter(|path| !is_covered(path)).filter_map(Path::to_str).collect())
+    Ok(paths)
 }
 
 impl Volumes {
@@ -103,7 +96,7 @@ impl Volumes {
     ) -> Result<()> {
         let beginning = container.map(prefix).unwrap_or_default();
         let is_anonymous = |name: &String| {
-            let may_be = is_made_up(name) && name.starts_with(&beginning);
+            let may_be = is_generated_volume_name(name) && name.starts_with(&beginning);
             may_be && matches!(self.record(name), Ok(Some(Record { anonymous: true, .. })))
         };
         let mut removed = Vec::new();

@@ -29,6 +29,7 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use rswarm_control::model::is_generated_volume_name;
 use rswarm_control::model::{FileSystem, VolumeSpec, is_volume_name};
 use rustix::fs::{Mode, OFlags, RenameFlags, ResolveFlags, openat2, renameat_with};
 use serde::{Deserialize, Serialize};
@@ -187,11 +188,6 @@ impl Drop for Hold {
     }
 }
 
-/// Whether the name of a volume was made up by the daemon.
-pub fn is_made_up(name: &str) -> bool {
-    name.len() == 64 && name.bytes().all(|b| b.is_ascii_hexdigit())
-}
-
 fn check(name: &str) -> Result<()> {
     if is_volume_name(name) { Ok(()) } else { Err(Error::Name(name.chars().take(200).collect())) }
 }
@@ -286,7 +282,7 @@ impl Volumes {
             }
             Some(record) => record,
             // The managers must know of a slot's anonymous volume before its task can fail.
-            None => self.make(name, spec.clone(), now_ms, !is_made_up(name), generation)?,
+            None => self.make(name, spec.clone(), now_ms, !is_generated_volume_name(name), generation)?,
         };
         let is_elsewhere = files(name, &record.spec())?.is_some();
         if record.fresh {
@@ -369,7 +365,7 @@ impl Volumes {
             Err(_) => true,
         };
         let entries = doing("*", "list the volumes", names(&self.directory))?;
-        let named = entries.into_iter().filter(|name| check(name).is_ok() && !is_made_up(name));
+        let named = entries.into_iter().filter(|name| check(name).is_ok() && !is_generated_volume_name(name));
         Ok(named.filter(is_kept).collect())
     }
 

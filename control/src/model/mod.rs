@@ -14,6 +14,7 @@ mod endpoint;
 mod generic;
 mod health;
 mod http;
+mod image_volumes;
 pub(crate) mod matching;
 mod network;
 mod node;
@@ -57,6 +58,7 @@ pub use endpoint::{Endpoint, EndpointMode, EndpointSpec, PortMode, PortSpec, Pro
 pub use generic::{Claims, Need, NotGeneric, Stock, Stocks, stock_texts, stocks};
 pub use health::{Health, HealthCheck, HealthSpec, HealthTest, HttpProbe, Probe, Readiness};
 pub use http::{EXPOSE_LABEL, HttpReference, HttpRoute, HttpSettings, InternalCa, NotAnHttpRoute, auth_host};
+pub use image_volumes::{image_volume_paths, is_generated_volume_name};
 pub use network::{HOST_NETWORK, Network};
 pub use node::{Availability, Description, HTTP_LABEL, Node, NodeCondition, NodeStatus, Role};
 pub(crate) use placement::one_arch;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-const CRATES: [&str; 12] = [
+const CRATES: [&str; 15] = [
     "control",
     "raft",
     "netoverlay",
@@ -13,6 +13,9 @@ const CRATES: [&str; 12] = [
     "client",
     "formats",
     "cli",
+    "ui",
+    "metrics",
+    "system",
     "docker-api",
     "routes",
     "node/daemon",

@@ -2,7 +2,7 @@
 
 use super::list::health_word;
 use super::ports::Ports;
-use super::view::{Command, View};
+use super::view::{Command, ContainerView as _, View};
 use super::{Container, Containers};
 use crate::{Api, Call, Failure, Reply, pb};
 use rswarm_formats::docker::Keys as _;

@@ -1,6 +1,9 @@
 //! The list of this node's containers, with Docker's filters.
 
-use super::{Container, Containers, Image, ports, view::View};
+use super::{
+    Container, Containers, Image, ports,
+    view::{ContainerView as _, View},
+};
 use crate::{Api, Call, Failure, Filters, Reply, pb};
 use rswarm_client::Client;
 use rswarm_control::model::{ContainerSpec, Mount};

@@ -20,16 +20,13 @@ pub(crate) use wait::wait;
 use crate::lookup::find;
 use crate::{Api, Call, Failure, Reply, pb};
 use http::StatusCode;
-use rswarm_client::{Client, checked, one};
+use rswarm_client::{Client, Container, checked};
 use rswarm_control::NetworkId;
-use rswarm_control::assignment::AssignedTask;
 use rswarm_control::model::RestartCondition;
-use rswarm_control::model::{ContainerSpec, Network, Resources, STACK_LABEL, signal_number};
+use rswarm_control::model::{Network, signal_number};
 pub(crate) use rswarm_formats::docker::container::swarm_labels;
-use rswarm_formats::docker::container_id;
 use rswarm_formats::docker::network::address;
 use rswarm_formats::docker::value::{Struct, Value};
-use rswarm_proto::v1::container::State;
 use rswarm_proto::v1::task_ask::What;
 use serde_json::{Value as Json, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,16 +42,6 @@ pub(crate) struct Containers {
     /// This node's id; empty outside of a cluster.
     pub(crate) node: String,
     pub(crate) hostname: String,
-    /// The requests that this node's gateway has answered, if they were measured.
-    pub(crate) http: pb::HttpCounts,
-}
-
-pub(crate) struct Container {
-    /// Docker's id.
-    pub(crate) id: String,
-    pub(crate) state: pb::Container,
-    /// Its task, unless the managers have not told the node about it since the daemon's start.
-    task: Option<AssignedTask>,
 }
 
 /// An image, as far as its containers depend on it.
@@ -70,26 +57,19 @@ impl Containers {
         Self::request(client, pb::ListContainersRequest::default()).await
     }
 
-    /// Asks with one call for all containers and the resources that they use, without the pressure.
-    pub(crate) async fn measure(client: &mut Client) -> Result<Self, Failure> {
-        let request = pb::ListContainersRequest { usage: true, without_pressure: true, ..Default::default() };
-        Self::request(client, request).await
-    }
-
     async fn request(client: &mut Client, request: pb::ListContainersRequest) -> Result<Self, Failure> {
         let answer = client.containers.list_containers(request).await?.into_inner();
         Self::read(answer)
     }
 
     pub(crate) fn read(answer: pb::ListContainersResponse) -> Result<Self, Failure> {
-        let pb::ListContainersResponse { containers, networks, node, hostname, http } = answer;
+        let pb::ListContainersResponse { containers, networks, node, hostname, .. } = answer;
         let networks: Vec<Network> = checked(networks)?;
         Ok(Self {
-            all: containers.into_iter().map(container).collect::<Result<_, _>>()?,
+            all: containers.into_iter().map(Container::new).collect::<Result<_, _>>()?,
             networks: networks.into_iter().map(|network| (network.id, network)).collect(),
             node,
             hostname,
-            http: http.unwrap_or_default(),
         })
     }
 
@@ -138,49 +118,6 @@ impl Containers {
             images.insert(name, Image { id, size_bytes, config: config["config"].clone() });
         }
         images
-    }
-}
-
-fn container(mut state: pb::Container) -> Result<Container, Failure> {
-    let task = state.assigned.take().map(one).transpose()?;
-    Ok(Container { id: container_id::of_text(&state.task), state, task })
-}
-
-impl Container {
-    /// The container's name: `web.1.` and the task's id, as in Docker.
-    pub(crate) fn name(&self) -> String {
-        format!("{}.{}", self.state.name, self.state.task)
-    }
-
-    pub(crate) fn runs(&self) -> bool {
-        matches!(self.state.state(), State::Running | State::Paused)
-    }
-
-    pub(crate) fn spec(&self) -> Option<&ContainerSpec> {
-        self.task.as_ref()?.spec.containers.first()
-    }
-
-    /// The most that the container may use; 0 for no limit.
-    pub(crate) fn limits(&self) -> Resources {
-        self.task.as_ref().map(|task| task.spec.resources.limits).unwrap_or_default()
-    }
-
-    fn created_ms(&self) -> u64 {
-        match self.state.created_at_ms {
-            0 => self.state.started_at_ns / 1_000_000,
-            created => created,
-        }
-    }
-
-    /// The labels of the spec, and those by which Docker's tools recognise a service's containers.
-    pub(crate) fn labels(&self, node: &str) -> BTreeMap<String, String> {
-        let mut labels = self.spec().map(|spec| spec.labels.clone()).unwrap_or_default();
-        let service = self.task.as_ref().map(|task| task.service.to_string()).unwrap_or_default();
-        labels.extend(swarm_labels(node, &service, &self.state.name, &self.state.task));
-        if !self.state.owner.is_empty() {
-            labels.entry(STACK_LABEL.into()).or_insert_with(|| self.state.owner.clone());
-        }
-        labels
     }
 }
 

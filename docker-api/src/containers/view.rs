@@ -151,9 +151,25 @@ pub(super) fn texts(list: &Json) -> Vec<String> {
     list.as_array().into_iter().flatten().filter_map(Json::as_str).map(str::to_owned).collect()
 }
 
-impl Container {
+/// The parts of a container that Docker's JSON needs.
+pub(super) trait ContainerView {
     /// The ids and names of the container's networks, with its address in each.
-    pub(super) fn networks(&self, containers: &Containers) -> Vec<(String, String, Ipv4Addr)> {
+    fn networks(&self, containers: &Containers) -> Vec<(String, String, Ipv4Addr)>;
+
+    fn network_mode(&self) -> &'static str;
+
+    /// Docker's word for the container's state.
+    fn status_word(&self) -> &'static str;
+
+    /// The container's state as `docker ps` prints it.
+    fn status_text(&self, now_ms: u64) -> String;
+
+    /// The program by Docker's rule: a command in the spec replaces the image's entrypoint and arguments.
+    fn command(&self, image: Option<&Image>) -> Command;
+}
+
+impl ContainerView for Container {
+    fn networks(&self, containers: &Containers) -> Vec<(String, String, Ipv4Addr)> {
         let addresses = self.task.iter().flat_map(|task| &task.addresses);
         let place = |(id, address): &(rswarm_control::NetworkId, Ipv4Addr)| {
             let name =
@@ -163,12 +179,11 @@ impl Container {
         addresses.map(place).collect()
     }
 
-    pub(super) fn network_mode(&self) -> &'static str {
+    fn network_mode(&self) -> &'static str {
         if self.spec().is_some_and(|spec| spec.profile.host_network) { "host" } else { "default" }
     }
 
-    /// Docker's word for the container's state.
-    pub(super) fn status_word(&self) -> &'static str {
+    fn status_word(&self) -> &'static str {
         match self.state.state() {
             State::Unspecified | State::Created => "created",
             State::Running => "running",
@@ -177,8 +192,7 @@ impl Container {
         }
     }
 
-    /// The container's state as `docker ps` prints it.
-    pub(super) fn status_text(&self, now_ms: u64) -> String {
+    fn status_text(&self, now_ms: u64) -> String {
         let since = |at_ns: u64| rough(Duration::from_millis(now_ms.saturating_sub(at_ns / 1_000_000)));
         let health = match self.state.health() {
             Health::Unspecified | Health::Unchecked => String::new(),
@@ -195,8 +209,7 @@ impl Container {
         }
     }
 
-    /// The program by Docker's rule: a command in the spec replaces the image's entrypoint and arguments.
-    pub(super) fn command(&self, image: Option<&Image>) -> Command {
+    fn command(&self, image: Option<&Image>) -> Command {
         let of_image = |name: &str| image.map(|image| texts(&image.config[name])).unwrap_or_default();
         let (entrypoint, args) = match self.spec() {
             Some(ContainerSpec { command, args, .. }) if !command.is_empty() => {
@@ -269,7 +282,6 @@ mod tests {
             networks: [(network.id, network)].into(),
             node: "n1".into(),
             hostname: "one".into(),
-            http: Default::default(),
         }
     }
 

@@ -8,3 +8,8 @@ pub fn name(size: u64) -> String {
         size => format!("{}KB", size >> 10),
     }
 }
+
+/// The generic resource as which nodes offer pages of this size, and tasks reserve them.
+pub fn kind(size: u64) -> String {
+    format!("hugepages-{}", name(size))
+}

@@ -6,6 +6,7 @@ pub mod container;
 pub mod container_id;
 pub mod content;
 pub mod health;
+pub mod huge_pages;
 pub mod lists;
 pub mod network;
 pub mod node;
@@ -18,7 +19,6 @@ pub mod value;
 
 mod declared;
 mod fields;
-mod huge_pages;
 mod lines;
 mod profile;
 

@@ -3,6 +3,7 @@
 use super::value::{Struct, Value};
 use super::{Keys as _, object};
 use crate::named::Named as _;
+use rswarm_control::model::NodeStatus;
 use rswarm_control::model::{Node, Stock, Stocks};
 
 /// The state of a manager, as the answering manager knows it.
@@ -82,6 +83,16 @@ fn generic(stocks: &Stocks) -> Vec<Struct> {
 pub fn host(addr: &str) -> &str {
     let (host, _) = addr.rsplit_once(':').unwrap_or((addr, ""));
     host.trim_start_matches('[').trim_end_matches(']')
+}
+
+/// Docker's word for a node's status.
+pub fn state(status: NodeStatus) -> &'static str {
+    match status {
+        NodeStatus::Unknown => "unknown",
+        NodeStatus::Ready => "ready",
+        NodeStatus::Suspect => "disconnected",
+        NodeStatus::Down | NodeStatus::Left => "down",
+    }
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ mod limits;
 mod moments;
 mod mounts;
 mod ports;
+mod sizes;
 mod splitting;
 
 pub use amounts::{cpus, duration, parse_bytes, parse_cpus, parse_duration, rough};
@@ -21,4 +22,5 @@ pub use mounts::{mount, tmpfs, volume};
 pub(crate) use ports::{host_ip, port_pairs, protocol};
 pub use ports::{port, port_range};
 pub use rswarm_control::csv::fields;
+pub use sizes::{memory, size};
 pub use splitting::split;

@@ -7,11 +7,10 @@
 
 pub mod archive;
 mod scanner;
-mod usage;
 mod writer;
 
+pub use rswarm_system::tree_usage::{Usage, open_for_writing, usage};
 pub use scanner::{KnownFile, Scanner};
-pub use usage::{Usage, open_for_writing, usage};
 pub use writer::Writer;
 
 use bytes::Bytes;

@@ -1,0 +1,615 @@
+//! `rswarm lab …`: clusters on this machine for tests of failures.
+
+mod link;
+mod look;
+mod machine;
+
+use std::{
+    io::{self, IsTerminal, Write},
+    os::unix::process::CommandExt,
+    path::{Path, PathBuf},
+    process::ExitCode,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Instant,
+};
+
+use crate::lab::{
+    self, Backend, Lab, Options, Power, Status,
+    rootless::{self, Intent},
+};
+use anyhow::{Context, Result, anyhow, bail};
+use clap::{Args, Subcommand, ValueEnum};
+use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction};
+use rswarm_formats::short::{self, parse_bytes, parse_cpus};
+
+/// Make a cluster on this machine, and break it
+#[derive(Debug, Args)]
+pub struct Command {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, Subcommand)]
+enum Verb {
+    /// Start nodes and form a cluster of them
+    Up(Up),
+    /// List the labs of this machine
+    Ls {
+        #[command(flatten)]
+        format: Format,
+    },
+    /// Show the nodes of a lab and the links that are cut
+    Status {
+        #[command(flatten)]
+        lab: Name,
+        #[command(flatten)]
+        format: Format,
+    },
+    /// Run a command inside a node, with rswarm on its path
+    Exec {
+        #[command(flatten)]
+        lab: Name,
+        /// Node to run it in
+        node: String,
+        /// Command to run
+        #[arg(last = true, required = true)]
+        command: Vec<String>,
+    },
+    /// Power a node off: its daemon and containers are gone at once, its disk stays
+    Kill(OnNodes),
+    /// Freeze a node
+    Pause(OnNodes),
+    /// Let a frozen node continue
+    Resume(OnNodes),
+    /// Switch a node on that was powered off
+    Start(OnNodes),
+    /// Reset a node: it restarts at once, without a shutdown
+    Reset(OnNodes),
+    /// Reboot Debian nodes one after another with `systemctl reboot`, and wait for each to return
+    Reboot(OnNodes),
+    /// Cut the links between groups of nodes; nodes not named are one more group
+    Partition {
+        #[command(flatten)]
+        lab: Name,
+        /// Groups of nodes that still reach each other, for example: n1,n2 n3
+        #[arg(required = true, value_name = "NODE[,NODE…]")]
+        groups: Vec<String>,
+    },
+    /// Disturb links with loss, delay or a limited rate, or repair them if no option is given
+    Link(link::Worsen),
+    /// Repair all links
+    Heal(Name),
+    Clock(machine::Clock),
+    Disk(machine::Disk),
+    Cpu(machine::Cpu),
+    /// Show the end of the daemons' logs
+    Logs {
+        #[command(flatten)]
+        lab: Name,
+        /// Lines of each log
+        #[arg(long, short = 'n', default_value_t = 20)]
+        lines: usize,
+        /// Nodes whose logs are shown [default: all]
+        nodes: Vec<String>,
+    },
+    /// Show the processor time and memory that each node uses, containers included
+    Top(Name),
+    /// Show the leader, the tasks of each node, and the links that are cut or disturbed
+    Graph(Name),
+    /// Write a lab into a file; its nodes must be off or frozen
+    Save {
+        /// Lab to save
+        #[arg(value_name = "LAB")]
+        lab: String,
+        /// File to write, for example lab.tar.zst
+        file: PathBuf,
+    },
+    /// Make a lab from a saved one, and switch its nodes on: each starts as after a power cut at the moment of
+    /// saving
+    Load {
+        /// File that `lab save` has written
+        file: PathBuf,
+        /// Name of the lab [default: as it was]
+        #[arg(long)]
+        name: Option<String>,
+    },
+    /// Remove a lab, and everything that an interrupted one has left
+    Down(Name),
+}
+
+#[derive(Debug, Args)]
+struct Up {
+    #[command(flatten)]
+    lab: Name,
+    /// Number of nodes
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=i64::from(lab::NODES_MAX)))]
+    nodes: u8,
+    /// Number of managers among them [default: 3, or as many as there are nodes]
+    #[arg(long)]
+    managers: Option<u8>,
+    /// Number of zones to spread the nodes over: their label `zone` is z1, z2, and so on
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..), default_value_t = 1)]
+    zones: u8,
+    /// Give a node a label
+    #[arg(long, value_name = "NODE:KEY=VALUE", value_parser = label)]
+    label: Vec<(String, String)>,
+    /// Give a node, or every node, a small disk of its own, in memory
+    #[arg(long, value_name = "[NODE:]SIZE", value_parser = disk)]
+    disk: Vec<(Option<String>, u64)>,
+    /// Capacity that a node, or every node, reports: processors and memory, such as n1:2,1g; nothing enforces
+    /// it
+    #[arg(long, value_name = "[NODE:]CPUS,MEMORY", value_parser = capacity)]
+    capacity: Vec<(Option<String>, lab::Capacity)>,
+    /// Run the built-in demo service and wait until it answers
+    #[arg(long)]
+    demo: bool,
+    /// Kind of nodes: namespaces of this kernel, or virtual machines under QEMU with kernels of their own
+    #[arg(long, value_enum, default_value_t = Kernels::Namespaces)]
+    backend: Kernels,
+    /// Memory of each virtual machine [default: 512m, or 1g with --distro]
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
+    memory: Option<u64>,
+    /// Boot a real distribution with systemd in each virtual machine; needs --backend vm
+    #[arg(long, value_enum)]
+    distro: Option<Distro>,
+    /// Enable ufw, firewalld, nftables or docker on a node, or on every node; needs --distro
+    #[arg(long, value_name = "[NODE:]SERVICE", value_parser = host_service)]
+    enable: Vec<(Option<String>, lab::HostService)>,
+    /// Only boot the nodes, and leave `rswarm init` and `rswarm join` to you
+    #[arg(long, conflicts_with_all = ["demo", "managers", "zones", "label"])]
+    no_cluster: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Distro {
+    /// The Debian release in this machine's apt sources
+    Debian,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Kernels {
+    /// All nodes share this machine's kernel
+    Namespaces,
+    /// Each node has its own kernel, under QEMU
+    Vm,
+}
+
+#[derive(Debug, Args)]
+struct OnNodes {
+    #[command(flatten)]
+    lab: Name,
+    /// Nodes to act on
+    #[arg(required = true, value_name = "NODE")]
+    nodes: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+struct Name {
+    /// Name of the lab
+    #[arg(long, default_value = "lab")]
+    name: String,
+}
+
+impl Name {
+    fn open(&self) -> Result<Lab> {
+        Lab::open(&lab::base_directory(), &self.name)
+    }
+
+    /// ` --name NAME`, if the lab does not have the default name.
+    fn flag(&self) -> String {
+        if self.name == "lab" { String::new() } else { format!(" --name {}", self.name) }
+    }
+}
+
+#[derive(Debug, Args)]
+struct Format {
+    /// Output format
+    #[arg(long, default_value = "table")]
+    format: Kind,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Kind {
+    /// A table for people
+    Table,
+    /// JSON for programs
+    Json,
+}
+
+impl Command {
+    /// Carries the command out. Blocks, so it must not be called from async code.
+    pub fn run(mut self, out: &mut impl Write) -> Result<ExitCode> {
+        if let Verb::Load { file, name: name @ None } = &mut self.verb {
+            *name = Some(lab::saved_name(file)?);
+        }
+        if let Some(code) = rootless::step_onto_ground(self.verb.intent())? {
+            return Ok(code);
+        }
+        match self.verb {
+            Verb::Up(up) => up.run(out)?,
+            Verb::Ls { format } => list(format.format, out)?,
+            Verb::Status { lab, format } => show(&lab.open()?.status()?, format.format, out)?,
+            Verb::Exec { lab, node, command } => {
+                let mut command = lab.open()?.node(&node).command(&command)?;
+                // The command replaces this process, so that it has the terminal and gets all signals.
+                return Err(command.exec()).context("cannot enter the node");
+            }
+            Verb::Kill(on) => on.each(out, "is off", Lab::kill)?,
+            Verb::Pause(on) => on.each(out, "stands still", Lab::pause)?,
+            Verb::Resume(on) => on.each(out, "goes on", Lab::resume)?,
+            Verb::Start(on) => on.each(out, "is on", Lab::start)?,
+            Verb::Reset(on) => on.each(out, "is on again", Lab::reset)?,
+            Verb::Reboot(on) => on.each(out, "has rebooted", Lab::reboot)?,
+            Verb::Partition { lab, groups } => {
+                let groups: Vec<Vec<String>> =
+                    groups.iter().map(|group| group.split(',').map(String::from).collect()).collect();
+                lab.open()?.partition(&groups)?;
+                writeln!(out, "cut; `rswarm lab heal{}` joins what was cut", lab.flag())?;
+            }
+            Verb::Link(link) => link.run(out)?,
+            Verb::Clock(clock) => clock.run(out)?,
+            Verb::Disk(disk) => disk.run(out)?,
+            Verb::Cpu(cpu) => cpu.run(out)?,
+            Verb::Logs { lab, lines, nodes } => look::logs(&lab.open()?, &nodes, lines, out)?,
+            Verb::Top(lab) => look::top(&lab.open()?, out)?,
+            Verb::Graph(lab) => look::graph(&lab.open()?, out)?,
+            Verb::Heal(lab) => {
+                lab.open()?.heal()?;
+                writeln!(out, "all links are whole")?;
+            }
+            Verb::Save { lab, file } => {
+                Lab::open(&lab::base_directory(), &lab)?.save(&file, &mut |_, _| ())?;
+                let size = std::fs::metadata(&file).map_or(0, |file| file.len());
+                writeln!(out, "lab \"{lab}\" is saved in {} ({})", file.display(), short::size(size))?;
+            }
+            Verb::Load { file, name } => load(&file, &name.unwrap_or_default(), out)?,
+            Verb::Down(lab) => {
+                let removed = Lab::down(&lab::base_directory(), &lab.name)?;
+                let end = if removed { "is removed" } else { "does not exist; nothing to remove" };
+                writeln!(out, "lab \"{}\" {end}", lab.name)?;
+            }
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+impl Verb {
+    /// The kind of access to labs that the command needs, which matters for users who are not root.
+    fn intent(&self) -> Intent<'_> {
+        match self {
+            Self::Up(up) => Intent::Up(&up.lab.name),
+            Self::Start(on) | Self::Reset(on) => Intent::Start(&on.lab.name),
+            Self::Down(lab) => Intent::Down(&lab.name),
+            Self::Load { name: Some(name), .. } => Intent::Up(name),
+            _ => Intent::Use,
+        }
+    }
+}
+
+fn load(file: &Path, name: &str, out: &mut impl Write) -> Result<()> {
+    let program = own_program()?;
+    let mut told = |node: &str, words: &str| eprintln!("{node} {words}");
+    let mut lab = Lab::load(&lab::base_directory(), name, file, &program, &mut told, &INTERRUPTED)?;
+    lab.keep();
+    writeln!(out, "lab \"{name}\" is there; `rswarm lab status --name {name}` shows how it comes to itself")?;
+    Ok(())
+}
+
+impl OnNodes {
+    fn each(&self, out: &mut impl Write, done: &str, act: impl Fn(&Lab, &str) -> Result<()>) -> Result<()> {
+        let lab = self.lab.open()?;
+        for node in &self.nodes {
+            act(&lab, node)?;
+            writeln!(out, "{node} {done}")?;
+        }
+        Ok(())
+    }
+}
+
+impl Up {
+    fn run(&self, out: &mut impl Write) -> Result<()> {
+        watch_for_interrupts()?;
+        let began = Instant::now();
+        let options = Options {
+            name: self.lab.name.clone(),
+            nodes: self.nodes,
+            managers: self.managers.unwrap_or(3.min(self.nodes)),
+            zones: self.zones,
+            labels: self.label.clone(),
+            disks: self.disk.clone(),
+            capacities: self.capacity.clone(),
+            backend: self.backend()?,
+            services: self.enable.clone(),
+            forms_cluster: !self.no_cluster,
+            ..Options::new(own_program()?)
+        };
+        let painted = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
+        let mut progress = |subject: &str, words: &str| {
+            let elapsed = format!("{:5.1}s", began.elapsed().as_secs_f32());
+            if painted {
+                eprintln!("\x1b[2m{elapsed}\x1b[0m  \x1b[1m{subject:<6}\x1b[0m {words}");
+            } else {
+                eprintln!("{elapsed}  {subject:<6} {words}");
+            }
+        };
+        let mut lab = Lab::up_with(&options, &mut progress, &INTERRUPTED).map_err(interrupted)?;
+        let url = match self.demo {
+            true => Some(lab.demo(&mut progress, &INTERRUPTED).map_err(interrupted)?),
+            false => None,
+        };
+
+        if self.no_cluster {
+            let steps = self.first_steps(&lab.status()?)?;
+            lab.keep();
+            return Ok(out.write_all(steps.as_bytes())?);
+        }
+        let first = lab.node("n1");
+        let mut words = first.rswarm(&["node", "ls"])?.ok()?;
+        if self.demo {
+            words += &format!("\n{}", first.rswarm(&["service", "ps", "web"])?.ok()?);
+        }
+        // From here on the lab stays, even if its output cannot be written.
+        lab.keep();
+        words += &self.farewell(url);
+        Ok(out.write_all(words.as_bytes())?)
+    }
+
+    fn backend(&self) -> Result<Backend> {
+        match (self.backend, self.memory) {
+            (Kernels::Namespaces, _) if self.distro.is_some() => bail!("--distro needs --backend vm"),
+            (Kernels::Namespaces, None) => Ok(Backend::Namespaces),
+            (Kernels::Namespaces, Some(_)) => {
+                bail!("--memory is that of machines; name them by --backend vm")
+            }
+            (Kernels::Vm, memory) => {
+                let default = if self.distro.is_some() { lab::vm::debian::MEMORY } else { lab::vm::MEMORY };
+                let mib = memory.map_or(u64::from(default), |bytes| bytes >> 20);
+                let memory_mib = u32::try_from(mib).context("no machine has so much memory")?;
+                Ok(match self.distro {
+                    Some(Distro::Debian) => Backend::Debian { memory_mib },
+                    None => Backend::Vm { memory_mib },
+                })
+            }
+        }
+    }
+
+    /// The commands that form a cluster in a lab without one.
+    fn first_steps(&self, lab: &Status) -> Result<String> {
+        let address = lab.nodes.first().and_then(|node| node.address).context("n1 has no address")?;
+        let exec = format!("rswarm lab exec{} n1 -- rswarm", self.lab.flag());
+        Ok(format!(
+            "The nodes are up and in no cluster. Next:\n  {exec} init --advertise-addr {address}\n  \
+             {exec} join-token manager   # prints the command for the other nodes\n"
+        ))
+    }
+
+    /// The URL to open, what is missing, and commands to try.
+    fn farewell(&self, url: Option<String>) -> String {
+        let mut text = String::new();
+        let url = match rootless::door() {
+            Some(door) => url.map(|_| format!("http://{door}")),
+            None => url,
+        };
+        if let Some(url) = url {
+            text += &format!(
+                "\nOpen  {url}  on this machine. Every node answers there, and every reload may\ncome from \
+                 another task.\n"
+            );
+        }
+        if rootless::is_inside() {
+            text += "\nWithout root, this is missing here:\n";
+            for lack in rootless::lacks() {
+                text += &format!("  - {lack}\n");
+            }
+        }
+        text += "\nNext:\n";
+        let flag = self.lab.flag();
+        let demo =
+            if self.demo { "service ps web" } else { "service create --name web -p 8080:80 rswarm/demo" };
+        let last = format!("n{}", self.nodes);
+        for (command, why) in [
+            (
+                format!("exec{flag} n1 -- rswarm {demo}"),
+                if self.demo { "what runs where" } else { "run something" },
+            ),
+            (format!("kill{flag} {last}"), "power a node off, and watch its tasks move"),
+            (format!("start{flag} {last}"), "switch it on again"),
+            (format!("partition{flag} n1"), "cut a node off; `heal` joins it again"),
+            (format!("down{flag}"), "remove everything"),
+        ] {
+            text += &format!("  rswarm lab {command:<44} # {why}\n");
+        }
+        text
+    }
+}
+
+/// A node's label, such as `n1:ssd=yes`.
+fn label(text: &str) -> Result<(String, String), String> {
+    let parted = text.split_once(':').filter(|(node, label)| !node.is_empty() && !label.is_empty());
+    let (node, label) = parted.ok_or("a label is written NODE:KEY=VALUE")?;
+    Ok((node.into(), label.into()))
+}
+
+/// Splits off the node that a value is for; without one it is for all nodes.
+fn of_node(text: &str) -> (Option<String>, &str) {
+    match text.split_once(':') {
+        Some((node, said)) => (Some(node.to_owned()), said),
+        None => (None, text),
+    }
+}
+
+/// The size of a disk: `400m`, or `n2:400m`.
+fn disk(text: &str) -> Result<(Option<String>, u64), String> {
+    let (node, size) = of_node(text);
+    Ok((node, parse_bytes(size)?))
+}
+
+/// A service of Debian nodes: `ufw`, or `n2:docker`.
+fn host_service(text: &str) -> Result<(Option<String>, lab::HostService), String> {
+    let (node, service) = of_node(text);
+    Ok((node, service.parse()?))
+}
+
+/// The capacity of a node: `2,1g`, or `n2:0.5,512m`.
+fn capacity(text: &str) -> Result<(Option<String>, lab::Capacity), String> {
+    let (node, said) = of_node(text);
+    let (cpus, memory) =
+        said.split_once(',').ok_or("a capacity is written [NODE:]CPUS,MEMORY, such as n1:2,1g")?;
+    Ok((node, lab::Capacity { nano_cpus: parse_cpus(cpus)?, memory: parse_bytes(memory)? }))
+}
+
+/// Prints one line for each lab.
+fn list(format: Kind, out: &mut impl Write) -> Result<()> {
+    let base = lab::base_directory();
+    let mut all = Vec::new();
+    for name in Lab::list(&base)? {
+        match Lab::open(&base, &name).and_then(|lab| lab.status()) {
+            Ok(status) => all.push(status),
+            Err(error) => eprintln!("lab \"{name}\": {error:#}; `rswarm lab down --name {name}` removes it"),
+        }
+    }
+    if format == Kind::Json {
+        return print_json(&all, out);
+    }
+    writeln!(out, "{:<16} {:<7} {:<9} {:<18} DIRECTORY", "NAME", "NODES", "STATE", "NETWORK")?;
+    for lab in &all {
+        let on = lab.nodes.iter().filter(|node| node.power == Power::On).count();
+        let state = match () {
+            () if !lab.switch => "stopped",
+            () if on == lab.nodes.len() && lab.cuts.is_empty() && lab.links.is_empty() => "whole",
+            () => "hurt",
+        };
+        let nodes = format!("{on}/{}", lab.nodes.len());
+        let network = lab.network.as_deref().unwrap_or("-");
+        writeln!(out, "{:<16} {nodes:<7} {state:<9} {network:<18} {}", lab.name, lab.directory.display())?;
+    }
+    Ok(())
+}
+
+fn show(lab: &Status, format: Kind, out: &mut impl Write) -> Result<()> {
+    if format == Kind::Json {
+        return print_json(lab, out);
+    }
+    writeln!(
+        out,
+        "{:<6} {:<16} {:<8} {:<7} {:<18} {:<10} BOOTS",
+        "NODE", "ADDRESS", "ROLE", "POWER", "DAEMON", "PROCESSES"
+    )?;
+    for node in &lab.nodes {
+        let address = node.address.map_or_else(|| "-".to_string(), |address| address.to_string());
+        let role = if node.manager { "manager" } else { "worker" };
+        writeln!(
+            out,
+            "{:<6} {address:<16} {role:<8} {:<7} {:<18} {:<10} {}",
+            node.name, node.power, node.daemon, node.processes, node.boots
+        )?;
+    }
+    for node in &lab.nodes {
+        let unheard: Vec<&str> =
+            lab.cuts.iter().filter(|cut| cut.to == node.name).map(|cut| cut.from.as_str()).collect();
+        if !unheard.is_empty() {
+            writeln!(out, "cut: {} does not hear {}", node.name, unheard.join(", "))?;
+        }
+    }
+    for node in lab.nodes.iter().filter(|node| node.clock_ms != 0) {
+        writeln!(out, "{}", machine::told(&node.name, node.clock_ms))?;
+    }
+    for worse in &lab.links {
+        writeln!(out, "link: {} to {}: {}", worse.from, worse.to, worse.link)?;
+    }
+    Ok(())
+}
+
+fn print_json(value: &impl serde::Serialize, out: &mut impl Write) -> Result<()> {
+    serde_json::to_writer_pretty(&mut *out, value).context("cannot print")?;
+    Ok(writeln!(out)?)
+}
+
+/// The path of this program, which the nodes run too.
+pub(crate) fn own_program() -> Result<PathBuf> {
+    std::env::current_exe().context("cannot find the file of this program")
+}
+
+/// Whether this program was interrupted, after [`watch_for_interrupts`].
+pub(crate) static INTERRUPTED: AtomicBool = AtomicBool::new(false);
+
+/// Replaces the errors that follow from an interrupt, such as that of a command that was interrupted too.
+fn interrupted(error: anyhow::Error) -> anyhow::Error {
+    if INTERRUPTED.load(Ordering::Relaxed) { anyhow!("interrupted; the lab is removed") } else { error }
+}
+
+/// Makes SIGINT, SIGTERM and SIGHUP set [`INTERRUPTED`], so that an unfinished lab can be removed.
+pub(crate) fn watch_for_interrupts() -> Result<()> {
+    extern "C" fn note(_: i32) {
+        INTERRUPTED.store(true, Ordering::Relaxed);
+    }
+    let action = SigAction::new(SigHandler::Handler(note), SaFlags::SA_RESTART, SigSet::empty());
+    for signal in [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP] {
+        // SAFETY: the handler does nothing but store to an atomic.
+        unsafe { sigaction(signal, &action) }.context("cannot catch a signal")?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::command::arguments;
+
+    use super::*;
+
+    fn parse(line: &str) -> Result<Verb, clap::Error> {
+        arguments(std::iter::once("lab").chain(line.split(' '))).map(|command: Command| command.verb)
+    }
+
+    #[test]
+    fn a_command_after_the_dashes_is_left_alone() {
+        let Ok(Verb::Exec { lab, node, command }) = parse("exec --name two n1 -- sh -c --name") else {
+            panic!("not an exec")
+        };
+        assert_eq!((lab.name.as_str(), node.as_str()), ("two", "n1"));
+        assert_eq!(command, ["sh", "-c", "--name"]);
+    }
+
+    #[test]
+    fn a_lab_has_three_nodes_by_default() {
+        let Ok(Verb::Up(up)) = parse("up --demo") else { panic!("not an up") };
+        assert_eq!((up.nodes, up.managers, up.demo, up.lab.name.as_str()), (3, None, true, "lab"));
+        assert!(parse("up --nodes 0").is_err());
+    }
+
+    #[test]
+    fn disks_and_capacities_are_of_one_node_or_of_all() {
+        assert_eq!(disk("n2:1g"), Ok((Some("n2".into()), 1 << 30)));
+        assert_eq!(disk("300m"), Ok((None, 300 << 20)));
+        let half = lab::Capacity { nano_cpus: 500_000_000, memory: 512 << 20 };
+        assert_eq!(capacity("n1:0.5,512m"), Ok((Some("n1".into()), half)));
+        assert!(capacity("n1:2").is_err() && capacity("2,much").is_err() && disk("n1:").is_err());
+    }
+
+    #[test]
+    fn every_verb_takes_a_name() {
+        for line in [
+            "status",
+            "kill n1",
+            "pause n1",
+            "resume n1",
+            "start n1",
+            "reset n1",
+            "reboot n1",
+            "partition n1 n2",
+            "link n1 n2 --loss 5%",
+            "link all",
+            "clock n1 -45m",
+            "disk n1 --writes 3",
+            "disk n1 --full",
+            "disk n1",
+            "logs n1",
+            "top",
+            "graph",
+            "heal",
+            "down",
+        ] {
+            assert!(parse(&format!("{line} --name two")).is_ok(), "{line}");
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! A container of the daemon's node, with the ID, name and labels that Docker's tools know it by.
+
+use crate::{Result, one, pb};
+use rswarm_control::assignment::AssignedTask;
+use rswarm_control::model::{ContainerSpec, Resources, STACK_LABEL};
+use rswarm_formats::docker::container::swarm_labels;
+use rswarm_formats::docker::container_id;
+use rswarm_proto::v1::container::State;
+use std::collections::BTreeMap;
+
+/// A container and its task.
+#[derive(Debug)]
+pub struct Container {
+    /// Docker's id.
+    pub id: String,
+    /// What the daemon reports about it.
+    pub state: pb::Container,
+    /// Its task, unless the managers have not told the node about it since the daemon's start.
+    pub task: Option<AssignedTask>,
+}
+
+impl Container {
+    /// Converts the daemon's message.
+    pub fn new(mut state: pb::Container) -> Result<Self> {
+        let task = state.assigned.take().map(one).transpose()?;
+        Ok(Self { id: container_id::of_text(&state.task), state, task })
+    }
+
+    /// The container's name: `web.1.` and the task's id, as in Docker.
+    pub fn name(&self) -> String {
+        format!("{}.{}", self.state.name, self.state.task)
+    }
+
+    /// Whether it is running or paused.
+    pub fn runs(&self) -> bool {
+        matches!(self.state.state(), State::Running | State::Paused)
+    }
+
+    /// Its spec, if its task is known.
+    pub fn spec(&self) -> Option<&ContainerSpec> {
+        self.task.as_ref()?.spec.containers.first()
+    }
+
+    /// The most that the container may use; 0 for no limit.
+    pub fn limits(&self) -> Resources {
+        self.task.as_ref().map(|task| task.spec.resources.limits).unwrap_or_default()
+    }
+
+    /// When it was created, in milliseconds since the Unix epoch.
+    pub fn created_ms(&self) -> u64 {
+        match self.state.created_at_ms {
+            0 => self.state.started_at_ns / 1_000_000,
+            created => created,
+        }
+    }
+
+    /// The labels of the spec, and those by which Docker's tools recognise a service's containers.
+    pub fn labels(&self, node: &str) -> BTreeMap<String, String> {
+        let mut labels = self.spec().map(|spec| spec.labels.clone()).unwrap_or_default();
+        let service = self.task.as_ref().map(|task| task.service.to_string()).unwrap_or_default();
+        labels.extend(swarm_labels(node, &service, &self.state.name, &self.state.task));
+        if !self.state.owner.is_empty() {
+            labels.entry(STACK_LABEL.into()).or_insert_with(|| self.state.owner.clone());
+        }
+        labels
+    }
+}

@@ -1,0 +1,56 @@
+//! The objects of the cluster for lists of thousands. The daemon leaves out what no client of Docker sees.
+
+use crate::{Client, Result, checked, one, pb};
+use rswarm_control::model::{Network, Node, Role, Service, Task};
+use rswarm_control::{NetworkId, NodeId, ServiceId};
+use rswarm_formats::docker::node::Manager;
+use rswarm_proto::convert::Tasks;
+use std::collections::BTreeMap;
+
+/// All services without their earlier specs.
+pub async fn services(client: &mut Client) -> Result<Vec<Service>> {
+    let request = pb::ListServicesRequest { previous_max: Some(0), ..Default::default() };
+    checked(client.control.list_services(request).await?.into_inner().services)
+}
+
+/// The services with these names, or all, as far as their tasks show them. The specs of the tasks are empty, unless they
+/// are asked for.
+pub async fn owners(
+    mut client: Client,
+    services: &[String],
+    with_specs: bool,
+) -> Result<BTreeMap<ServiceId, Service>> {
+    let (services, without_tasks) = (services.to_vec(), !with_specs);
+    let request = pb::ListServicesRequest { services, previous_max: Some(0), without_tasks };
+    let services: Vec<Service> = checked(client.control.list_services(request).await?.into_inner().services)?;
+    Ok(services.into_iter().map(|service| (service.id, service)).collect())
+}
+
+/// All nodes.
+pub async fn nodes(client: &mut Client) -> Result<BTreeMap<NodeId, Node>> {
+    let answer = client.control.list_nodes(pb::ListNodesRequest {}).await?.into_inner();
+    let nodes: Vec<Node> = checked(answer.nodes)?;
+    Ok(nodes.into_iter().map(|node| (node.id, node)).collect())
+}
+
+/// The tasks of these services on these nodes, without their histories. Without names they are those of all.
+pub async fn tasks(mut client: Client, services: &[String], nodes: &[String]) -> Result<Vec<Task>> {
+    let (services, nodes) = (services.to_vec(), nodes.to_vec());
+    let request = pb::ListTasksRequest { services, nodes, brief: true, ..Default::default() };
+    let Tasks(tasks) = one(client.tasks(request).await?.tasks)?;
+    Ok(tasks)
+}
+
+/// All networks.
+pub async fn networks(client: &mut Client) -> Result<BTreeMap<NetworkId, Network>> {
+    let networks: Vec<Network> = checked(client.networks(&[]).await?)?;
+    Ok(networks.into_iter().map(|network| (network.id, network)).collect())
+}
+
+/// The state of a manager, as the list of nodes has it; nothing for a worker.
+pub fn manager(node: &Node, list: &pb::ListNodesResponse) -> Option<Manager> {
+    let id = node.id.to_string();
+    let leader = id == list.leader_id;
+    let reachable = leader || list.reachable_managers.contains(&id);
+    (node.role == Role::Manager).then_some(Manager { leader, reachable })
+}

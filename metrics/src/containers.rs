@@ -1,0 +1,191 @@
+//! The metrics of containers, with the names and labels that cAdvisor gives them.
+
+use super::machine::{BYTES, Device, Filesystem, Machine};
+use super::text::Kind::{self, Counter, Gauge};
+use super::text::{Labels, Text};
+use crate::Containers;
+use rswarm_client::Container;
+use rswarm_control::model::STACK_LABEL;
+use rswarm_proto::v1 as pb;
+use rswarm_proto::v1::container::State;
+
+/// The labels of containers that become labels of their metrics. All others would multiply the series.
+const LABELS: [&str; 6] = [
+    STACK_LABEL,
+    "com.docker.swarm.node.id",
+    "com.docker.swarm.service.id",
+    "com.docker.swarm.service.name",
+    "com.docker.swarm.task.id",
+    "com.docker.swarm.task.name",
+];
+
+/// The length of the periods in which a limit of processors is enforced, in microseconds.
+const PERIOD_US: u64 = 100_000;
+
+/// A metric: its type, its name, its description, and its value.
+type Metric = (Kind, &'static str, &'static str, fn(&pb::TaskUsage) -> f64);
+
+/// The metrics of each container, and of the whole machine, whose `id` is `/`.
+const METRICS: [Metric; 17] = [
+    (Counter, "container_cpu_usage_seconds_total", "Processor time used.", |of| seconds(of.cpu_ns)),
+    (Counter, "container_cpu_user_seconds_total", "Processor time of the programs.", |of| {
+        seconds(of.user_cpu_ns)
+    }),
+    (Counter, "container_cpu_system_seconds_total", "Processor time of the kernel.", |of| {
+        seconds(of.system_cpu_ns)
+    }),
+    (Counter, "container_cpu_cfs_periods_total", "Periods of the processor limit.", |of| of.periods as f64),
+    (Counter, "container_cpu_cfs_throttled_periods_total", "Throttled periods.", |of| {
+        of.throttled_periods as f64
+    }),
+    (Counter, "container_cpu_cfs_throttled_seconds_total", "Throttled time.", |of| seconds(of.throttled_ns)),
+    (Gauge, "container_memory_usage_bytes", "Memory with the page cache.", |of| of.charged_bytes as f64),
+    (Gauge, "container_memory_working_set_bytes", "Memory that cannot be reclaimed at once.", |of| {
+        of.memory_bytes as f64
+    }),
+    (Gauge, "container_memory_rss", "Bytes of memory that belong to no file.", |of| {
+        of.anonymous_bytes as f64
+    }),
+    (Gauge, "container_memory_cache", "Bytes of the page cache.", |of| of.cache_bytes as f64),
+    (Gauge, "container_memory_swap", "Bytes of memory moved to a disk.", |of| of.swap_bytes as f64),
+    (Counter, "container_oom_events_total", "Processes killed for lack of memory.", |of| of.oom_kills as f64),
+    (Gauge, "container_threads", "Processes and threads.", |of| of.pids as f64),
+    (Counter, "container_fs_reads_total", "Reads from disks.", |of| of.reads as f64),
+    (Counter, "container_fs_writes_total", "Writes to disks.", |of| of.writes as f64),
+    (Counter, "container_fs_reads_bytes_total", "Bytes read from disks.", |of| of.read_bytes as f64),
+    (Counter, "container_fs_writes_bytes_total", "Bytes written to disks.", |of| of.written_bytes as f64),
+];
+
+/// A metric of networks: its name, its description, and its value for a device and for a container.
+type Traffic = (&'static str, &'static str, fn(&Device) -> u64, fn(&pb::TaskUsage) -> u64);
+
+const TRAFFIC: [Traffic; 2] = [
+    (
+        "container_network_receive_bytes_total",
+        "Bytes received.",
+        |device| device.received[BYTES],
+        |usage| usage.received_bytes,
+    ),
+    (
+        "container_network_transmit_bytes_total",
+        "Bytes sent.",
+        |device| device.sent[BYTES],
+        |usage| usage.sent_bytes,
+    ),
+];
+
+fn seconds(ns: u64) -> f64 {
+    ns as f64 / 1e9
+}
+
+/// Adds the metrics of the running containers, and of the engine that runs them.
+pub(super) fn add(text: &mut Text, containers: &Containers, machine: &Machine, now_ms: u64) {
+    let running = containers.all.iter().filter(|container| container.runs());
+    let running: Vec<(Labels, &Container, pb::TaskUsage)> = running
+        .filter_map(|container| {
+            Some((labels(container, &containers.node), container, container.state.usage?))
+        })
+        .collect();
+    let (root, whole) = (Labels::one("id", "/"), machine.usage());
+    for (kind, name, help, value) in METRICS {
+        let each = running.iter().map(|(labels, _, usage)| (labels, value(usage)));
+        let whole = Some((&root, value(&whole))).filter(|(_, value)| *value > 0.0);
+        text.add(kind, name, help, whole.into_iter().chain(each));
+    }
+    for (name, help, of_device, value) in TRAFFIC {
+        let devices = machine.devices.iter().filter(|device| device.name != "lo");
+        let devices =
+            devices.map(|device| (root.clone().with("interface", &device.name), of_device(device) as f64));
+        let each = running
+            .iter()
+            .map(|(labels, _, usage)| (labels.clone().with("interface", "eth0"), value(usage) as f64));
+        text.add(Counter, name, help, devices.chain(each));
+    }
+    add_filesystems(text, &root, machine);
+    let each = |value: fn(&Container) -> f64| {
+        running.iter().map(move |(labels, container, _)| (labels, value(container)))
+    };
+    text.add(
+        Gauge,
+        "container_start_time_seconds",
+        "Start time since the Unix epoch.",
+        each(|container| seconds(container.state.started_at_ns)),
+    );
+    text.add(
+        Gauge,
+        "container_spec_memory_limit_bytes",
+        "Memory limit; 0 for none.",
+        each(|container| container.limits().memory_bytes as f64),
+    );
+    text.add(
+        Gauge,
+        "container_spec_cpu_quota",
+        "Microseconds of processor time in each period; 0 for no limit.",
+        each(|container| (container.limits().nano_cpus / (1_000_000_000 / PERIOD_US)) as f64),
+    );
+    text.add(
+        Gauge,
+        "container_spec_cpu_period",
+        "Microseconds of a period of the processor limit.",
+        each(|_| PERIOD_US as f64),
+    );
+    let seen = running.iter().map(|(labels, ..)| (labels, (now_ms / 1000) as f64));
+    text.add(Gauge, "container_last_seen", "Time of this measurement since the Unix epoch.", seen);
+    let processes = running.iter().map(|(labels, container, usage)| {
+        let state = if container.state.state() == State::Paused { "stopped" } else { "running" };
+        (labels.clone().with("state", state), usage.pids as f64)
+    });
+    let help = "Processes and threads, which are stopped while their container is paused.";
+    text.add(Gauge, "container_tasks_state", help, processes);
+    add_states(text, containers);
+}
+
+/// Adds the machine's file systems. The share of each container would have to be measured file by file.
+fn add_filesystems(text: &mut Text, root: &Labels, machine: &Machine) {
+    type Amount = fn(&Filesystem) -> u64;
+    let amounts: [(&str, &str, Amount); 2] = [
+        ("container_fs_limit_bytes", "Size of each file system.", |system| system.size_bytes),
+        ("container_fs_usage_bytes", "Used space of each file system.", |system| {
+            system.size_bytes.saturating_sub(system.free_bytes)
+        }),
+    ];
+    for (name, help, amount) in amounts {
+        let samples = machine
+            .filesystems
+            .iter()
+            .map(|system| (root.clone().with("device", &system.device), amount(system) as f64));
+        text.add(Gauge, name, help, samples);
+    }
+}
+
+/// Adds the numbers of containers by their state, as Docker's engine does.
+fn add_states(text: &mut Text, containers: &Containers) {
+    let count = |states: &[State]| {
+        let found = containers.all.iter().filter(|container| states.contains(&container.state.state()));
+        found.count() as f64
+    };
+    let states = [
+        ("paused", count(&[State::Paused])),
+        ("running", count(&[State::Running])),
+        ("stopped", count(&[State::Created, State::Exited])),
+    ];
+    let samples = states.map(|(state, count)| (Labels::one("state", state), count));
+    text.add(
+        Gauge,
+        "engine_daemon_container_states_containers",
+        "Containers of this node by state.",
+        samples,
+    );
+}
+
+fn labels(container: &Container, node: &str) -> Labels {
+    let image = container.spec().map_or("", |spec| spec.image.as_str());
+    let labels = Labels::one("id", &format!("/docker/{}", container.id))
+        .with("name", &container.name())
+        .with("image", image);
+    let all = container.labels(node);
+    let named = LABELS.iter().filter_map(|name| Some((*name, all.get(*name)?)));
+    named.fold(labels, |labels, (name, value)| {
+        labels.with(&format!("container_label_{}", name.replace('.', "_")), value)
+    })
+}

@@ -1,0 +1,121 @@
+//! Service discovery for Prometheus, by HTTP: the tasks that give metrics, and the nodes.
+//!
+//! The labels are those that Prometheus makes of Docker's API, so that `relabel_configs` for it have the same result.
+//! [`scrape`] decides which tasks are targets, and at which address.
+
+mod labels;
+#[cfg(test)]
+mod tests;
+
+use crate::Metrics;
+use labels::Labels;
+use rswarm_client::Error;
+use rswarm_client::checked;
+use rswarm_client::lists::{self, manager};
+use rswarm_control::model::{Network, Node, Service, Task};
+use rswarm_control::{NetworkId, NodeId, ServiceId, scrape};
+use rswarm_formats::docker::value::{Struct, Value};
+use rswarm_proto::v1 as pb;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// The usual port for the metrics of nodes.
+pub const NODE_PORT: u16 = 9323;
+/// The time for the managers to answer. Without an answer, Prometheus keeps the targets that it has, and asks again.
+const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
+
+/// The services that give metrics, with their tasks.
+#[derive(Default)]
+pub(super) struct Scraped {
+    services: BTreeMap<ServiceId, Service>,
+    tasks: Vec<Task>,
+    nodes: BTreeMap<NodeId, Node>,
+    networks: BTreeMap<NetworkId, Network>,
+}
+
+/// The nodes, with the state of the managers.
+pub(super) struct Nodes {
+    all: Vec<Node>,
+    rest: pb::ListNodesResponse,
+}
+
+/// Answers with the tasks that give metrics, at addresses that the client reaches.
+pub async fn tasks(
+    metrics: &Metrics,
+    client: Option<IpAddr>,
+) -> Result<impl Iterator<Item = Value> + Send + use<>, Error> {
+    let scraped = metrics.scraped.get(in_time(Scraped::ask(metrics))).await?;
+    let places = 0..scraped.tasks.len();
+    Ok(places.filter_map(move |at| scraped.group(&scraped.tasks[at], client)))
+}
+
+/// Answers with all nodes. Their metrics are expected at this port.
+pub async fn nodes(
+    metrics: &Metrics,
+    port: u16,
+) -> Result<impl Iterator<Item = Value> + Send + use<>, Error> {
+    let nodes = metrics.nodes.get(in_time(Nodes::ask(metrics))).await?;
+    let places = 0..nodes.all.len();
+    Ok(places.filter_map(move |at| nodes.group(&nodes.all[at], port)))
+}
+
+async fn in_time<T>(asked: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    let late = || Error::new(tonic::Code::Unavailable, "the managers do not answer in time");
+    timeout(ANSWERED_WITHIN, asked).await.map_err(|_| late())?
+}
+
+impl Scraped {
+    async fn ask(metrics: &Metrics) -> Result<Self, Error> {
+        let mut client = metrics.client().await?;
+        let mut services = lists::owners(client.clone(), &[], false).await?;
+        services.retain(|_, service| scrape::port(service).is_some());
+        if services.is_empty() {
+            // Without names, the list would have the tasks of all services.
+            return Ok(Self::default());
+        }
+        let names: Vec<String> = services.keys().map(ToString::to_string).collect();
+        let mut other = client.clone();
+        let (tasks, nodes, networks) = tokio::join!(
+            lists::tasks(client.clone(), &names, &[]),
+            lists::nodes(&mut other),
+            lists::networks(&mut client),
+        );
+        Ok(Self { services, tasks: tasks?, nodes: nodes?, networks: networks? })
+    }
+
+    /// A task, if it gives metrics now.
+    fn group(&self, task: &Task, client: Option<IpAddr>) -> Option<Value> {
+        let service = self.services.get(&task.service)?;
+        let node = task.node.and_then(|node| self.nodes.get(&node));
+        let target = scrape::target(service, task, node, &self.networks, client)?;
+        let mut labels = Labels::default().service(service).task(task);
+        if let Some(node) = node {
+            labels = labels.node(node);
+        }
+        if let Some(network) = target.network.and_then(|network| self.networks.get(&network)) {
+            labels = labels.network(network);
+        }
+        Some(group(target.addr, labels))
+    }
+}
+
+impl Nodes {
+    async fn ask(metrics: &Metrics) -> Result<Self, Error> {
+        let mut client = metrics.client().await?;
+        let mut rest = client.control.list_nodes(pb::ListNodesRequest {}).await?.into_inner();
+        Ok(Self { all: checked(std::mem::take(&mut rest.nodes))?, rest })
+    }
+
+    fn group(&self, node: &Node, port: u16) -> Option<Value> {
+        let addr: SocketAddr = node.addr.parse().ok()?;
+        let labels = Labels::default().machine(node, manager(node, &self.rest));
+        Some(group(SocketAddr::new(addr.ip(), port), labels))
+    }
+}
+
+/// A group of one target, because no two have the same labels.
+fn group(addr: SocketAddr, labels: Labels) -> Value {
+    Struct::new("TargetGroup").with("targets", vec![addr.to_string()]).with("labels", labels).into()
+}

@@ -1,0 +1,164 @@
+//! Metrics of this node, its containers and its cluster, for Prometheus: under the names that existing dashboards know,
+//! beside some of our own.
+//!
+//! Nothing is measured unless a client asks. Each node answers for itself, and the leader also for the cluster.
+//! Deliberately absent are histories.
+
+mod cluster;
+mod containers;
+pub mod discovery;
+mod gateway;
+mod listen;
+mod machine;
+mod otlp;
+mod recent;
+#[cfg(test)]
+mod tests;
+mod text;
+mod versions;
+
+pub use listen::serve_metrics;
+pub use otlp::{OtlpEndpoint, export_otlp};
+
+use cluster::Cluster;
+use machine::Machine;
+use recent::Recent;
+use rswarm_client::{Client, Container, Error};
+use rswarm_proto::v1 as pb;
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use text::{Format, Part, Text};
+use tokio::sync::OnceCell;
+use tokio::time::timeout;
+use tonic::Code;
+
+/// How long the leader gets to list the cluster's objects. Without a quorum it may not answer, and the rest of the
+/// metrics is worth having.
+const CLUSTER_WITHIN: Duration = Duration::from_secs(3);
+
+/// The metrics of one daemon, with a short-lived cache for the clients of one socket or port.
+#[derive(Default)]
+pub struct Metrics {
+    socket: PathBuf,
+    client: OnceCell<Client>,
+    facts: Recent<Facts>,
+    scraped: Recent<discovery::Scraped>,
+    nodes: Recent<discovery::Nodes>,
+}
+
+/// The answers of the daemon and the kernel at one time.
+struct Facts {
+    now_ms: u64,
+    status: pb::StatusResponse,
+    containers: Containers,
+    machine: Machine,
+    /// Only the leader has it.
+    cluster: Option<Cluster>,
+}
+
+/// A node's containers, with their resource usage.
+struct Containers {
+    all: Vec<Container>,
+    node: String,
+    hostname: String,
+    /// The requests that the node's gateway has served.
+    http: pb::HttpCounts,
+}
+
+impl Metrics {
+    /// The metrics of the daemon at this socket.
+    pub fn new(socket: PathBuf) -> Self {
+        Self { socket, ..Self::default() }
+    }
+
+    /// The metrics that this client may see.
+    pub fn with_client(client: Client) -> Self {
+        Self { client: OnceCell::new_with(Some(client)), ..Self::default() }
+    }
+
+    /// The content type and the chunks of the metrics, or of the named part of them, in a format that `accept` allows.
+    pub async fn scrape(&self, accept: &str, part: &str) -> Result<(&'static str, Vec<String>), Error> {
+        let invalid = || Error::new(Code::InvalidArgument, "invalid part: must be `containers` or `node`");
+        let (part, format) = (Part::named(part).ok_or_else(invalid)?, Format::accepted(accept));
+        let facts = self.facts.get(Facts::now(self)).await?;
+        Ok((format.content_type(), facts.write(format, part)))
+    }
+
+    async fn client(&self) -> Result<Client, Error> {
+        Ok(self.client.get_or_try_init(|| rswarm_client::connect_or_masked(&self.socket)).await?.clone())
+    }
+}
+
+impl std::fmt::Debug for Metrics {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Metrics").field("socket", &self.socket).finish_non_exhaustive()
+    }
+}
+
+impl Containers {
+    async fn measure(client: &mut Client) -> Result<Self, Error> {
+        let request = pb::ListContainersRequest { usage: true, without_pressure: true, ..Default::default() };
+        Self::read(client.containers.list_containers(request).await?.into_inner())
+    }
+
+    fn read(response: pb::ListContainersResponse) -> Result<Self, Error> {
+        let pb::ListContainersResponse { containers, node, hostname, http, .. } = response;
+        let all = containers.into_iter().map(Container::new).collect::<Result<_, _>>()?;
+        Ok(Self { all, node, hostname, http: http.unwrap_or_default() })
+    }
+}
+
+/// Milliseconds since the Unix epoch.
+fn now_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+}
+
+impl Facts {
+    async fn now(metrics: &Metrics) -> Result<Self, Error> {
+        let mut client = metrics.client().await?;
+        let status = client.brief_status().await?;
+        let mut other = client.clone();
+        let cluster = async { if cluster::leads(&status) { of_cluster(&mut other).await } else { None } };
+        let machine = tokio::task::spawn_blocking(Machine::now);
+        let (containers, machine, cluster) = tokio::join!(Containers::measure(&mut client), machine, cluster);
+        let machine = machine.map_err(|_| Error::new(Code::Internal, "cannot measure this machine"))?;
+        Ok(Self { now_ms: now_ms(), status, containers: containers?, machine, cluster })
+    }
+
+    /// The text in pieces.
+    fn write(&self, format: Format, part: Part) -> Vec<String> {
+        let mut text = Text::new(format, part);
+        let hostname = &self.containers.hostname;
+        containers::add(&mut text, &self.containers, &self.machine, self.now_ms);
+        self.machine.add(&mut text, hostname, self.now_ms);
+        versions::add(&mut text, &self.status, &self.machine);
+        cluster::add_member(&mut text, &self.status, hostname);
+        gateway::add(&mut text, &self.containers.http);
+        if let Some(cluster) = &self.cluster {
+            cluster.add(&mut text, self.now_ms);
+        }
+        text.finish()
+    }
+}
+
+async fn of_cluster(client: &mut Client) -> Option<Cluster> {
+    let asked = async {
+        let status = client.status_without_headroom().await?;
+        let services = pb::ListServicesRequest { without_tasks: true, ..Default::default() };
+        let services = client.control.list_services(services).await?.into_inner();
+        let tasks = pb::ListTasksRequest { brief: true, ..Default::default() };
+        let tasks = client.tasks(tasks).await?.tasks;
+        Ok::<_, rswarm_client::Error>(Cluster { status, services, tasks })
+    };
+    match timeout(CLUSTER_WITHIN, asked).await {
+        Ok(Ok(cluster)) => Some(cluster),
+        Ok(Err(error)) => {
+            tracing::debug!(%error, "the metrics lack those of the cluster");
+            None
+        }
+        Err(_) => {
+            tracing::debug!("the metrics lack those of the cluster: the leader does not answer in time");
+            None
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! A TCP address for metrics, for a Prometheus outside of the cluster. Nothing else of the daemon answers there.
+
+use crate::{Metrics, discovery};
+use axum::Router;
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use futures_util::future::LocalBoxFuture;
+use http::header::{ACCEPT, CONTENT_TYPE};
+use http::{HeaderMap, StatusCode, Uri};
+use hyper::server::conn::http1;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use rswarm_client::Error;
+use rswarm_formats::docker::value::Value;
+use rswarm_proto::v1::status_response::State as Membership;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+/// The most connections at the same time.
+const CONNECTIONS: usize = 32;
+/// The time for a request with its answer. Each has a connection of its own.
+const ANSWERED_WITHIN: Duration = Duration::from_secs(60);
+/// The pause after a failure to listen or to accept a connection.
+const AGAIN: Duration = Duration::from_secs(1);
+
+/// Answers requests for metrics at `addr` with the help of the daemon at `daemon`, until the future is dropped.
+pub fn serve_metrics(addr: SocketAddr, daemon: PathBuf) -> LocalBoxFuture<'static, ()> {
+    // The future is boxed, so that this crate compiles it, and not the one that awaits it.
+    Box::pin(accept(addr, daemon))
+}
+
+async fn accept(addr: SocketAddr, daemon: PathBuf) {
+    let listener = listen(addr).await;
+    let metrics = Arc::new(Metrics::new(daemon));
+    let slots = Arc::new(Semaphore::new(CONNECTIONS));
+    let mut connections = JoinSet::new();
+    loop {
+        while connections.try_join_next().is_some() {}
+        let Ok(slot) = slots.clone().acquire_owned().await else { return };
+        match listener.accept().await {
+            Ok((stream, client)) => {
+                let metrics = metrics.clone();
+                connections.spawn(async move {
+                    let _slot = slot;
+                    serve(metrics, stream, client.ip().to_canonical(), addr.port()).await;
+                });
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a connection for metrics");
+                sleep(AGAIN).await;
+            }
+        }
+    }
+}
+
+/// Listens as soon as the machine has the address, which may be later than the daemon's start.
+async fn listen(addr: SocketAddr) -> TcpListener {
+    let mut is_reported = false;
+    loop {
+        match TcpListener::bind(addr).await {
+            Ok(listener) => return listener,
+            Err(error) if !is_reported => {
+                tracing::warn!(%error, "cannot serve metrics at {addr} yet");
+                is_reported = true;
+            }
+            Err(_) => {}
+        }
+        sleep(AGAIN).await;
+    }
+}
+
+/// Answers the request of a client at this port.
+async fn serve(metrics: Arc<Metrics>, stream: TcpStream, client: IpAddr, port: u16) {
+    let service = TowerToHyperService::new(router(client, port).with_state(metrics));
+    let served = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .keep_alive(false)
+        .serve_connection(TokioIo::new(stream), service);
+    match timeout(ANSWERED_WITHIN, served).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => tracing::debug!(%error, "a connection for metrics broke"),
+        Err(_) => tracing::debug!("a client did not read the metrics in time"),
+    }
+}
+
+type Shared = State<Arc<Metrics>>;
+
+fn router(client: IpAddr, port: u16) -> Router<Arc<Metrics>> {
+    let tasks = async move |State(metrics): Shared| targets(discovery::tasks(&metrics, Some(client)).await);
+    // The other nodes probably use the same port.
+    let nodes = async move |State(metrics): Shared| targets(discovery::nodes(&metrics, port).await);
+    let not_found = async || {
+        error(
+            StatusCode::NOT_FOUND,
+            "only GET /metrics, /v1/sd/tasks, /v1/sd/nodes and /health are served here",
+        )
+    };
+    Router::new()
+        .route("/metrics", get(scrape))
+        .route("/health", get(health))
+        .route("/v1/sd/tasks", get(tasks))
+        .route("/v1/sd/nodes", get(nodes))
+        .fallback(not_found)
+        .method_not_allowed_fallback(not_found)
+}
+
+async fn scrape(State(metrics): Shared, uri: Uri, headers: HeaderMap) -> Response {
+    let part = uri.query().unwrap_or_default().split('&').find_map(|pair| pair.strip_prefix("part="));
+    let accept = headers.get(ACCEPT).and_then(|value| value.to_str().ok());
+    match metrics.scrape(accept.unwrap_or_default(), part.unwrap_or_default()).await {
+        Ok((content_type, chunks)) => ([(CONTENT_TYPE, content_type)], chunks.concat()).into_response(),
+        Err(cause) => failure(&cause),
+    }
+}
+
+/// Reports whether the node is an active member of a cluster.
+async fn health(State(metrics): Shared) -> Response {
+    match async { metrics.client().await?.brief_status().await }.await {
+        Ok(status) if status.state() == Membership::Active => "OK\n".into_response(),
+        Ok(_) => error(StatusCode::SERVICE_UNAVAILABLE, "this node is not an active member of a cluster"),
+        Err(cause) => failure(&cause),
+    }
+}
+
+fn targets(groups: Result<impl Iterator<Item = Value>, Error>) -> Response {
+    let groups = match groups {
+        Ok(groups) => groups.map(|group| group.to_json()).collect::<Vec<_>>(),
+        Err(cause) => return failure(&cause),
+    };
+    ([(CONTENT_TYPE, "application/json")], format!("[{}]", groups.join(","))).into_response()
+}
+
+fn failure(cause: &Error) -> Response {
+    let is_invalid = cause.code == tonic::Code::InvalidArgument;
+    error(if is_invalid { StatusCode::BAD_REQUEST } else { StatusCode::SERVICE_UNAVAILABLE }, &cause.what)
+}
+
+fn error(status: StatusCode, message: &str) -> Response {
+    let body = serde_json::json!({ "message": message }).to_string();
+    (status, [(CONTENT_TYPE, "application/json")], body).into_response()
+}

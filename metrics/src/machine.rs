@@ -1,0 +1,383 @@
+//! The metrics of this machine, with the names and labels that node_exporter gives them: those that common dashboards
+//! ask for. The kernel's files go in, so that nothing here depends on the machine.
+
+use super::text::{Kind, Labels, Text};
+use rswarm_proto::v1 as pb;
+use std::collections::BTreeMap;
+use std::fs::read_to_string;
+
+/// The kernel counts the time of processors in hundredths of a second.
+const TICKS: f64 = 100.0;
+/// The unit of the kernel's counts of disks, whatever a disk's own.
+const SECTOR_BYTES: u64 = 512;
+/// The modes of a processor, in the kernel's order. The time of guests is a part of the first two.
+const MODES: [&str; 8] = ["user", "nice", "system", "idle", "iowait", "irq", "softirq", "steal"];
+/// The kernel's amounts of memory that become metrics.
+const MEMORY: [&str; 9] = [
+    "MemTotal",
+    "MemFree",
+    "MemAvailable",
+    "Buffers",
+    "Cached",
+    "SReclaimable",
+    "Slab",
+    "SwapTotal",
+    "SwapFree",
+];
+/// The counts of a network device, in the kernel's order for both directions.
+const TRAFFIC: [(&str, &str); 4] =
+    [("bytes", "Bytes"), ("packets", "Packets"), ("errs", "Errors"), ("drop", "Dropped packets")];
+/// The place of the bytes among these counts.
+pub(super) const BYTES: usize = 0;
+
+/// The machine at one time.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Machine {
+    /// The names of the processors, and their ticks in each mode.
+    processors: Vec<(String, Vec<u64>)>,
+    boot_seconds: u64,
+    load: Vec<f64>,
+    /// Bytes by the kernel's names.
+    memory: BTreeMap<String, u64>,
+    pub(super) devices: Vec<Device>,
+    disks: Vec<Disk>,
+    pub(super) filesystems: Vec<Filesystem>,
+    pub(super) kernel: String,
+    kernel_version: String,
+    /// The name and the version of the distribution.
+    pub(super) distribution: String,
+    interrupts: u64,
+    /// The number of processes that run, and of those that wait for a disk.
+    processes: [u64; 2],
+}
+
+/// A network device with its traffic.
+#[derive(Clone, Debug)]
+pub(super) struct Device {
+    pub(super) name: String,
+    pub(super) received: [u64; 4],
+    pub(super) sent: [u64; 4],
+}
+
+/// A disk with the kernel's counts.
+#[derive(Clone, Debug)]
+struct Disk {
+    name: String,
+    counts: Vec<u64>,
+}
+
+/// A mounted file system.
+#[derive(Clone, Debug)]
+pub(super) struct Filesystem {
+    pub(super) device: String,
+    pub(super) path: String,
+    pub(super) kind: String,
+    pub(super) size_bytes: u64,
+    pub(super) free_bytes: u64,
+    pub(super) available_bytes: u64,
+}
+
+/// The kernel's files.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Files<'a> {
+    pub(super) stat: &'a str,
+    pub(super) loadavg: &'a str,
+    pub(super) meminfo: &'a str,
+    pub(super) net_dev: &'a str,
+    pub(super) diskstats: &'a str,
+}
+
+impl Machine {
+    /// Measures this machine.
+    pub(super) fn now() -> Self {
+        let [stat, loadavg, meminfo, net_dev, diskstats, mounts, kernel, kernel_version] = [
+            "stat",
+            "loadavg",
+            "meminfo",
+            "net/dev",
+            "diskstats",
+            "mounts",
+            "sys/kernel/osrelease",
+            "sys/kernel/version",
+        ]
+        .map(|name| read_to_string(format!("/proc/{name}")).unwrap_or_default());
+        let files = Files {
+            stat: &stat,
+            loadavg: &loadavg,
+            meminfo: &meminfo,
+            net_dev: &net_dev,
+            diskstats: &diskstats,
+        };
+        Self {
+            filesystems: mounted(&mounts).into_iter().filter_map(measured).collect(),
+            kernel: kernel.trim().to_owned(),
+            kernel_version: kernel_version.trim().to_owned(),
+            distribution: rswarm_system::os_release::distribution(),
+            ..Self::read(files)
+        }
+    }
+
+    pub(super) fn read(files: Files<'_>) -> Self {
+        let mut machine = Self::default();
+        for line in files.stat.lines() {
+            let mut words = line.split_whitespace();
+            let name = words.next().unwrap_or_default();
+            let mut first = || words.next().and_then(|word| word.parse::<u64>().ok()).unwrap_or_default();
+            match name {
+                "btime" => machine.boot_seconds = first(),
+                "intr" => machine.interrupts = first(),
+                "procs_running" => machine.processes[0] = first(),
+                "procs_blocked" => machine.processes[1] = first(),
+                name => {
+                    // The first line is the sum of all processors.
+                    let number = name.strip_prefix("cpu").filter(|number| !number.is_empty());
+                    machine.processors.extend(number.map(|number| (number.to_owned(), numbers(words))));
+                }
+            }
+        }
+        let load = files.loadavg.split_whitespace().take(3);
+        machine.load = load.filter_map(|word| word.parse().ok()).collect();
+        let memory = files.meminfo.lines().filter_map(|line| {
+            let (name, amount) = line.split_once(':')?;
+            let kib: u64 = amount.trim().strip_suffix("kB")?.trim().parse().ok()?;
+            Some((name.to_owned(), kib.saturating_mul(1024)))
+        });
+        machine.memory = memory.collect();
+        let devices = files.net_dev.lines().filter_map(|line| {
+            let (name, counts) = line.split_once(':')?;
+            let counts = numbers(counts.split_whitespace());
+            let four = |from: usize| -> Option<[u64; 4]> { counts.get(from..from + 4)?.try_into().ok() };
+            Some(Device { name: name.trim().to_owned(), received: four(0)?, sent: four(8)? })
+        });
+        machine.devices = devices.collect();
+        machine.disks = disks(files.diskstats);
+        machine
+    }
+
+    fn memory(&self, name: &str) -> u64 {
+        self.memory.get(name).copied().unwrap_or_default()
+    }
+
+    /// The use of the whole machine, as if it were a container; 0 if unknown.
+    pub(super) fn usage(&self) -> pb::TaskUsage {
+        let time_ns = |modes: &[usize]| {
+            let each = self.processors.iter();
+            let ticks =
+                each.flat_map(move |(_, ticks)| modes.iter().filter_map(move |mode| ticks.get(*mode)));
+            ticks.sum::<u64>().saturating_mul(10_000_000)
+        };
+        let of_disks = |column: usize| self.disks.iter().map(|disk| disk.count(column)).sum::<u64>();
+        pb::TaskUsage {
+            cpu_ns: time_ns(&[0, 1, 2, 5, 6]),
+            user_cpu_ns: time_ns(&[0, 1]),
+            system_cpu_ns: time_ns(&[2, 5, 6]),
+            memory_bytes: self.memory("MemTotal").saturating_sub(self.memory("MemAvailable")),
+            charged_bytes: self.memory("MemTotal").saturating_sub(self.memory("MemFree")),
+            anonymous_bytes: self.memory("AnonPages"),
+            cache_bytes: self.memory("Cached"),
+            swap_bytes: self.memory("SwapTotal").saturating_sub(self.memory("SwapFree")),
+            reads: of_disks(0),
+            read_bytes: of_disks(2).saturating_mul(SECTOR_BYTES),
+            writes: of_disks(4),
+            written_bytes: of_disks(6).saturating_mul(SECTOR_BYTES),
+            ..Default::default()
+        }
+    }
+
+    /// Adds the metrics of the machine, whose host name is `hostname`.
+    pub(super) fn add(&self, text: &mut Text, hostname: &str, now_ms: u64) {
+        let (processors, memory) = (self.processors.len() as f64, self.memory("MemTotal") as f64);
+        for (name, help, value) in [
+            ("machine_cpu_cores", "Processors.", processors),
+            ("engine_daemon_engine_cpus_cpus", "Processors.", processors),
+            ("machine_memory_bytes", "Memory.", memory),
+            ("engine_daemon_engine_memory_bytes", "Memory.", memory),
+        ] {
+            text.add_one(Kind::Gauge, name, help, value);
+        }
+        let times = self.processors.iter().flat_map(|(number, ticks)| {
+            let labels = Labels::one("cpu", number);
+            let times = MODES.into_iter().zip(ticks);
+            times.map(move |(mode, ticks)| (labels.clone().with("mode", mode), *ticks as f64 / TICKS))
+        });
+        text.add(Kind::Counter, "node_cpu_seconds_total", "Time of each processor by mode.", times);
+        for (minutes, load) in [1, 5, 15].into_iter().zip(&self.load) {
+            let help = format!("Processes that want to run, as a mean of {minutes} min.");
+            text.add_one(Kind::Gauge, &format!("node_load{minutes}"), &help, *load);
+        }
+        let [running, blocked] = self.processes.map(|count| count as f64);
+        text.add_one(Kind::Gauge, "node_procs_running", "Processes that run.", running);
+        text.add_one(Kind::Gauge, "node_procs_blocked", "Processes that wait for a disk.", blocked);
+        text.add_one(Kind::Counter, "node_intr_total", "Interrupts.", self.interrupts as f64);
+        let boot = self.boot_seconds as f64;
+        text.add_one(Kind::Gauge, "node_boot_time_seconds", "Start time since the Unix epoch.", boot);
+        text.add_one(Kind::Gauge, "node_time_seconds", "Time since the Unix epoch.", now_ms as f64 / 1e3);
+        for name in MEMORY {
+            let amount = self.memory.get(name).map(|bytes| (Labels::default(), *bytes as f64));
+            let help = format!("{name} of /proc/meminfo.");
+            text.add(Kind::Gauge, &format!("node_memory_{name}_bytes"), &help, amount);
+        }
+        self.add_filesystems(text);
+        self.add_disks(text);
+        self.add_devices(text);
+        let labels = Labels::one("sysname", "Linux")
+            .with("nodename", hostname)
+            .with("release", &self.kernel)
+            .with("version", &self.kernel_version)
+            .with("machine", std::env::consts::ARCH);
+        text.add(Kind::Gauge, "node_uname_info", "The kernel, as uname shows it.", [(labels, 1.0)]);
+    }
+
+    fn add_filesystems(&self, text: &mut Text) {
+        type Amount = fn(&Filesystem) -> u64;
+        let amounts: [(&str, &str, Amount); 3] = [
+            ("node_filesystem_size_bytes", "Size of each file system.", |system| system.size_bytes),
+            ("node_filesystem_free_bytes", "Free space.", |system| system.free_bytes),
+            ("node_filesystem_avail_bytes", "Free space for other users than root.", |system| {
+                system.available_bytes
+            }),
+        ];
+        for (name, help, amount) in amounts {
+            let samples = self.filesystems.iter().flat_map(|system| {
+                // Exporters in containers see the root file system at another path, which dashboards look for.
+                let also = (system.path == "/").then_some("/rootfs");
+                let paths = [system.path.as_str()].into_iter().chain(also);
+                paths.map(move |path| {
+                    let labels = Labels::one("device", &system.device).with("fstype", &system.kind);
+                    (labels.with("mountpoint", path), amount(system) as f64)
+                })
+            });
+            text.add(Kind::Gauge, name, help, samples);
+        }
+    }
+
+    fn add_disks(&self, text: &mut Text) {
+        // The column, and the factor from its unit.
+        for (name, help, column, factor) in [
+            ("node_disk_reads_completed_total", "Reads.", 0, 1.0),
+            ("node_disk_read_bytes_total", "Bytes read.", 2, SECTOR_BYTES as f64),
+            ("node_disk_writes_completed_total", "Writes.", 4, 1.0),
+            ("node_disk_written_bytes_total", "Bytes written.", 6, SECTOR_BYTES as f64),
+            ("node_disk_io_time_seconds_total", "Time in which the disk was busy.", 9, 1e-3),
+        ] {
+            let samples = self
+                .disks
+                .iter()
+                .map(|disk| (Labels::one("device", &disk.name), disk.count(column) as f64 * factor));
+            text.add(Kind::Counter, name, help, samples);
+        }
+    }
+
+    fn add_devices(&self, text: &mut Text) {
+        type Counts = fn(&Device) -> &[u64; 4];
+        let directions: [(&str, &str, Counts); 2] = [
+            ("receive", "incoming", |device| &device.received),
+            ("transmit", "outgoing", |device| &device.sent),
+        ];
+        for (direction, word, counts) in directions {
+            for (place, (count, what)) in TRAFFIC.into_iter().enumerate() {
+                let samples = self
+                    .devices
+                    .iter()
+                    .map(|device| (Labels::one("device", &device.name), counts(device)[place] as f64));
+                let name = format!("node_network_{direction}_{count}_total");
+                text.add(Kind::Counter, &name, &format!("{what}, {word}."), samples);
+            }
+        }
+    }
+}
+
+impl Disk {
+    fn count(&self, column: usize) -> u64 {
+        self.counts.get(column).copied().unwrap_or_default()
+    }
+}
+
+fn numbers<'a>(words: impl Iterator<Item = &'a str>) -> Vec<u64> {
+    words.map_while(|word| word.parse().ok()).collect()
+}
+
+/// The disks that were used, without partitions and without disks in memory or in files.
+fn disks(diskstats: &str) -> Vec<Disk> {
+    let mut disks: Vec<Disk> = Vec::new();
+    for line in diskstats.lines() {
+        let mut words = line.split_whitespace().skip(2);
+        let Some(name) = words.next() else { continue };
+        let counts = numbers(words);
+        let is_used = counts.iter().any(|count| *count > 0);
+        let is_real = !["loop", "ram", "zram"].iter().any(|begin| name.starts_with(begin));
+        // The kernel lists a disk before its partitions.
+        if is_used && is_real && !disks.iter().any(|disk| is_partition(name, &disk.name)) {
+            disks.push(Disk { name: name.to_owned(), counts });
+        }
+    }
+    disks
+}
+
+/// Whether `name` is a partition of `disk`: `sda1` of `sda`, `nvme0n1p1` of `nvme0n1`.
+fn is_partition(name: &str, disk: &str) -> bool {
+    let Some(rest) = name.strip_prefix(disk) else { return false };
+    let number =
+        if disk.ends_with(|c: char| c.is_ascii_digit()) { rest.strip_prefix('p') } else { Some(rest) };
+    number.is_some_and(|number| number.starts_with(|c: char| c.is_ascii_digit()))
+}
+
+/// The root file system, and the others on disks, each at its first path: `(device, path, type)`.
+fn mounted(mounts: &str) -> Vec<[&str; 3]> {
+    let mut found: Vec<[&str; 3]> = Vec::new();
+    for line in mounts.lines() {
+        let mut words = line.split(' ');
+        let (Some(device), Some(path), Some(kind)) = (words.next(), words.next(), words.next()) else {
+            continue;
+        };
+        let is_new = found.iter().all(|[known, at, _]| *known != device && *at != path);
+        // Others may be on a network, and would not answer while that is down.
+        if is_new && (path == "/" || device.starts_with("/dev/")) {
+            found.push([device, path, kind]);
+        }
+    }
+    found
+}
+
+fn measured([device, path, kind]: [&str; 3]) -> Option<Filesystem> {
+    let space = rustix::fs::statvfs(path).ok()?;
+    let bytes = |blocks: u64| blocks.saturating_mul(space.f_frsize);
+    Some(Filesystem {
+        device: device.to_owned(),
+        path: path.to_owned(),
+        kind: kind.to_owned(),
+        size_bytes: bytes(space.f_blocks),
+        free_bytes: bytes(space.f_bfree),
+        available_bytes: bytes(space.f_bavail),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn partitions_and_disks_in_memory_are_left_out() {
+        let line = |name: &str| format!("   8       0 {name} 10 0 80 5 20 0 160 7 0 12 12\n");
+        let names = ["loop0", "sda", "sda1", "nvme0n1", "nvme0n1p1", "dm-1", "dm-10"];
+        let found = disks(&(names.map(line).concat() + "   8      16 sdb 0 0 0 0 0 0 0 0 0 0 0\n"));
+        let names: Vec<&str> = found.iter().map(|disk| disk.name.as_str()).collect();
+        assert_eq!(names, ["sda", "nvme0n1", "dm-1", "dm-10"]);
+        assert_eq!((found[0].count(2), found[0].count(6), found[0].count(9)), (80, 160, 12));
+    }
+
+    #[test]
+    fn a_file_system_is_shown_once() {
+        let mounts = "overlay / overlay rw 0 0\nproc /proc proc rw 0 0\n/dev/sda1 /data ext4 rw 0 0\n\
+                      /dev/sda1 /etc/hosts ext4 rw 0 0\nnas:/x /mnt nfs rw 0 0\n";
+        assert_eq!(mounted(mounts), [["overlay", "/", "overlay"], ["/dev/sda1", "/data", "ext4"]]);
+    }
+
+    #[test]
+    fn this_machine_has_processors_memory_and_a_root() {
+        let machine = Machine::now();
+        assert!(!machine.processors.is_empty() && machine.boot_seconds > 0 && machine.load.len() == 3);
+        assert!(machine.usage().cpu_ns > 0 && machine.usage().memory_bytes > 0);
+        assert_eq!(machine.filesystems.iter().filter(|system| system.path == "/").count(), 1);
+    }
+}

@@ -1,0 +1,125 @@
+//! Metrics, events and rollouts for OpenTelemetry, sent every minute to an endpoint that the user names.
+//!
+//! Nothing is queued. Events and rollouts that could not be sent are read again from the cluster's memory, and metrics
+//! of that minute are left out.
+
+mod endpoint;
+mod events;
+mod measured;
+mod messages;
+mod rollouts;
+#[cfg(test)]
+mod tests;
+
+pub use endpoint::OtlpEndpoint;
+
+use super::Facts;
+use super::cluster::leads;
+use crate::Metrics;
+use crate::now_ms;
+use anyhow::{Context, Result};
+use futures_util::future::LocalBoxFuture;
+use prost::Message as _;
+use rswarm_proto::v1 as pb;
+use std::path::PathBuf;
+use std::time::Duration;
+use tokio::time::{Instant, MissedTickBehavior, interval_at};
+
+const EVERY: Duration = Duration::from_secs(60);
+/// Events and rollouts are complete after this time: some entries of the log may still be on their way.
+const SETTLED_MS: u64 = 5_000;
+
+/// Sends to `endpoint` what the daemon at `daemon` knows, until the future is dropped.
+pub fn export_otlp(endpoint: OtlpEndpoint, daemon: PathBuf) -> LocalBoxFuture<'static, ()> {
+    // The future is boxed, so that this crate compiles it, and not the one that awaits it.
+    Box::pin(export(endpoint, daemon))
+}
+
+async fn export(endpoint: OtlpEndpoint, daemon: PathBuf) {
+    let metrics = Metrics::new(daemon);
+    let mut rounds = interval_at(Instant::now() + EVERY, EVERY);
+    rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut progress = Progress { since_ms: now_ms(), is_failing: false };
+    loop {
+        rounds.tick().await;
+        let result = round(&metrics, &endpoint, progress.since_ms).await;
+        match progress.after(result) {
+            Some(News::Fails(error)) => {
+                tracing::warn!(error, "cannot send data for OpenTelemetry; it is tried again every minute");
+            }
+            Some(News::Works) => tracing::info!("OpenTelemetry's endpoint takes data again"),
+            None => {}
+        }
+    }
+}
+
+/// The time since which events and rollouts are to be sent, and whether the last round has failed.
+struct Progress {
+    since_ms: u64,
+    is_failing: bool,
+}
+
+/// A change that is worth a line in the log.
+#[derive(Debug, PartialEq, Eq)]
+enum News {
+    Fails(String),
+    Works,
+}
+
+impl Progress {
+    /// Takes the result of a round: the time at which the next one begins. After a failure, that is the old one.
+    fn after(&mut self, round: Result<u64>) -> Option<News> {
+        let was_failing = std::mem::replace(&mut self.is_failing, round.is_err());
+        match round {
+            Ok(next_ms) => {
+                self.since_ms = next_ms;
+                was_failing.then_some(News::Works)
+            }
+            Err(error) => (!was_failing).then(|| News::Fails(format!("{error:#}"))),
+        }
+    }
+}
+
+/// Sends the metrics, and on the leader the events and rollouts since `since_ms`. Returns the time at which the next
+/// round begins.
+async fn round(metrics: &Metrics, endpoint: &OtlpEndpoint, since_ms: u64) -> Result<u64> {
+    let facts = Facts::now(metrics).await?;
+    endpoint.send("metrics", measured::metrics(&facts).encode_to_vec()).await?;
+    if !leads(&facts.status) {
+        // The last leader may have sent nothing since its last round. If this node becomes the leader, some events are
+        // sent twice, and none is left out.
+        return Ok(facts.now_ms.saturating_sub(EVERY.as_millis() as u64 + SETTLED_MS));
+    }
+    let Some(cluster) = &facts.cluster else { return Ok(since_ms) };
+    let until_ms = facts.now_ms.saturating_sub(SETTLED_MS).max(since_ms);
+    let resource = measured::of_cluster(&facts.status);
+    let events = events_since(metrics, since_ms, until_ms).await?;
+    if !events.is_empty() {
+        endpoint.send("logs", events::logs(resource.clone(), &events).encode_to_vec()).await?;
+    }
+    let ended = rollouts::ended(&cluster.services.services, &(since_ms..until_ms));
+    if !ended.is_empty() {
+        let tasks = tasks_of(metrics, &ended).await?;
+        endpoint.send("traces", rollouts::traces(resource, &ended, &tasks).encode_to_vec()).await?;
+    }
+    Ok(until_ms)
+}
+
+/// The tasks of these services with their histories, which the list for metrics leaves out.
+async fn tasks_of(metrics: &Metrics, services: &[&pb::Service]) -> Result<Vec<pb::Task>> {
+    let mut client = metrics.client().await?;
+    let services = services.iter().map(|service| service.id.clone()).collect();
+    let request = pb::ListTasksRequest { services, ..Default::default() };
+    Ok(client.tasks(request).await.context("cannot read the tasks of rollouts")?.tasks)
+}
+
+async fn events_since(metrics: &Metrics, since_ms: u64, until_ms: u64) -> Result<Vec<pb::Event>> {
+    let mut client = metrics.client().await?;
+    let request = pb::EventsRequest { since_ms, until_ms, follow: false };
+    let mut batches = client.events.events(request).await.context("cannot read events")?.into_inner();
+    let mut events = Vec::new();
+    while let Some(batch) = batches.message().await.context("cannot read events")? {
+        events.extend(batch.events);
+    }
+    Ok(events)
+}

@@ -1,0 +1,266 @@
+//! The text from which Prometheus reads metrics.
+
+use std::borrow::Borrow;
+use std::fmt::Write as _;
+use std::mem;
+
+/// The size at which a chunk of the text is complete.
+const PIECE_BYTES: usize = 256 << 10;
+/// The capacity of a chunk, whose last line exceeds that size.
+const ROOM_BYTES: usize = PIECE_BYTES + PIECE_BYTES / 8;
+
+/// The two forms of the text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Format {
+    /// The older one, which every client reads.
+    Prometheus,
+    OpenMetrics,
+}
+
+impl Format {
+    /// The form for a client with this `Accept` header.
+    pub(super) fn accepted(accept: &str) -> Self {
+        let is_open = |kind: &str| {
+            let mut parts = kind.split(';').map(str::trim);
+            parts.next() == Some("application/openmetrics-text") && parts.any(|part| part == "version=1.0.0")
+        };
+        if accept.split(',').any(is_open) { Self::OpenMetrics } else { Self::Prometheus }
+    }
+
+    /// Prometheus refuses an answer without it.
+    pub(super) fn content_type(self) -> &'static str {
+        match self {
+            Self::Prometheus => "text/plain; version=0.0.4; charset=utf-8",
+            Self::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
+        }
+    }
+}
+
+/// The metrics that a client asks for. Configurations of Prometheus know several exporters; each gives a part, so that
+/// nothing is counted twice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Part {
+    All,
+    /// Those of cAdvisor.
+    Containers,
+    /// Those of node_exporter.
+    Node,
+}
+
+impl Part {
+    /// The part with this name; without a name, it is everything.
+    pub(super) fn named(name: &str) -> Option<Self> {
+        match name {
+            "" => Some(Self::All),
+            "containers" => Some(Self::Containers),
+            "node" => Some(Self::Node),
+            _ => None,
+        }
+    }
+
+    fn has(self, metric: &str) -> bool {
+        match self {
+            Self::All => true,
+            Self::Containers => {
+                ["container_", "machine_", "cadvisor_"].iter().any(|begin| metric.starts_with(begin))
+            }
+            Self::Node => metric.starts_with("node_"),
+        }
+    }
+}
+
+/// The type of a metric.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// It only grows, and its name ends in `_total`.
+    Counter,
+    Gauge,
+    /// A gauge that Docker gives the name of a counter.
+    Untyped,
+}
+
+/// The labels of a sample, as they are written.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Labels(String);
+
+impl Labels {
+    pub(super) fn one(name: &str, value: &str) -> Self {
+        Self::default().with(name, value)
+    }
+
+    /// The same labels and another one.
+    pub(super) fn with(mut self, name: &str, value: &str) -> Self {
+        if !self.0.is_empty() {
+            self.0.push(',');
+        }
+        self.0.push_str(name);
+        self.0.push_str("=\"");
+        for c in value.chars() {
+            match c {
+                '\\' => self.0.push_str("\\\\"),
+                '"' => self.0.push_str("\\\""),
+                '\n' => self.0.push_str("\\n"),
+                c => self.0.push(c),
+            }
+        }
+        self.0.push('"');
+        self
+    }
+}
+
+/// One series of a histogram.
+pub(super) struct Series {
+    pub(super) labels: Labels,
+    /// The number of values in each group, by the group's upper bound.
+    pub(super) groups: Vec<(f64, u64)>,
+    /// The number of all values, greater ones included.
+    pub(super) count: u64,
+    pub(super) sum: f64,
+}
+
+/// A text that grows by one family of metrics after the other. A long one is made in pieces, which are copied neither
+/// to grow nor to be sent.
+pub(super) struct Text {
+    format: Format,
+    part: Part,
+    complete: Vec<String>,
+    text: String,
+}
+
+impl Text {
+    pub(super) fn new(format: Format, part: Part) -> Self {
+        Self { format, part, complete: Vec::new(), text: String::with_capacity(ROOM_BYTES) }
+    }
+
+    /// Adds all samples of a metric. A metric without samples is left out, and so is one that is not asked for.
+    pub(super) fn add<L: Borrow<Labels>>(
+        &mut self,
+        kind: Kind,
+        name: &str,
+        help: &str,
+        samples: impl IntoIterator<Item = (L, f64)>,
+    ) {
+        let mut samples = samples.into_iter().peekable();
+        if !self.part.has(name) || samples.peek().is_none() {
+            return;
+        }
+        let (family, word) = match (self.format, kind) {
+            // There, the suffix belongs to the samples only.
+            (Format::OpenMetrics, Kind::Counter) => (name.strip_suffix("_total").unwrap_or(name), "counter"),
+            (Format::Prometheus, Kind::Counter) => (name, "counter"),
+            (_, Kind::Gauge) => (name, "gauge"),
+            (Format::OpenMetrics, Kind::Untyped) => (name, "unknown"),
+            (Format::Prometheus, Kind::Untyped) => (name, "untyped"),
+        };
+        let _ = write!(self.text, "# HELP {family} {help}\n# TYPE {family} {word}\n");
+        for (labels, value) in samples {
+            let labels: &Labels = labels.borrow();
+            if self.text.len() >= PIECE_BYTES {
+                self.complete.push(mem::replace(&mut self.text, String::with_capacity(ROOM_BYTES)));
+            }
+            self.text.push_str(name);
+            if !labels.0.is_empty() {
+                self.text.extend(["{", labels.0.as_str(), "}"]);
+            }
+            let _ = writeln!(self.text, " {value}");
+        }
+    }
+
+    /// Adds a histogram. One without series is left out, and so is one that is not asked for.
+    pub(super) fn add_histogram(&mut self, name: &str, help: &str, all: impl IntoIterator<Item = Series>) {
+        let mut all = all.into_iter().peekable();
+        if !self.part.has(name) || all.peek().is_none() {
+            return;
+        }
+        let _ = write!(self.text, "# HELP {name} {help}\n# TYPE {name} histogram\n");
+        for Series { labels, groups, count, sum } in all {
+            let mut below = 0;
+            let sums = groups.into_iter().map(|(bound, values)| {
+                below += values;
+                (bound.to_string(), below)
+            });
+            for (bound, below) in sums.chain([("+Inf".to_owned(), count)]) {
+                let Labels(labels) = labels.clone().with("le", &bound);
+                let _ = writeln!(self.text, "{name}_bucket{{{labels}}} {below}");
+            }
+            let Labels(labels) = labels;
+            let _ = writeln!(self.text, "{name}_sum{{{labels}}} {sum}\n{name}_count{{{labels}}} {count}");
+        }
+    }
+
+    /// Adds a metric with a single sample, which has no labels.
+    pub(super) fn add_one(&mut self, kind: Kind, name: &str, help: &str, value: f64) {
+        self.add(kind, name, help, [(Labels::default(), value)]);
+    }
+
+    /// The text in pieces.
+    pub(super) fn finish(mut self) -> Vec<String> {
+        if self.format == Format::OpenMetrics {
+            self.text.push_str("# EOF\n");
+        }
+        self.complete.push(self.text);
+        self.complete
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use expect_test::expect;
+
+    #[test]
+    fn a_client_gets_the_form_that_it_reads() {
+        let prometheus = "application/openmetrics-text;version=1.0.0;escaping=allow-utf-8;q=0.6,\
+                          text/plain;version=0.0.4;q=0.5,*/*;q=0.2";
+        for (accept, format) in [
+            (prometheus, Format::OpenMetrics),
+            ("application/openmetrics-text; version=0.0.1", Format::Prometheus),
+            ("", Format::Prometheus),
+            ("image/png", Format::Prometheus),
+        ] {
+            assert_eq!(Format::accepted(accept), format, "{accept}");
+        }
+    }
+
+    #[test]
+    fn a_long_text_is_made_in_pieces_of_whole_lines() {
+        let mut text = Text::new(Format::Prometheus, Part::All);
+        let labels = Labels::one("name", &"x".repeat(100));
+        text.add(Kind::Gauge, "memory", "Memory.", (0..5000).map(|number| (&labels, f64::from(number))));
+        let pieces = text.finish();
+        assert!(pieces.len() > 2 && pieces.iter().all(|piece| piece.ends_with('\n')));
+        assert!(pieces.iter().all(|piece| piece.capacity() < 2 * ROOM_BYTES), "none had to grow");
+        assert_eq!(pieces.concat().lines().count(), 5002);
+    }
+
+    #[test]
+    fn values_of_labels_are_escaped() {
+        let written = |format| {
+            let mut text = Text::new(format, Part::All);
+            let labels = Labels::one("a", "say \"x\"\n").with("b", r"c:\d");
+            text.add(Kind::Counter, "reads_total", "Reads.", [(&labels, 1.5)]);
+            text.add(Kind::Gauge, "absent", "Nothing.", Vec::<(Labels, f64)>::new());
+            text.add_one(Kind::Untyped, "jobs_total", "Jobs.", 3.0);
+            text.finish().concat()
+        };
+        expect![[r#"
+            # HELP reads_total Reads.
+            # TYPE reads_total counter
+            reads_total{a="say \"x\"\n",b="c:\\d"} 1.5
+            # HELP jobs_total Jobs.
+            # TYPE jobs_total untyped
+            jobs_total 3
+        "#]]
+        .assert_eq(&written(Format::Prometheus));
+        expect![[r#"
+            # HELP reads Reads.
+            # TYPE reads counter
+            reads_total{a="say \"x\"\n",b="c:\\d"} 1.5
+            # HELP jobs_total Jobs.
+            # TYPE jobs_total unknown
+            jobs_total 3
+            # EOF
+        "#]]
+        .assert_eq(&written(Format::OpenMetrics));
+    }
+}

@@ -1,0 +1,64 @@
+//! Copies files out of a root directory and into one as a tar stream, as for `cp`. Every path is resolved
+//! beneath the root by descriptor, so that neither links in it nor concurrent changes can lead elsewhere.
+
+mod ids;
+mod pack;
+mod unpack;
+
+pub use ids::Ids;
+pub use pack::{pack, pack_as};
+pub use unpack::{Target, unpack};
+
+use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::Path;
+
+/// The deepest directory tree that is copied.
+const DEPTH_MAX: usize = 200;
+
+/// A root directory beneath which paths are resolved, with the ids of its files' owners.
+#[derive(Debug)]
+pub struct Root {
+    directory: OwnedFd,
+    ids: Option<Ids>,
+}
+
+impl Root {
+    /// The same root, whose files belong to a range of the machine's ids.
+    #[must_use]
+    pub fn with_ids(self, ids: Option<Ids>) -> Self {
+        Self { ids, ..self }
+    }
+}
+
+impl From<OwnedFd> for Root {
+    fn from(directory: OwnedFd) -> Self {
+        Self { directory, ids: None }
+    }
+}
+
+/// Opens the root directory of this machine.
+pub fn root() -> io::Result<Root> {
+    directory(Path::new("/")).map(Root::from)
+}
+
+/// Opens a directory as a base for resolving paths.
+pub fn directory(path: &Path) -> io::Result<OwnedFd> {
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    Ok(rustix::fs::open(path, flags, Mode::empty())?)
+}
+
+/// Opens the file or directory at `path` beneath the root. `flags` decide whether a link at its end is
+/// followed.
+fn find(root: &OwnedFd, path: &Path, flags: OFlags) -> rustix::io::Result<OwnedFd> {
+    let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
+    openat2(root, path, OFlags::PATH | OFlags::CLOEXEC | flags, Mode::empty(), resolve)
+}
+
+fn bad(why: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, why.into())
+}
+
+#[cfg(test)]
+mod tests;

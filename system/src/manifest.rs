@@ -1,0 +1,221 @@
+//! The list of an upload's files. It has no timestamps, so that a fresh checkout has the same digest.
+
+use ring::digest::{Context, SHA256};
+use rswarm_control::model::Upload;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read};
+use std::ops::Bound;
+
+/// The most bytes in one upload.
+pub const BYTES_MAX: u64 = 1 << 30;
+/// The most files, directories and links in one upload.
+pub const FILES_MAX: usize = 100_000;
+/// The largest encoded manifest, in bytes.
+pub const MANIFEST_BYTES_MAX: usize = 48 << 20;
+const PLACEHOLDERS: [&str; 3] = [".gitignore", ".gitkeep", ".keep"];
+
+/// A tree of files, by their paths. The path of the root is empty.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "the names and types say it")]
+pub struct Manifest {
+    pub entries: BTreeMap<String, Entry>,
+    /// Paths whose absence in a later upload is no deletion: the outermost ones that git ignores, and mount points.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub untracked: BTreeSet<String>,
+    /// Identifies the project directory from which the path was first uploaded.
+    #[serde(default)]
+    pub checkout: String,
+}
+
+/// A file, a directory or a symbolic link.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "the names and types say it")]
+pub struct Entry {
+    pub content: Content,
+    /// The permission bits.
+    pub mode: u32,
+    /// The user and the group.
+    pub owner: (u32, u32),
+}
+
+/// The part of an entry in which both sides of a merge can conflict.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[allow(missing_docs, reason = "the names and types say it")]
+pub enum Content {
+    Directory,
+    File { digest: String, size: u64 },
+    Link { target: String },
+}
+
+impl Entry {
+    /// Whether the entry is a directory.
+    pub fn is_directory(&self) -> bool {
+        self.content == Content::Directory
+    }
+}
+
+impl Manifest {
+    /// The bytes whose digest names the upload.
+    pub fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("its keys are strings")
+    }
+
+    /// Reads a manifest that need not be trusted. No path of the result leads out of the tree or through a link.
+    pub fn decode(bytes: &[u8]) -> io::Result<Self> {
+        let invalid =
+            |why: &str| io::Error::new(io::ErrorKind::InvalidData, format!("invalid manifest: {why}"));
+        if bytes.len() > MANIFEST_BYTES_MAX {
+            return Err(invalid("it is too large"));
+        }
+        let manifest: Self = serde_json::from_slice(bytes).map_err(|error| invalid(&error.to_string()))?;
+        for (path, entry) in &manifest.entries {
+            let is_inside = match path.as_str() {
+                "" => entry.is_directory(),
+                path => {
+                    path.split('/').all(|name| !matches!(name, "" | "." | ".."))
+                        && manifest.has_directory(split(path).0)
+                }
+            };
+            let has_digest =
+                !matches!(&entry.content, Content::File { digest, .. } if !Upload::is_digest(digest));
+            if !is_inside
+                || !has_digest
+                || entry.mode > 0o7777
+                || entry.owner.0.max(entry.owner.1) == u32::MAX
+            {
+                return Err(invalid(&format!("entry `{}`", path.escape_debug())));
+            }
+        }
+        Ok(manifest)
+    }
+
+    /// The sizes of the files' contents, by digest.
+    pub fn blobs(&self) -> BTreeMap<&str, u64> {
+        let blobs = self.entries.values().filter_map(|entry| match &entry.content {
+            Content::File { digest, size } => Some((digest.as_str(), *size)),
+            Content::Directory | Content::Link { .. } => None,
+        });
+        blobs.collect()
+    }
+
+    /// The size of all files and links, without placeholders. A tree with 0 is empty.
+    pub fn bytes(&self) -> u64 {
+        self.bytes_at("")
+    }
+
+    fn bytes_at(&self, root: &str) -> u64 {
+        let sizes = self.subtree(root).map(|(path, entry)| match &entry.content {
+            Content::File { size, .. } if !is_placeholder(path) => *size,
+            Content::Link { target } => target.len() as u64,
+            Content::File { .. } | Content::Directory => 0,
+        });
+        sizes.fold(0, u64::saturating_add)
+    }
+
+    /// The entry at a path, and those below it.
+    pub fn subtree<'a>(&'a self, root: &str) -> impl Iterator<Item = (&'a String, &'a Entry)> + use<'a> {
+        let prefix = if root.is_empty() { String::new() } else { format!("{root}/") };
+        let below = self.entries.range((Bound::Excluded(prefix.clone()), Bound::Unbounded));
+        self.entries
+            .get_key_value(root)
+            .into_iter()
+            .chain(below.take_while(move |(path, _)| path.starts_with(&prefix)))
+    }
+
+    /// Removes the placeholders of an empty tree, since databases only initialize an empty directory.
+    pub fn drop_placeholders(&mut self) {
+        if self.bytes() == 0 {
+            self.entries.retain(|path, entry| entry.is_directory() || !is_placeholder(path));
+        }
+    }
+
+    /// The tree that a volume with `base` should get. Where this one is absent or empty, it neither deletes nor empties
+    /// a file: at its root, at untracked paths, and in directories with a placeholder.
+    pub fn over(&self, base: &Self) -> Self {
+        let mut merged = self.clone();
+        let placeholders = self.entries.keys().filter(|path| is_placeholder(path)).map(|path| split(path).0);
+        let roots: BTreeSet<&str> =
+            base.untracked.iter().map(String::as_str).chain(placeholders).chain([""]).collect();
+        for root in roots.into_iter().filter(|root| self.bytes_at(root) == 0) {
+            let ancestors =
+                root.match_indices('/').filter_map(|(end, _)| base.entries.get_key_value(&root[..end]));
+            for (path, entry) in ancestors.chain(base.subtree(root)) {
+                let is_emptied = |new: &Entry| {
+                    !entry.is_directory()
+                        && !is_placeholder(path)
+                        && new.content != entry.content
+                        && matches!(new.content, Content::File { size: 0, .. })
+                };
+                if merged.entries.get(path).is_none_or(is_emptied) && merged.has_directory(split(path).0) {
+                    merged.entries.insert(path.clone(), entry.clone());
+                }
+            }
+            merged.untracked.extend(base.untracked.get(root).cloned());
+        }
+        merged
+    }
+
+    /// Takes over what git does not store from the upload of another checkout: the owners and modes of entries that have
+    /// this checkout's `default_owner` or a usual mode. A new entry gets the owner of its directory.
+    pub fn inherit(&mut self, former: &Self, default_owner: (u32, u32)) {
+        self.checkout.clone_from(&former.checkout);
+        for (path, entry) in &mut self.entries {
+            let ancestors = path.rmatch_indices('/').map(|(end, _)| &path[..end]).chain([""]);
+            let nearest =
+                [path.as_str()].into_iter().chain(ancestors).find_map(|path| former.entries.get(path));
+            if let Some(nearest) = nearest.filter(|_| entry.owner == default_owner) {
+                entry.owner = nearest.owner;
+            }
+            let is_alike = |known: &&Entry| {
+                known.is_directory() == entry.is_directory() && (known.mode ^ entry.mode) & 0o100 == 0
+            };
+            let known = former.entries.get(path).filter(is_alike);
+            if let Some(known) = known.filter(|_| [0o644, 0o664, 0o755, 0o775].contains(&entry.mode)) {
+                entry.mode = known.mode;
+            }
+        }
+    }
+
+    fn has_directory(&self, path: &str) -> bool {
+        self.entries.get(path).is_some_and(Entry::is_directory)
+    }
+}
+
+/// Whether a file only keeps its directory in git.
+pub fn is_placeholder(path: &str) -> bool {
+    PLACEHOLDERS.contains(&split(path).1)
+}
+
+/// The directory and the name of a path.
+pub fn split(path: &str) -> (&str, &str) {
+    path.rsplit_once('/').unwrap_or(("", path))
+}
+
+/// The SHA-256 of some bytes, in hexadecimal.
+pub fn digest(bytes: &[u8]) -> String {
+    hex(ring::digest::digest(&SHA256, bytes))
+}
+
+/// The content of a file.
+pub fn hash(mut file: impl Read) -> io::Result<Content> {
+    let (mut context, mut size, mut buffer) = (Context::new(&SHA256), 0, [0; 32 << 10]);
+    loop {
+        match file.read(&mut buffer) {
+            Ok(0) => return Ok(Content::File { digest: hex(context.finish()), size }),
+            Ok(length) => {
+                context.update(&buffer[..length]);
+                size += length as u64;
+            }
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+/// A digest in hexadecimal.
+pub fn hex(digest: ring::digest::Digest) -> String {
+    let digits = digest.as_ref().iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
+}

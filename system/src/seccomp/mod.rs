@@ -1,0 +1,376 @@
+//! The filter of a container's system calls: a policy, by the names of calls, becomes a program for the
+//! kernel. There are a default policy and those that users write in the format of Docker's profiles.
+
+mod calls;
+mod default;
+mod file;
+mod program;
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
+
+use calls::{Architecture, HERE, PRIVATE_FROM};
+use nix::libc::{self, sock_filter};
+use program::{Comparison, Condition, Program, Target};
+use rswarm_control::model::Seccomp;
+use serde_json::{Value, json};
+
+const KILL_PROCESS: u32 = 0x8000_0000;
+const KILL_THREAD: u32 = 0;
+const TRAP: u32 = 0x0003_0000;
+const ERRNO: u32 = 0x0005_0000;
+const TRACE: u32 = 0x7ff0_0000;
+const LOG: u32 = 0x7ffc_0000;
+const ALLOW: u32 = 0x7fff_0000;
+/// The bits of a verdict that hold an error's number.
+const DATA: u32 = 0xffff;
+
+/// The longest filter that the kernel takes.
+const LENGTH_MAX: usize = 4096;
+/// From this number on, x86-64 has calls for programs with short addresses.
+const OTHER_CALLS: u32 = 0x4000_0000;
+/// The offsets of a call's number and of its architecture in the data that a filter sees.
+const NUMBER: u32 = 0;
+const ARCHITECTURE: u32 = 4;
+
+/// The verdicts on system calls.
+pub struct Policy {
+    /// The verdict on calls that no rule names.
+    otherwise: u32,
+    /// Whether programs of this machine's older architecture run: 32-bit ones. They are killed otherwise.
+    older_programs: bool,
+    rules: Vec<Rule>,
+}
+
+/// A verdict on some calls, under conditions.
+#[derive(Clone, Default)]
+struct Rule {
+    names: Vec<String>,
+    verdict: u32,
+    /// Conditions on the arguments, which must all hold.
+    conditions: Vec<Condition>,
+    /// Capabilities that the container must have, without `CAP_`.
+    with: Vec<String>,
+    /// Capabilities that it must not have.
+    without: Vec<String>,
+}
+
+impl Policy {
+    fn new(otherwise: u32, rules: Vec<Rule>) -> Self {
+        Self { otherwise, older_programs: true, rules }
+    }
+
+    /// The rules for a container with these capabilities.
+    fn rules(&self, capabilities: &BTreeSet<&str>) -> impl Iterator<Item = &Rule> {
+        let has = |name: &String| capabilities.contains(name.as_str());
+        self.rules.iter().filter(move |rule| rule.with.iter().all(has) && !rule.without.iter().any(has))
+    }
+
+    fn architectures(&self) -> &'static [Architecture] {
+        if self.older_programs { &HERE } else { &HERE[..1] }
+    }
+
+    /// The filter for a container with these capabilities.
+    fn filter(&self, capabilities: &BTreeSet<&str>) -> Result<Vec<sock_filter>, String> {
+        let mut program = Program::default();
+        let mut next = program.verdict(KILL_PROCESS);
+        for architecture in self.architectures().iter().rev() {
+            let calls = self.calls(&mut program, *architecture, capabilities);
+            let calls = program.load(NUMBER, calls);
+            next = program.if_equal(architecture.audit, calls, next);
+        }
+        program.load(ARCHITECTURE, next);
+        let filter = program.finish();
+        match filter.len() {
+            0..=LENGTH_MAX => Ok(filter),
+            length => {
+                Err(format!("it has too many rules: {length} instructions, and {LENGTH_MAX} are possible"))
+            }
+        }
+    }
+
+    /// Writes the verdicts on the calls of one architecture.
+    fn calls(&self, to: &mut Program, on: Architecture, capabilities: &BTreeSet<&str>) -> program::Label {
+        let mut calls: BTreeMap<u32, Vec<&Rule>> = BTreeMap::new();
+        for rule in self.rules(capabilities) {
+            for number in rule.names.iter().filter_map(|name| on.number(name)) {
+                calls.entry(number).or_default().push(rule);
+            }
+        }
+        // Calls newer than those that the policy knows are "not implemented", so that the C library falls
+        // back to older ones. "Not permitted" would end the program.
+        let known = self.rules.iter().flat_map(|rule| &rule.names).filter_map(|name| on.number(name));
+        let newest = known.filter(|number| *number < PRIVATE_FROM).max().unwrap_or(0);
+        let newer = match self.otherwise {
+            ALLOW | LOG => self.otherwise,
+            _ => ERRNO | libc::ENOSYS as u32,
+        };
+        let mut spans = vec![(0, Target::Verdict(self.otherwise))];
+        let mut turn = |number: u32, target: Target| {
+            if spans.last().is_some_and(|(begins, _)| *begins == number) {
+                spans.pop();
+            }
+            if spans.last().is_none_or(|(_, before)| *before != target) {
+                spans.push((number, target));
+            }
+        };
+        for (number, rules) in calls.range(..PRIVATE_FROM) {
+            turn(*number, self.target(to, rules));
+            turn(number + 1, Target::Verdict(self.otherwise));
+        }
+        turn(newest + 1, Target::Verdict(newer));
+        for (number, rules) in calls.range(PRIVATE_FROM..) {
+            turn(*number, self.target(to, rules));
+            turn(number + 1, Target::Verdict(newer));
+        }
+        // Another way of calling on x86-64, with numbers of its own, which would evade the rules.
+        turn(OTHER_CALLS, Target::Verdict(ERRNO | libc::ENOSYS as u32));
+        to.search(&spans)
+    }
+
+    /// The rules about one call. One without conditions precedes all others.
+    fn target(&self, to: &mut Program, rules: &[&Rule]) -> Target {
+        if let Some(rule) = rules.iter().find(|rule| rule.conditions.is_empty()) {
+            return Target::Verdict(rule.verdict);
+        }
+        let mut next = to.verdict(self.otherwise);
+        for rule in rules.iter().rev() {
+            let mut holds = to.verdict(rule.verdict);
+            for condition in rule.conditions.iter().rev() {
+                holds = to.condition(condition, holds, next);
+            }
+            next = holds;
+        }
+        Target::Rules(next)
+    }
+
+    /// The policy in the form of the OCI specification, for runtimes that compile it themselves.
+    pub fn named(&self, capabilities: &BTreeSet<&str>) -> Value {
+        let condition = |condition: &Condition| {
+            let Condition { index, comparison, value } = *condition;
+            let (op, value, other) = match comparison {
+                Comparison::Equal => ("SCMP_CMP_EQ", value, 0),
+                Comparison::NotEqual => ("SCMP_CMP_NE", value, 0),
+                Comparison::Less => ("SCMP_CMP_LT", value, 0),
+                Comparison::LessOrEqual => ("SCMP_CMP_LE", value, 0),
+                Comparison::Greater => ("SCMP_CMP_GT", value, 0),
+                Comparison::GreaterOrEqual => ("SCMP_CMP_GE", value, 0),
+                Comparison::Masked { mask } => ("SCMP_CMP_MASKED_EQ", mask, value),
+            };
+            json!({"index": index, "op": op, "value": value, "valueTwo": other})
+        };
+        let calls = self.rules(capabilities).filter(|rule| rule.verdict != self.otherwise).map(|rule| {
+            let (action, errno) = action(rule.verdict);
+            let args: Vec<Value> = rule.conditions.iter().map(condition).collect();
+            json!({"names": rule.names, "action": action, "errnoRet": errno, "args": args})
+        });
+        let (action, errno) = action(self.otherwise);
+        json!({
+            "defaultAction": action,
+            "defaultErrnoRet": errno,
+            "architectures": self.architectures().iter().map(|one| one.name).collect::<Vec<_>>(),
+            "syscalls": calls.collect::<Vec<_>>(),
+        })
+    }
+}
+
+/// A verdict's name in profiles, and its error.
+fn action(verdict: u32) -> (&'static str, Option<u32>) {
+    match verdict & !DATA {
+        ERRNO => ("SCMP_ACT_ERRNO", Some(verdict & DATA)),
+        TRACE => ("SCMP_ACT_TRACE", Some(verdict & DATA)),
+        ALLOW => ("SCMP_ACT_ALLOW", None),
+        LOG => ("SCMP_ACT_LOG", None),
+        TRAP => ("SCMP_ACT_TRAP", None),
+        KILL_THREAD => ("SCMP_ACT_KILL_THREAD", None),
+        _ => ("SCMP_ACT_KILL_PROCESS", None),
+    }
+}
+
+/// The policy of a container; none if its calls are not filtered.
+///
+/// # Errors
+/// If the user's policy is invalid; in words.
+pub fn policy(chosen: &Seccomp) -> Result<Option<Policy>, String> {
+    match chosen {
+        Seccomp::Default => Ok(Some(default::policy())),
+        Seccomp::Unconfined => Ok(None),
+        Seccomp::Custom(text) => file::policy(text).map(Some),
+    }
+}
+
+/// The filter of a container in the shim's format: for each filter the count of instructions, followed by the
+/// instructions. None: its calls are not filtered.
+///
+/// # Errors
+/// If the user's policy is invalid; in words.
+pub fn encoded(
+    chosen: &Seccomp,
+    capabilities: &BTreeSet<&str>,
+) -> Result<Option<Cow<'static, [u8]>>, String> {
+    static USUAL: LazyLock<Vec<u8>> = LazyLock::new(|| {
+        let filter = default::policy().filter(&BTreeSet::new());
+        encode(&filter.expect("a test writes it"))
+    });
+    // Most containers have no capability that matters here.
+    if *chosen == Seccomp::Default && !capabilities.iter().any(|name| default::knows(name)) {
+        return Ok(Some(Cow::Borrowed(USUAL.as_slice())));
+    }
+    let Some(policy) = policy(chosen)? else { return Ok(None) };
+    Ok(Some(Cow::Owned(encode(&policy.filter(capabilities)?))))
+}
+
+fn encode(filter: &[sock_filter]) -> Vec<u8> {
+    let mut bytes = (filter.len() as u32).to_le_bytes().to_vec();
+    for instruction in filter {
+        bytes.extend_from_slice(&instruction.code.to_le_bytes());
+        bytes.extend_from_slice(&[instruction.jt, instruction.jf]);
+        bytes.extend_from_slice(&instruction.k.to_le_bytes());
+    }
+    bytes
+}
+
+/// Checks a policy that a user has written in the format of Docker's profiles.
+pub fn check_seccomp(text: &str) -> Result<(), String> {
+    seccomp_filter(text).map(drop)
+}
+
+/// The program for the kernel that enforces a policy in the format of Docker's profiles, for a process without capabilities.
+///
+/// # Errors
+/// If the policy cannot be used; in words.
+pub fn seccomp_filter(text: &str) -> Result<Vec<sock_filter>, String> {
+    file::policy(text)?.filter(&BTreeSet::new())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::calls::here;
+    use super::program::run;
+    use super::*;
+
+    const EPERM: u32 = ERRNO | libc::EPERM as u32;
+    const ENOSYS: u32 = ERRNO | libc::ENOSYS as u32;
+
+    /// The default policy's verdict on a call of an architecture.
+    fn verdict(capabilities: &[&str], on: Architecture, number: u32, argument: u64) -> u32 {
+        let filter = default::policy().filter(&capabilities.iter().copied().collect()).unwrap();
+        assert!(filter.len() < 700, "{} instructions", filter.len());
+        run(&filter, (on.audit, number), [argument, 0, 0, 0, 0, 0])
+    }
+
+    fn by_name(capabilities: &[&str], name: &str, argument: u64) -> u32 {
+        verdict(capabilities, HERE[0], here(name), argument)
+    }
+
+    #[test]
+    fn calls_that_could_escape_a_container_are_refused() {
+        for name in "mount umount2 pivot_root setns unshare open_tree move_mount fsopen fsconfig fsmount \
+                     mount_setattr bpf perf_event_open keyctl add_key request_key userfaultfd io_uring_setup \
+                     io_uring_enter io_uring_register open_by_handle_at init_module finit_module delete_module \
+                     kexec_load reboot swapon swapoff acct settimeofday clock_settime quotactl syslog \
+                     sethostname setdomainname vhangup move_pages mbind fanotify_init kcmp"
+            .split_whitespace()
+        {
+            assert_eq!(by_name(&[], name, 0), EPERM, "{name}");
+            if let Some(number) = HERE[1].number(name) {
+                assert_eq!(verdict(&[], HERE[1], number, 0), EPERM, "{name} of a 32-bit program");
+            }
+        }
+        for (name, argument, expected) in [
+            ("read", 0, ALLOW),
+            ("clone", 17, ALLOW),
+            ("clone", libc::CLONE_NEWUSER as u64, EPERM),
+            ("clone3", 0, ENOSYS),
+            ("socket", libc::AF_INET as u64, ALLOW),
+            ("socket", libc::AF_ALG as u64, EPERM),
+            ("socket", libc::AF_VSOCK as u64, EPERM),
+            ("socket", (1 << 32) + libc::AF_VSOCK as u64, EPERM),
+            ("personality", 8, ALLOW),
+            ("personality", 0x0040_0000, EPERM),
+        ] {
+            assert_eq!(by_name(&[], name, argument), expected, "{name} {argument}");
+        }
+    }
+
+    #[test]
+    fn unknown_calls_are_not_implemented_and_unknown_architectures_end_the_program() {
+        for number in [470, 9_999, OTHER_CALLS, OTHER_CALLS + here("read"), u32::MAX] {
+            assert_eq!(verdict(&[], HERE[0], number, 0), ENOSYS, "{number}");
+        }
+        let filter = default::policy().filter(&BTreeSet::new()).unwrap();
+        assert_eq!(run(&filter, (7, 0), [0; 6]), KILL_PROCESS);
+    }
+
+    #[test]
+    fn a_capability_opens_the_calls_that_belong_to_it() {
+        for (capability, name) in [
+            ("SYS_ADMIN", "mount"),
+            ("SYS_ADMIN", "clone3"),
+            ("SYS_TIME", "clock_settime"),
+            ("SYS_NICE", "mbind"),
+            ("BPF", "bpf"),
+            ("DAC_READ_SEARCH", "open_by_handle_at"),
+        ] {
+            assert_ne!(by_name(&["CHOWN"], name, 0), ALLOW, "{name}");
+            assert_eq!(by_name(&[capability], name, 0), ALLOW, "{name}");
+        }
+        assert_eq!(by_name(&["SYS_ADMIN"], "clone", libc::CLONE_NEWUSER as u64), ALLOW);
+    }
+
+    #[test]
+    fn users_write_policies_as_for_docker() {
+        let text = r#"{
+            "defaultAction": "SCMP_ACT_ERRNO", "comment": "more keys are no fault",
+            "archMap": [{"architecture": "SCMP_ARCH_X86_64", "subArchitectures": ["SCMP_ARCH_X86"]},
+                        {"architecture": "SCMP_ARCH_S390X", "subArchitectures": null}],
+            "syscalls": [
+                {"names": ["read", "write", "no_such_call", "statx"], "action": "SCMP_ACT_ALLOW", "args": []},
+                {"name": "getpid", "action": "SCMP_ACT_ERRNO", "errnoRet": 5},
+                {"names": ["kill"], "action": "SCMP_ACT_ALLOW",
+                 "args": [{"index": 0, "value": 1, "op": "SCMP_CMP_EQ"}, {"index": 0, "value": 3, "op": "SCMP_CMP_EQ"}]},
+                {"names": ["mount"], "action": "SCMP_ACT_ALLOW", "includes": {"caps": ["CAP_SYS_ADMIN"]}},
+                {"names": ["dup"], "action": "SCMP_ACT_ALLOW", "includes": {"arches": ["s390"]}},
+                {"names": ["sync"], "action": "SCMP_ACT_ALLOW", "includes": {"minKernel": "4.8"}},
+                {"names": ["acct"], "action": "SCMP_ACT_ALLOW", "excludes": {"minKernel": "4.8"}}
+            ]
+        }"#;
+        check_seccomp(text).unwrap();
+        let filter = |capabilities: &[&str]| {
+            let policy = file::policy(text).unwrap();
+            policy.filter(&capabilities.iter().copied().collect()).unwrap()
+        };
+        let verdict =
+            |name: &str, argument| run(&filter(&[]), (HERE[0].audit, here(name)), [argument, 0, 0, 0, 0, 0]);
+        for (name, argument, expected) in [
+            ("read", 0, ALLOW),
+            ("getpid", 0, ERRNO | 5),
+            ("kill", 1, ALLOW),
+            ("kill", 2, EPERM),
+            ("kill", 3, ALLOW),
+            ("mount", 0, EPERM),
+            ("dup", 0, EPERM),
+            ("sync", 0, ALLOW),
+            ("acct", 0, EPERM),
+            // It is newer than the newest call that the policy names.
+            ("clone3", 0, ENOSYS),
+        ] {
+            assert_eq!(verdict(name, argument), expected, "{name} {argument}");
+        }
+        assert_eq!(run(&filter(&["SYS_ADMIN"]), (HERE[0].audit, here("mount")), [0; 6]), ALLOW);
+        for (text, why) in [
+            ("[]", "expected struct"),
+            (r#"{"defaultAction": "SCMP_ACT_MAYBE"}"#, "no action `SCMP_ACT_MAYBE`"),
+            (r#"{"defaultAction": "SCMP_ACT_NOTIFY"}"#, "no program can be asked"),
+            (
+                r#"{"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [{"names": ["dup"], "action": "SCMP_ACT_LOG",
+                    "args": [{"index": 9, "value": 1, "op": "SCMP_CMP_EQ"}]}]}"#,
+                "the rule for dup: a call has no argument 9",
+            ),
+        ] {
+            let refused = check_seccomp(text).unwrap_err();
+            assert!(refused.contains(why), "{refused}");
+        }
+    }
+}

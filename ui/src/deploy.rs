@@ -1,0 +1,143 @@
+//! Deploying a Compose file from the page: the browser gets the plan, and sends the same plan back to have it carried
+//! out. The managers refuse a plan whose result would differ by then.
+
+use super::refusal::Refusal;
+use super::reply::{self, Reply};
+use super::to_json;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use rswarm_cli::for_ui::{
+    Mode, ResolveImage, checked_project_name, plan_diff, plan_file, request, result_line,
+};
+use rswarm_client::Client;
+use rswarm_formats::compose::{self, Options};
+use rswarm_formats::files::{Declared, Files, Outcome, Reading};
+use rswarm_proto::v1 as pb;
+use rswarm_proto::v1::planned_request::What;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+/// The name of the text from the page, for messages.
+const FILE: &str = "compose.yaml";
+
+/// A stack as the page sends it.
+#[derive(Debug, Deserialize)]
+struct Draft {
+    name: String,
+    text: String,
+    /// Whether objects of the stack that the text does not name are removed.
+    prune: bool,
+}
+
+#[derive(Debug, Deserialize)]
+struct Chosen {
+    plan: String,
+}
+
+/// A remark about a line of the text.
+#[derive(Debug, PartialEq, Serialize)]
+struct Remark {
+    line: usize,
+    text: String,
+    is_refused: bool,
+}
+
+/// Answers with the remarks about a file, and with the plan if the file can be deployed.
+pub(super) async fn plan(mut client: Client, body: &[u8]) -> Result<Reply, Refusal> {
+    let Draft { name, text, prune } = serde_json::from_slice(body).map_err(Refusal::invalid)?;
+    let name = checked_project_name(&name).map_err(anyhow::Error::from)?;
+    let declared = declared(name, text)?;
+    let remarks = remarks(&declared);
+    if !declared.is_whole() {
+        return Ok(reply::json(to_json(&json!({ "remarks": remarks }))));
+    }
+    let origin = "rswarm ui".to_owned();
+    let asked =
+        request(&mut client, name, origin, declared, Mode { prune, ..Mode::default() }, ResolveImage::Always)
+            .await?;
+    let request = pb::PlannedRequest { what: Some(What::ApplySet(asked)) };
+    let told = client.insight.rehearse(request).await?.into_inner();
+    let answer = json!({
+        "remarks": remarks,
+        "warnings": told.warnings,
+        "is_settled": told.settled,
+        "diff": plan_diff(&told).into_iter().map(|(_, line)| line).collect::<Vec<_>>(),
+        "plan": plan_file(&told),
+    });
+    Ok(reply::json(to_json(&answer)))
+}
+
+/// Carries out a plan, and answers with a line for each object of the stack.
+pub(super) async fn apply(mut client: Client, body: &[u8]) -> Result<Reply, Refusal> {
+    let Chosen { plan } = serde_json::from_slice(body).map_err(Refusal::invalid)?;
+    let plan = BASE64.decode(plan).map_err(Refusal::invalid)?;
+    let done = client.insight.apply_plan(pb::ApplyPlanRequest { plan: plan.into() }).await?.into_inner();
+    let set = done.set.unwrap_or_default();
+    let lines: Vec<String> = set.objects.iter().map(result_line).collect();
+    Ok(reply::json(to_json(&json!({ "objects": lines, "warnings": set.warnings }))))
+}
+
+/// The objects that the text declares. The page has one file, so those that it refers to are missing.
+fn declared(name: &str, text: String) -> Result<Declared, Refusal> {
+    let options = Options { files: vec![FILE.to_owned()], name: Some(name.to_owned()), ..Options::default() };
+    let mut files = Files::default();
+    files.contents.insert(FILE.to_owned(), text.into_bytes());
+    files.variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.to_owned());
+    loop {
+        let needed = match compose::read(&files, &options) {
+            Reading::Done(declared) => return Ok(declared),
+            Reading::Needs(needed) => needed,
+        };
+        let known = files.missing.len();
+        let why = "a page in a browser has no further files; use `rswarm stack deploy`";
+        files.missing.extend(needed.into_iter().map(|name| (name, why.to_owned())));
+        if files.missing.len() == known {
+            return Err(Refusal::invalid("the file refers to others without end"));
+        }
+    }
+}
+
+/// The remarks that people need: what is refused, and what has no effect.
+fn remarks(declared: &Declared) -> Vec<Remark> {
+    let told = declared.remarks.iter().filter(|remark| remark.outcome != Outcome::Applied);
+    let shown = told.map(|remark| {
+        let place = remark.place.to_string();
+        let text = if place.is_empty() { remark.text.clone() } else { format!("{place}: {}", remark.text) };
+        Remark { line: remark.line, text, is_refused: remark.outcome == Outcome::Refused }
+    });
+    let mut remarks: Vec<Remark> = shown.collect();
+    remarks.dedup();
+    remarks
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(text: &str) -> Declared {
+        declared("shop", text.to_owned()).expect("it comes to an end")
+    }
+
+    #[test]
+    fn a_file_becomes_the_services_of_its_stack() {
+        let declared = read("services:\n  web:\n    image: nginx\n");
+        assert!(declared.is_whole(), "{:?}", declared.remarks);
+        assert_eq!(declared.services.len(), 1);
+    }
+
+    #[test]
+    fn a_slip_is_marked_with_its_line() {
+        let declared = read("services:\n  web:\n    image: nginx\n    imgae: nginx\n");
+        let refused: Vec<Remark> =
+            remarks(&declared).into_iter().filter(|remark| remark.is_refused).collect();
+        assert_eq!(refused.iter().map(|remark| remark.line).collect::<Vec<_>>(), [4], "{refused:?}");
+    }
+
+    #[test]
+    fn a_file_that_needs_others_names_the_command_that_reads_them() {
+        let declared = read("services:\n  web:\n    image: nginx\n    env_file: web.env\n");
+        assert!(!declared.is_whole());
+        let told = remarks(&declared).iter().any(|remark| remark.text.contains("`rswarm stack deploy`"));
+        assert!(told, "{:?}", declared.remarks);
+    }
+}

@@ -1,0 +1,112 @@
+//! Keeps the board up to date while anybody looks at the page.
+//!
+//! All browsers share one look at the daemon.
+
+use super::board::{Board, Cursor, Objects};
+use super::to_json;
+use rswarm_cli::picture::{Events, KnownTasks, Picture, Place};
+use rswarm_client::{Ages, Client};
+use rswarm_proto::secret::random;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+use tokio::sync::{Notify, watch};
+
+/// The board, and the signals between those that fill it and those that read it.
+#[derive(Debug)]
+pub(super) struct Live {
+    board: Mutex<Board>,
+    events: Events,
+    /// Sent after each change of the board. Its receivers are the open pages.
+    changed: watch::Sender<()>,
+    /// Another page was opened.
+    opened: Notify,
+}
+
+impl Live {
+    pub(super) fn new() -> Self {
+        Self {
+            board: Mutex::new(Board::new(u64::from(u32::from_be_bytes(random())))),
+            events: Events::default(),
+            changed: watch::Sender::new(()),
+            opened: Notify::new(),
+        }
+    }
+
+    /// Signals each change of the board from now on.
+    pub(super) fn changes(&self) -> watch::Receiver<()> {
+        let changes = self.changed.subscribe();
+        self.opened.notify_one();
+        changes
+    }
+
+    /// The message that brings a page from the version that it has seen to the present one, which is returned too;
+    /// `None` if the page has that already.
+    pub(super) fn message(&self, seen: Option<Cursor>) -> Option<(Cursor, String)> {
+        let board = lock(&self.board);
+        let version = board.version();
+        (seen != Some(version)).then(|| (version, board.message(seen)))
+    }
+
+    /// Looks at the cluster again and again, while a page is open.
+    pub(super) async fn follow(&self, mut client: Client, ages: Ages) {
+        let (mut picture, mut known) = (Picture::default(), KnownTasks::default());
+        loop {
+            while self.changed.receiver_count() == 0 {
+                self.opened.notified().await;
+            }
+            let began = Instant::now();
+            picture.renew(&mut client, &ages, &self.events, &mut known).await;
+            self.show(&picture);
+            self.events.until_next_look(began.elapsed()).await;
+        }
+    }
+
+    /// Reads the cluster's events as they happen.
+    pub(super) async fn follow_events(&self, client: Client) {
+        self.events.follow(client).await;
+    }
+
+    fn show(&self, picture: &Picture) {
+        let objects = objects(picture);
+        if lock(&self.board).replace(objects) {
+            self.changed.send_replace(());
+        }
+    }
+}
+
+fn objects(picture: &Picture) -> Objects {
+    let mut objects = Objects::new();
+    objects.insert("cluster".into(), to_json(&picture.cluster));
+    objects.insert("problems".into(), to_json(&picture.problems));
+    objects.extend(picture.nodes.iter().map(|(id, node)| (format!("node/{id}"), to_json(node))));
+    objects.extend(picture.services.iter().map(|(id, service)| (format!("service/{id}"), to_json(service))));
+    objects.extend(picture.tasks.iter().map(|(id, task)| (format!("task/{id}"), to_json(task))));
+    // Their keys sort as the events do.
+    let key = |(index, place): &Place| format!("event/{index:012}.{place:04}");
+    objects.extend(picture.events.iter().map(|(at, event)| (key(at), to_json(event))));
+    objects
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_that_has_everything_gets_no_message() {
+        let live = Live::new();
+        let mut changes = live.changes();
+        let (seen, _) = live.message(None).expect("a new page gets the whole");
+        live.show(&Picture::unknown("the daemon is gone"));
+        assert!(changes.has_changed().expect("the board is there"));
+        changes.mark_unchanged();
+        let (seen, message) = live.message(Some(seen)).expect("there is news");
+        assert!(message.contains(r#""trouble":"the daemon is gone""#), "{message}");
+        live.show(&Picture::unknown("the daemon is gone"));
+        assert!(!changes.has_changed().expect("the board is there"));
+        assert_eq!(live.message(Some(seen)), None);
+    }
+}

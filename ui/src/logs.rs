@@ -1,0 +1,95 @@
+//! The output of tasks, for the page.
+
+use super::query::Query;
+use super::refusal::Refusal;
+use super::reply::{self, Reply};
+use super::to_json;
+use futures_util::stream::{StreamExt as _, select_all};
+use rswarm_cli::failure::refused;
+use rswarm_cli::output::units::rfc3339;
+use rswarm_client::Client;
+use rswarm_proto::v1 as pb;
+use tonic::Status;
+
+/// The most services and tasks whose output is shown together.
+const STREAMS_MAX: usize = 64;
+/// The most lines that are sent as one piece. Lines that are there already do not wait for others.
+const LINES_MAX: usize = 512;
+
+/// Sends the output of the services and tasks in the query: for each line a list in JSON, with its time in milliseconds,
+/// the task's name and id, the kind, the text, and whether the text goes on in the task's next line. With `file=1`, the
+/// answer is a text for people.
+pub(super) async fn answer(mut client: Client, query: Query<'_>) -> Result<Reply, Refusal> {
+    let request = pb::LogsRequest {
+        of: String::new(),
+        follow: query.one::<u8>("follow")?.is_some_and(|flag| flag != 0),
+        tail: query.one("tail")?.unwrap_or(-1),
+        since_ms: query.one("since")?.unwrap_or(0),
+        until_ms: query.one("until")?.unwrap_or(0),
+        stdout: true,
+        stderr: true,
+    };
+    let all: Vec<String> = query.all("of").take(STREAMS_MAX).map(str::to_owned).collect();
+    let mut streams = Vec::new();
+    for of in all {
+        let request = pb::LogsRequest { of, ..request.clone() };
+        streams.push(client.control.logs(request).await?.into_inner());
+    }
+    if streams.is_empty() {
+        return Err(Refusal::invalid("name a service or a task"));
+    }
+    let is_file = query.one::<u8>("file")?.is_some_and(|flag| flag != 0);
+    let kind = if is_file { "text/plain; charset=utf-8" } else { "application/x-ndjson" };
+    let write: fn(Result<pb::LogLine, Status>) -> String = if is_file { line_of_file } else { line };
+    let pieces = select_all(streams).map(write).ready_chunks(LINES_MAX).map(|lines| lines.concat());
+    Ok(reply::stream(kind, pieces))
+}
+
+fn line_of_file(line: Result<pb::LogLine, Status>) -> String {
+    match line {
+        Ok(line) if line.note.is_empty() => {
+            let text = String::from_utf8_lossy(&line.line);
+            format!("{} {} {text}\n", rfc3339(line.at_ns), line.task_name)
+        }
+        Ok(line) => format!("Note: {}\n", line.note),
+        Err(status) => format!("Note: {}\n", refused(&status)),
+    }
+}
+
+fn line(line: Result<pb::LogLine, Status>) -> String {
+    let note = |words: &str| to_json(&(0, "", "", "note", words, false)) + "\n";
+    let line = match line {
+        Ok(line) if line.note.is_empty() => line,
+        Ok(line) => return note(&line.note),
+        Err(status) => return note(&refused(&status).to_string()),
+    };
+    // Milliseconds with a fraction: JavaScript has no numbers that are exact enough for nanoseconds.
+    let at_ms = (line.at_ns / 1_000) as f64 / 1e3;
+    let kind = if line.stderr { "err" } else { "out" };
+    let text = String::from_utf8_lossy(&line.line);
+    to_json(&(at_ms, &line.task_name, &line.task_id, kind, text, line.partial)) + "\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_is_json_whatever_a_task_writes() {
+        let written = pb::LogLine {
+            task_id: "0000000000001".into(),
+            task_name: "web.1".into(),
+            at_ns: 1_795_216_027_500_250_000,
+            stderr: true,
+            line: b"<script>\x1b[1m\xff".to_vec().into(),
+            ..Default::default()
+        };
+        let wanted =
+            "[1795216027500.25,\"web.1\",\"0000000000001\",\"err\",\"<script>\\u001b[1m\u{fffd}\",false]\n";
+        assert_eq!(line(Ok(written.clone())), wanted);
+        let wanted = "2026-11-20T23:07:07.50025Z web.1 <script>\u{1b}[1m\u{fffd}\n";
+        assert_eq!(line_of_file(Ok(written)), wanted);
+        let told = line(Err(Status::unavailable("node n2 is gone")));
+        assert_eq!(told, "[0,\"\",\"\",\"note\",\"node n2 is gone\",false]\n");
+    }
+}

@@ -1,0 +1,100 @@
+//! The addresses of the page's server. The files are for everybody on this machine; all else needs the cookie.
+
+use super::access::{Access, check_site};
+use super::board::Cursor;
+use super::live::Live;
+use super::query::Query;
+use super::refusal::Refusal;
+use super::reply::{self, Reply};
+use super::{changes, deploy, history, logs, owner, page, updates};
+use bytes::Bytes;
+use http::header::SET_COOKIE;
+use http::request::Parts;
+use http::{HeaderValue, Method, Request, StatusCode};
+use http_body_util::{BodyExt as _, Limited};
+use hyper::body::Incoming;
+use rswarm_cli::for_ui::why_view;
+use rswarm_client::Client;
+use rswarm_proto::v1 as pb;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+/// The largest request of the page, in bytes.
+const BODY_BYTES_MAX: usize = 8 << 20;
+
+/// Everything that answers need.
+#[derive(Debug)]
+pub(super) struct Site {
+    pub(super) access: Access,
+    pub(super) client: Client,
+    pub(super) live: Arc<Live>,
+}
+
+impl Site {
+    /// Answers a request from `peer`.
+    pub(super) async fn answer(
+        &self,
+        request: Request<Incoming>,
+        peer: SocketAddr,
+    ) -> Result<Reply, Refusal> {
+        let (head, body) = request.into_parts();
+        check_site(&head.method, &head.headers)?;
+        if let Some(file) = page::file(head.uri.path()).filter(|_| head.method == Method::GET) {
+            return Ok(file);
+        }
+        if (&head.method, head.uri.path()) == (&Method::POST, "/enter") {
+            return self.enter(&read(body).await?, peer);
+        }
+        self.access.check_cookie(&head.headers)?;
+        let body = read(body).await?;
+        self.answer_known(&head, &body).await
+    }
+
+    /// Answers a request of a browser that has the cookie.
+    async fn answer_known(&self, head: &Parts, body: &[u8]) -> Result<Reply, Refusal> {
+        let query = Query(head.uri.query().unwrap_or_default());
+        match (head.method.as_str(), head.uri.path()) {
+            ("GET", "/session") => Ok(reply::done()),
+            ("GET", "/changes") => {
+                // A browser that connects again by itself repeats the id of the last message.
+                let again = head.headers.get("last-event-id").and_then(|id| id.to_str().ok());
+                let seen = again.or_else(|| query.all("after").next());
+                let seen = seen.and_then(|seen| seen.parse::<Cursor>().ok());
+                Ok(changes::stream(self.live.clone(), seen))
+            }
+            ("GET", "/history") => history::answer(self.client.clone(), query).await,
+            ("GET", "/logs") => logs::answer(self.client.clone(), query).await,
+            ("GET", "/why") => self.why(query).await,
+            ("POST", "/plan") => deploy::plan(self.client.clone(), body).await,
+            ("POST", "/apply") => deploy::apply(self.client.clone(), body).await,
+            ("POST", "/update") => updates::answer(self.client.clone(), body).await,
+            _ => Err(Refusal::new(StatusCode::NOT_FOUND, "there is nothing at this address")),
+        }
+    }
+
+    fn enter(&self, word: &[u8], peer: SocketAddr) -> Result<Reply, Refusal> {
+        // The server listens on IPv4 only.
+        if !matches!(peer, SocketAddr::V4(peer) if owner::is_trusted(peer)) {
+            let words = "Only the user who ran `rswarm ui` can open this page.";
+            return Err(Refusal::new(StatusCode::FORBIDDEN, words));
+        }
+        let cookie = self.access.enter(&String::from_utf8_lossy(word))?;
+        let mut reply = reply::done();
+        let cookie = HeaderValue::from_str(&cookie).map_err(Refusal::invalid)?;
+        reply.headers_mut().insert(SET_COOKIE, cookie);
+        Ok(reply)
+    }
+
+    /// The explanation of an object's state, as `rswarm why --format json` prints it.
+    async fn why(&self, query: Query<'_>) -> Result<Reply, Refusal> {
+        let value = |name| query.all(name).next().unwrap_or_default().to_owned();
+        let request = pb::WhyRequest { of: value("of"), r#type: value("type") };
+        let told = self.client.clone().insight.why(request).await?.into_inner();
+        Ok(reply::json(why_view(&told).to_json()))
+    }
+}
+
+async fn read(body: Incoming) -> Result<Bytes, Refusal> {
+    let whole = Limited::new(body, BODY_BYTES_MAX).collect().await;
+    Ok(whole.map_err(Refusal::invalid)?.to_bytes())
+}
