@@ -4,7 +4,7 @@ use crate::{Api, Call, Failure, Filters, Reply, networks, pb};
 use http::StatusCode;
 use rswarm_client::{Client, lists, one};
 use rswarm_control::admission::{AskedTasks, Refused};
-use rswarm_control::model::{Network, Node, Service, Slot, Task};
+use rswarm_control::model::{Network, Node, Observed, Service, Slot, Task};
 use rswarm_control::{NetworkId, NodeId, ServiceId, State, convergence};
 use rswarm_formats::docker::task::{desired_state, task};
 use rswarm_formats::docker::task_list::TaskList;
@@ -80,8 +80,7 @@ impl Found {
         tasks.into_iter().filter_map(move |task| {
             let owner = owners.get(&task.service).map(|owner| &**owner);
             let home = task.node.and_then(|node| homes.get(&node)).map(|home| &**home);
-            passes(&filters, &task, owner, home)
-                .then(|| with_dockers_slot(list.task(&task, owner), &task, owner))
+            passes(&filters, &task, owner, home).then(|| as_in_docker(list.task(&task, owner), &task, owner))
         })
     }
 }
@@ -97,7 +96,7 @@ pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure
     };
     let owner: Option<Service> = owner.map(one).transpose()?;
     let networks = lists::networks(&mut client).await?;
-    Ok(Reply::value(&with_dockers_slot(task(&found, owner.as_ref(), &networks), &found, owner.as_ref())))
+    Ok(Reply::value(&as_in_docker(task(&found, owner.as_ref(), &networks), &found, owner.as_ref())))
 }
 
 /// The task with this id, this name, or this beginning of an id.
@@ -109,13 +108,27 @@ pub(crate) async fn find(client: &mut Client, name: &str) -> Result<Task, Failur
 }
 
 /// Docker numbers the slots of a replicated job from 0, and its CLI waits until each of them has completed.
-fn with_dockers_slot(mut json: Value, task: &Task, owner: Option<&Service>) -> Value {
-    if let (Value::Struct(fields), Slot::Replica(slot)) = (&mut json, task.slot)
-        && owner.is_some_and(|service| service.spec.mode.is_job())
-    {
-        fields.set("Slot", slot.saturating_sub(1));
+fn as_in_docker(mut json: Value, task: &Task, owner: Option<&Service>) -> Value {
+    if let (Value::Struct(fields), true) = (&mut json, is_job(owner)) {
+        fields.set("DesiredState", desired_state_in_docker(task, owner));
+        if let Slot::Replica(slot) = task.slot {
+            fields.set("Slot", slot.saturating_sub(1));
+        }
     }
     json
+}
+
+/// Of the tasks in a job's slot, the docker CLI follows the one with the earliest desired state. That must be the
+/// completed one, and not its predecessor on a lost node.
+fn desired_state_in_docker(task: &Task, owner: Option<&Service>) -> &'static str {
+    match (desired_state(task), task.observed) {
+        ("shutdown", Observed::Completed) if is_job(owner) => "complete",
+        (state, _) => state,
+    }
+}
+
+fn is_job(service: Option<&Service>) -> bool {
+    service.is_some_and(|service| service.spec.mode.is_job())
 }
 
 /// `owner` is the task's service, and `home` its node, if they still exist.
@@ -129,7 +142,7 @@ fn passes(filters: &Filters, task: &Task, owner: Option<&Service>, home: Option<
     labels
         && (filters.values(UP_TO_DATE).is_empty()
             || owner.is_some_and(|service| is_up_to_date(service, task, home)))
-        && filters.passes("desired-state", |state| desired_state(task) == state)
+        && filters.passes("desired-state", |state| desired_state_in_docker(task, owner) == state)
         && filters.passes("id", |id| task.id.to_string().starts_with(id))
         && filters.passes("name", |name| task.name().starts_with(name))
         && filters.passes("runtime", |runtime| runtime == "container")
@@ -146,7 +159,7 @@ fn is_up_to_date(service: &Service, task: &Task, home: Option<&Node>) -> bool {
 mod tests {
     use super::*;
     use rswarm_control::model::{
-        Claims, ContainerSpec, Desired, Endpoint, Meta, Observed, ServiceSpec, TaskSpec, TaskStatus,
+        Claims, ContainerSpec, Desired, Endpoint, Meta, ServiceSpec, TaskSpec, TaskStatus,
     };
     use rswarm_control::{Snapshot, TaskId, Timestamp};
 

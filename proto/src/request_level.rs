@@ -86,13 +86,24 @@ fn of_message(path: &str, message: &[u8]) -> Option<u32> {
         // Daemons that do not know one of the others refuse it.
         _ => return None,
     };
-    Some(level::of_spec(&ServiceSpec::try_from(spec).ok()?))
+    // A spelling has no effect on tasks, so an older leader may drop it.
+    Some(level::of_spec(&ServiceSpec::try_from(pb::ServiceSpec { spelling: None, ..spec }).ok()?))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use rswarm_control::model::ContainerSpec;
+
+    #[test]
+    fn a_request_of_a_docker_client_works_while_managers_are_being_upgraded() {
+        let spec = ServiceSpec {
+            spelling: Some(Default::default()),
+            ..ServiceSpec::new("web", 1, ContainerSpec::new("nginx"))
+        };
+        let request = pb::CreateServiceRequest { spec: Some((&spec).into()), ..Default::default() };
+        assert_eq!(of_call("/rswarm.v1.Control/CreateService", &body(&request)), level::OLDEST);
+    }
 
     fn body(message: &impl prost::Message) -> Vec<u8> {
         [vec![0; PREFIX], message.encode_to_vec()].concat()

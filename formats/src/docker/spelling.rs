@@ -145,18 +145,18 @@ fn with_port_names(endpoint: &Struct, spelling: &Spelling) -> Option<Struct> {
 
 fn render(spec: &ServiceSpec, spelling: &Spelling, view: View) -> Json {
     let mut json = respell(spec, &spelling.differences);
-    if view.with_defaults {
-        let full = to_json(full_spec(spec));
-        for (path, defaults) in DEFAULTS.iter().filter_map(|path| Some((path, full.pointer(path)?))) {
-            match (json.pointer_mut(path), defaults) {
-                (Some(Json::Object(given)), Json::Object(defaults)) => {
-                    for (key, value) in defaults {
-                        given.entry(key).or_insert_with(|| value.clone());
-                    }
+    let full = to_json(full_spec(spec));
+    for (path, defaults) in DEFAULTS.iter().filter_map(|path| Some((path, full.pointer(path)?))) {
+        match (json.pointer_mut(path), defaults) {
+            // Terraform's provider crashes on an empty restart policy, which Docker never returns.
+            (Some(Json::Object(given)), Json::Object(defaults)) => {
+                let is_wanted = |key: &String| view.with_defaults || FILLED_IN.contains(&key.as_str());
+                for (key, value) in defaults.iter().filter(|(key, _)| is_wanted(key)) {
+                    given.entry(key).or_insert_with(|| value.clone());
                 }
-                (Some(_), _) => {}
-                (None, _) => set(&mut json, path, defaults.clone()),
             }
+            (None, _) if view.with_defaults => set(&mut json, path, defaults.clone()),
+            _ => {}
         }
     }
     let implicit = view.default_network.map(|id| json!([{ "Target": id.to_string() }]));

@@ -204,3 +204,11 @@ fn only_a_forced_update_resolves_a_tag_again() {
     request["TaskTemplate"]["ForceUpdate"] = json!(1);
     assert_eq!(submit(&request, Some(&before)).task.containers[0].pinned_image(), "nginx:1@sha256:new");
 }
+
+#[test]
+fn an_empty_restart_policy_is_filled_in_as_docker_does() {
+    let mut request = web();
+    request["TaskTemplate"]["RestartPolicy"] = json!({});
+    let policy = &returned(&submit(&request, None), false)["TaskTemplate"]["RestartPolicy"];
+    assert_eq!(policy, &json!({ "Condition": "any", "MaxAttempts": 0 }));
+}
