@@ -64,7 +64,7 @@ impl Occupied {
     }
 }
 
-/// The first free subnet of the pools. Its prefix is that of the settings, unless another one is asked for.
+/// The first free subnet of the pools, with the given prefix length or else the configured one.
 pub(crate) fn free_subnet(state: &State, settings: &Settings, prefix: Option<u8>) -> Option<Subnet> {
     let prefix = prefix.unwrap_or(settings.address_pool_prefix);
     Occupied::of(state).free(&settings.address_pools, prefix..=prefix)
@@ -86,7 +86,7 @@ pub fn default_network_warning(state: &State) -> Option<String> {
     let Network { name, subnet, .. } = &**state.network(cluster.default_network)?;
     (!is_in_pools(*subnet, &cluster.settings)).then(|| {
         format!(
-            "network {name} keeps its subnet {subnet}, because it is in use. To move it, {REPLACE_DEFAULT}"
+            "network {name} keeps its subnet {subnet} because it is in use. To change the subnet, {REPLACE_DEFAULT}"
         )
     })
 }

@@ -66,7 +66,7 @@ pub fn between(before: &State, after: &State) -> AffectedNodes {
     }
     for change in before.all_tasks().diff(after.all_tasks()) {
         let (old, new) = sides(change);
-        let is_same = |(old, new): (&Arc<Task>, &Arc<Task>)| held(old) == held(new);
+        let is_same = |(old, new): (&Arc<Task>, &Arc<Task>)| assigned_fields(old) == assigned_fields(new);
         if !old.zip(new).is_some_and(is_same) {
             nodes.extend(old.into_iter().chain(new).filter_map(|task| task.node));
         }
@@ -130,27 +130,27 @@ pub fn between(before: &State, after: &State) -> AffectedNodes {
 }
 
 /// Maximum number of new tasks of a service for which nodes are notified at once.
-const FEW: usize = 20;
+const URGENT_TASKS_MAX: usize = 20;
 
-/// Nodes with new tasks of services that are now complete: such a service only waits for its nodes to be
+/// Nodes with new tasks of services that are now fully scheduled: such a service only waits for its nodes to be
 /// notified. Services that are still growing, or get many tasks at once, can wait.
 pub fn completed(before: &State, after: &State) -> BTreeSet<NodeId> {
-    let mut given: BTreeMap<ServiceId, Vec<NodeId>> = BTreeMap::new();
+    let mut new_tasks: BTreeMap<ServiceId, Vec<NodeId>> = BTreeMap::new();
     for change in before.all_tasks().diff(after.all_tasks()) {
         let (old, new) = sides(change);
         let Some(new) = new.filter(|task| task.is_live() && task.is_wanted()) else { continue };
-        let place = |task: &Arc<Task>| (task.node, task.desired);
-        if let Some(node) = new.node.filter(|_| old.map(place) != Some(place(new))) {
-            given.entry(new.service).or_default().push(node);
+        let placement = |task: &Arc<Task>| (task.node, task.desired);
+        if let Some(node) = new.node.filter(|_| old.map(placement) != Some(placement(new))) {
+            new_tasks.entry(new.service).or_default().push(node);
         }
     }
-    given.retain(|service, nodes| nodes.len() <= FEW && is_complete(after, *service));
-    given.into_values().flatten().collect()
+    new_tasks.retain(|service, nodes| nodes.len() <= URGENT_TASKS_MAX && is_complete(after, *service));
+    new_tasks.into_values().flatten().collect()
 }
 
 /// Whether every task that the service should have has a node.
 fn is_complete(state: &State, service: ServiceId) -> bool {
-    let Some(known) = state.service(service) else { return false };
+    let Some(existing) = state.service(service) else { return false };
     let mut slots = BTreeSet::new();
     for task in state.tasks_of(service).filter(|task| task.is_live() && task.is_wanted()) {
         if task.node.is_none() {
@@ -158,14 +158,14 @@ fn is_complete(state: &State, service: ServiceId) -> bool {
         }
         slots.insert(task.slot);
     }
-    match known.spec.mode {
+    match existing.spec.mode {
         Mode::Replicated { replicas } => slots.len() >= replicas as usize,
         Mode::Global | Mode::ReplicatedJob { .. } | Mode::GlobalJob { .. } => true,
     }
 }
 
 /// The changeable properties of a task that its node receives.
-fn held(task: &Task) -> impl PartialEq {
+fn assigned_fields(task: &Task) -> impl PartialEq {
     let started = task.observed >= Observed::Starting;
     let unhealthy = task.status.health == Health::Unhealthy;
     let life = (task.desired, task.is_live(), started, unhealthy);

@@ -1,7 +1,7 @@
 //! Allocates numbers that must be unique: subnets, network ids, addresses and published ports.
 //!
 //! Services and networks receive theirs on admission, so they always have them; tasks receive theirs here, in
-//! the leader's turn. An ended task's addresses are released when its end is applied.
+//! the leader's reconcile pass. A task's addresses are released when its terminal state is applied.
 
 use crate::ids::{NetworkId, ServiceId};
 use crate::model::{
@@ -48,7 +48,7 @@ pub(crate) fn static_addresses(state: &State) -> BTreeSet<Ipv4Addr> {
     specs.flat_map(|spec| spec.task.addresses.values().copied()).collect()
 }
 
-/// Frees a task's static addresses. A holder on a lost node would keep them for a day, so it is given up.
+/// Frees a task's static addresses. A holder on a lost node would keep them for a day, so it is marked orphaned.
 fn reclaim(builder: &mut PlanBuilder, task: &Task) {
     for (network, address) in &task.spec.addresses {
         let Some(Owner::Task(holder)) = builder.state().owner_of(*network, *address) else { continue };
@@ -61,7 +61,7 @@ fn reclaim(builder: &mut PlanBuilder, task: &Task) {
 }
 
 /// The task's addresses. Networks that are `used_up` are not searched again: no address is released during a
-/// turn, and each search would look at every address.
+/// reconcile pass, and each search would scan every address.
 fn addresses(
     state: &State,
     task: &Task,
@@ -85,7 +85,7 @@ fn addresses(
     Ok(addresses)
 }
 
-/// The message about a static address that is taken, if it is.
+/// The error message for a static address that is already in use, if it is.
 fn holder(state: &State, network: NetworkId, address: Ipv4Addr) -> Option<String> {
     match state.owner_of(network, address)? {
         Owner::Gateway(_) => None,
@@ -101,7 +101,7 @@ fn holder(state: &State, network: NetworkId, address: Ipv4Addr) -> Option<String
     }
 }
 
-/// The message about a network without free addresses.
+/// The error message for an exhausted network.
 pub(crate) fn full(network: &Network) -> String {
     format!(
         "network {} has no free address left in {}",
@@ -119,7 +119,7 @@ pub(crate) fn free_address(
     number: u64,
     reserved: &BTreeSet<Ipv4Addr>,
 ) -> Option<Ipv4Addr> {
-    // The first address names the network, and the last is for broadcasts.
+    // The first address is the network address, and the last is the broadcast address.
     let range = network.ip_range.unwrap_or(network.subnet);
     let hosts = range.size().saturating_sub(2);
     let start = number.checked_rem(hosts)?;
@@ -129,7 +129,7 @@ pub(crate) fn free_address(
         all.find(|address| *address != network.gateway && !reserved.contains(address) && is_free(*address))
     };
     find(&|address| state.owner_of(network.id, address).is_none())
-        // Gateways can do without theirs.
+        // Gateways work without an address, so theirs can be reclaimed.
         .or_else(|| find(&|address| !state.is_taken(network.id, address)))
 }
 
@@ -182,7 +182,7 @@ pub(crate) fn ports(
     spec: &EndpointSpec,
     current: &[PublishedPort],
 ) -> Result<Vec<PublishedPort>, String> {
-    let mut kept: Vec<PublishedPort> = current.to_vec();
+    let mut reusable: Vec<PublishedPort> = current.to_vec();
     let mut taken: BTreeSet<(u16, Protocol)> = spec
         .ports
         .iter()
@@ -214,10 +214,10 @@ pub(crate) fn ports(
                         && DYNAMIC_PORTS.contains(&p.published)
                         && !taken.contains(&(p.published, protocol))
                 };
-                match kept.iter().position(same) {
-                    Some(position) => kept.remove(position).published,
+                match reusable.iter().position(same) {
+                    Some(position) => reusable.remove(position).published,
                     None => free_port(state, protocol, &taken)
-                        .ok_or("all ports of 30000 to 32767 are in use; choose one with `published`")?,
+                        .ok_or("all ports from 30000 to 32767 are in use; specify one with `published`")?,
                 }
             }
         };
@@ -230,13 +230,13 @@ pub(crate) fn ports(
 /// The lowest port that no service has. Ports of this service count as taken too, since another of its
 /// entries may keep them.
 fn free_port(state: &State, protocol: Protocol, taken: &BTreeSet<(u16, Protocol)>) -> Option<u16> {
-    let held: BTreeSet<_> = state
+    let in_use: BTreeSet<_> = state
         .services()
         .flat_map(|service| &service.endpoint.ports)
         .map(|port| (port.published, port.protocol))
         .collect();
     DYNAMIC_PORTS
-        .filter(|port| !held.contains(&(*port, protocol)) && !taken.contains(&(*port, protocol)))
+        .filter(|port| !in_use.contains(&(*port, protocol)) && !taken.contains(&(*port, protocol)))
         .find(|port| daemon_on(state, *port).is_none())
 }
 
@@ -249,8 +249,8 @@ fn daemon_on(state: &State, port: u16) -> Option<&Node> {
 
 /// The nodes with their own addresses. Containers in a subnet with such an address could not reach that node.
 pub(crate) fn hosts(state: &State) -> impl Iterator<Item = (&Node, Subnet)> {
-    let there = state.nodes().filter(|node| node.status != NodeStatus::Left);
-    there.filter_map(|node| Some((node.as_ref(), host(&node.addr)?)))
+    let members = state.nodes().filter(|node| node.status != NodeStatus::Left);
+    members.filter_map(|node| Some((node.as_ref(), host(&node.addr)?)))
 }
 
 /// The IPv4 address of an `ip:port`, as a block.

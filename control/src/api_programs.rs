@@ -1,12 +1,12 @@
-//! Known programs that change the cluster through Docker's socket. A service may only look there unless it was given a
-//! role, so users of these programs are told what to add.
+//! Well-known applications that modify the cluster through the Docker socket. A service has read-only access there
+//! unless it was given a role, so users of these applications get a warning that says what to add.
 
 use crate::ids::ServiceId;
 use crate::model::{API_LABEL, ApiSocket, ContainerSpec, Mount, ServiceSpec};
 use crate::state::State;
 
-/// Parts of the programs' images.
-const CHANGING: [&str; 6] = [
+/// Substrings of the applications' image names.
+const MUTATING_IMAGES: [&str; 6] = [
     "portainer/agent",
     "portainer/portainer",
     "shepherd",
@@ -15,19 +15,19 @@ const CHANGING: [&str; 6] = [
     "watchtower",
 ];
 
-/// A warning that a service runs such a program without the role that it needs.
+/// A warning that a service runs such an application without the role that it needs.
 pub(crate) fn warning(state: &State, service: ServiceId) -> Option<String> {
     let spec = &state.service(service)?.spec;
     let is_stuck = |container: &&ContainerSpec| {
         container.profile.api == ApiSocket::Viewer
-            && CHANGING.iter().any(|part| container.image.contains(part))
+            && MUTATING_IMAGES.iter().any(|part| container.image.contains(part))
     };
     let container = spec.task.containers.iter().find(is_stuck)?;
     let label = format!(
-        "add `--label {API_LABEL}=admin`, or to a Compose file `deploy: {{labels: {{{API_LABEL}: admin}}}}`"
+        "add `--label {API_LABEL}=admin` (in a Compose file: `deploy: {{labels: {{{API_LABEL}: admin}}}}`)"
     );
     let writable = "mount the socket without `readonly` or `ro`";
-    let cure = match ApiSocket::label(&spec.labels, &container.labels).and_then(ApiSocket::named) {
+    let fix = match ApiSocket::label(&spec.labels, &container.labels).and_then(ApiSocket::named) {
         None if container.has_read_only_socket() => format!("{label}, and {writable}"),
         None => label,
         Some(ApiSocket::Admin) => writable.to_owned(),
@@ -35,7 +35,7 @@ pub(crate) fn warning(state: &State, service: ServiceId) -> Option<String> {
     };
     let image = &container.image;
     Some(format!(
-        "{image} changes the cluster through Docker's socket, where it may only look; to let it, {cure}"
+        "{image} needs write access to the Docker socket but has read-only access; to grant it, {fix}"
     ))
 }
 
@@ -63,7 +63,7 @@ pub(crate) fn unenforced_role(spec: &ServiceSpec) -> Option<String> {
             let Mount::Bind { source, read_only, .. } = mount else { return None };
             let is_open = mount.is_rswarm_socket() && !container.replaces(mount);
             (is_open && (is_viewer || *read_only) || is_viewer && mount.exposes_daemon()).then(|| {
-                format!("the mount of {source} gives full access to the cluster, not that of a viewer")
+                format!("the mount of {source} gives full access to the cluster instead of viewer access")
             })
         })
     })

@@ -1,5 +1,5 @@
 //! A node's assignment: its tasks, and the networks that they join. It is sent in full when a session opens
-//! and as differences after that; an unchanged assignment is not sent at all.
+//! and as deltas after that; an unchanged assignment is not sent at all.
 
 mod volumes;
 
@@ -22,17 +22,16 @@ use std::sync::Arc;
 /// Everything that a node should hold. The node removes anything else.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Assignment {
-    /// Tasks by id. Ended tasks stay listed as long as the managers remember them, so that the node keeps
-    /// their logs.
+    /// Tasks by id. Stopped tasks stay listed while they are in the task history, so that the node keeps their logs.
     pub tasks: BTreeMap<TaskId, AssignedTask>,
     /// The networks that live tasks of this node join, and those on which its gateway has an address.
     pub networks: BTreeMap<NetworkId, Arc<Network>>,
-    /// The bytes that live tasks of this node need: their files, and the credentials for their images. The session
-    /// sends these bytes ahead.
+    /// The payloads that this node's live tasks need: secrets, configs and registry credentials. The session sends
+    /// them in advance.
     pub payloads: BTreeSet<PayloadId>,
-    /// Those of them that are certificates for the node's gateway.
+    /// The payloads that are TLS certificates for the node's gateway.
     pub certificates: BTreeSet<PayloadId>,
-    /// Those that its routes use.
+    /// The payloads that the gateway's routes use.
     pub route_files: RouteFiles,
     /// The settings of the node's gateway.
     pub gateway: GatewaySettings,
@@ -52,7 +51,7 @@ pub struct RouteFiles {
 }
 
 impl RouteFiles {
-    /// Those of all routes.
+    /// Collects the files of all routes.
     pub(crate) fn of(state: &State) -> Self {
         let certificates = state.contents_of(ContentKind::Secret).filter(|it| it.is_certificate());
         let own = certificates.filter(|it| !it.labels.contains_key(crate::model::ORDERED_LABEL));
@@ -66,7 +65,7 @@ impl RouteFiles {
         files
     }
 
-    /// Their bytes.
+    /// The payload ids of the password files and pages.
     pub fn payloads(&self) -> impl Iterator<Item = PayloadId> {
         self.passwords.values().chain(self.pages.values()).copied()
     }
@@ -74,7 +73,7 @@ impl RouteFiles {
 
 /// A task, as far as its node needs to know it.
 #[derive(Clone, Debug, PartialEq)]
-#[allow(missing_docs, reason = "the names and types say it")]
+#[allow(missing_docs, reason = "the names and types are self-explanatory")]
 pub struct AssignedTask {
     pub id: TaskId,
     pub service: ServiceId,
@@ -100,7 +99,7 @@ pub struct AssignedTask {
 }
 
 impl<'a> Placeholders<'a> {
-    /// The values for `task` on the node `node_id`, whose host name is `hostname`.
+    /// The values for `task` on the node with this id and hostname.
     pub fn new(task: &'a AssignedTask, node_id: &'a str, hostname: &'a str) -> Self {
         Self::with((task.service, &task.service_name), (task.slot, task.id), (node_id, hostname))
     }
@@ -132,7 +131,7 @@ impl AssignedTask {
     }
 
     /// Whether this still describes `task`, that is, whether [`Self::of`] would return the same.
-    fn tells(&self, state: &State, task: &Task, its_credential: Option<PayloadId>) -> bool {
+    fn is_up_to_date(&self, state: &State, task: &Task, its_credential: Option<PayloadId>) -> bool {
         let Self { id, service, service_name, slot, spec, desired, addresses, claims, .. } = self;
         let Self { ended, started, unhealthy, credential, .. } = self;
         let is_live = task.is_live();
@@ -160,7 +159,7 @@ impl AssignedTask {
         self.spec.resources.generic.iter().map(entry).collect()
     }
 
-    /// Whether the task is to end, once it gets no connections any more.
+    /// Whether the task should stop once it no longer receives connections.
     pub fn is_to_end(&self) -> bool {
         !self.ended && (self.unhealthy || !self.is_wanted())
     }
@@ -173,7 +172,7 @@ impl AssignedTask {
 
 /// The difference between two assignments: new and changed entries, and those that are no longer listed.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[allow(missing_docs, reason = "the names and types say it")]
+#[allow(missing_docs, reason = "the names and types are self-explanatory")]
 pub struct Difference {
     pub tasks: Vec<AssignedTask>,
     pub removed_tasks: Vec<TaskId>,
@@ -224,11 +223,11 @@ impl Assignment {
             .chain(of_moves)
             .collect();
 
-        let is_news = |task: &&&Arc<Task>| {
+        let is_changed = |task: &&&Arc<Task>| {
             !self
                 .tasks
                 .get(&task.id)
-                .is_some_and(|known| known.tells(state, task, credential(&credentials, task)))
+                .is_some_and(|existing| existing.is_up_to_date(state, task, credential(&credentials, task)))
         };
         let is_gone = |id: &&TaskId| tasks.binary_search_by_key(*id, |task| task.id).is_err();
         let is_new = |network: &&&Arc<Network>| self.networks.get(&network.id) != Some(**network);
@@ -236,7 +235,7 @@ impl Assignment {
         let difference = Difference {
             tasks: tasks
                 .iter()
-                .filter(is_news)
+                .filter(is_changed)
                 .map(|task| AssignedTask::of(state, task, credential(&credentials, task)))
                 .collect(),
             removed_tasks: self.tasks.keys().filter(is_gone).copied().collect(),

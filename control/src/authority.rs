@@ -1,4 +1,4 @@
-//! The rotation of the cluster's root certificate, during which all nodes can still reach each other.
+//! CA rotation: replaces the cluster's root certificate while all nodes can still reach each other.
 //!
 //! First every connected node is told to trust the next root as well. When all have confirmed that, the next
 //! root signs certificates, and each node is told to request one. When all have confirmed that, it becomes
@@ -17,9 +17,9 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
-/// Maximum number of rotations that may overtake each other: all their roots are trusted until the last
-/// rotation has ended.
-const FORMER_MAX: usize = 4;
+/// Maximum number of rotations that may supersede each other: all their roots are trusted until the last
+/// rotation has completed.
+const SUPERSEDED_ROOTS_MAX: usize = 4;
 
 /// A root certificate that is to replace the cluster's. Its key and tokens are random.
 #[derive(Clone, Debug, PartialEq)]
@@ -41,16 +41,16 @@ pub struct NextRoot {
 /// The certificate authority that signs certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Signer<'a> {
-    /// The authority's certificate.
+    /// The CA certificate.
     pub cert_pem: &'a str,
-    /// The authority's key.
+    /// The CA key.
     pub key_pem: &'a Secret,
-    /// The certificate that links it to the root named in join tokens, if that is another.
+    /// The cross-signed certificate that links it to the root named in join tokens, if that is a different one.
     pub cross_pem: Option<&'a str>,
 }
 
 impl Cluster {
-    /// The authority that signs certificates now.
+    /// The CA that currently signs certificates.
     pub fn signer(&self) -> Signer<'_> {
         match self.rotation.as_deref().filter(|rotation| rotation.signs) {
             Some(next) => {
@@ -69,11 +69,11 @@ impl Cluster {
 }
 
 /// The time until a node should renew its certificate, which is valid within these seconds since the epoch.
-/// Renewal is due between half and four fifths of the certificate's life; `share`, in thousandths, places the
-/// node in that range.
+/// Renewal is due between 50% and 80% of the certificate's lifetime; `share`, in thousandths, is the node's
+/// jitter within that range.
 ///
-/// A certificate that begins in the future is renewed at once: the signer's clock was ahead, so the
-/// certificate would also end too late.
+/// A certificate that is not valid yet is renewed immediately: the signer's clock was ahead, so the
+/// certificate would also expire too late.
 pub fn renewal_due(valid: &Range<u64>, share: u64, now: Timestamp) -> Duration {
     let now = now.0 / 1000;
     if valid.start > now {
@@ -98,7 +98,7 @@ pub struct Progress {
     pub nodes: usize,
     /// The number of nodes that trust the next root.
     pub trusting: usize,
-    /// The number of nodes with a certificate of the next root.
+    /// The number of nodes with a certificate issued by the next root.
     pub moved: usize,
     /// The nodes that must confirm before the next step.
     pub awaited: Vec<NodeId>,
@@ -127,9 +127,9 @@ pub fn note(state: &State, node: NodeId, trusts: &[String], issuer: &str) -> Opt
     state.node(node)?;
     let trusts = trusts.contains(&rotation.digest);
     let moved = issuer == rotation.digest;
-    let known = (rotation.trusted_by.contains(&node), rotation.moved.contains(&node));
+    let recorded = (rotation.trusted_by.contains(&node), rotation.moved.contains(&node));
     let digest = rotation.digest.clone();
-    (known != (trusts, moved)).then_some(Change::NotePapers { node, digest, trusts, moved })
+    (recorded != (trusts, moved)).then_some(Change::NotePapers { node, digest, trusts, moved })
 }
 
 /// The nodes that are in the cluster or may come back to it.
@@ -137,16 +137,16 @@ fn members(state: &State) -> impl Iterator<Item = &Node> {
     state.nodes().map(AsRef::as_ref).filter(|node| node.status != NodeStatus::Left)
 }
 
-fn is_there(node: &Node) -> bool {
+fn is_online(node: &Node) -> bool {
     matches!(node.status, NodeStatus::Ready | NodeStatus::Suspect)
 }
 
-/// The nodes that must confirm before the next step. An absent node need not trust the next root yet, as the
-/// former root vouches for it. But a node without a certificate of the next root when the former is dropped
-/// could never come back.
+/// The nodes that must confirm before the next step. An offline node need not trust the next root yet, because the
+/// old root cross-signs it. But a node without a certificate from the next root could never reconnect once the old
+/// root is dropped.
 fn awaited<'a>(state: &'a State, rotation: &'a Rotation) -> impl Iterator<Item = &'a Node> {
     members(state).filter(|node| match rotation.signs {
-        false => is_there(node) && !rotation.trusted_by.contains(&node.id),
+        false => is_online(node) && !rotation.trusted_by.contains(&node.id),
         true => !rotation.moved.contains(&node.id),
     })
 }
@@ -166,7 +166,7 @@ pub(crate) fn step(builder: &mut PlanBuilder) {
     });
 }
 
-/// Begins a rotation. It overtakes one that is in progress.
+/// Starts a rotation, superseding any that is in progress.
 pub(crate) fn rotate(
     state: &State,
     next: &NextRoot,
@@ -176,21 +176,21 @@ pub(crate) fn rotate(
     support::rotates(state)?;
     if cluster.ca_cert_pem != next.replaces {
         return Err(Refused::Conflict(
-            "the root certificate was replaced meanwhile: look at it with `rswarm ca`, and try again".into(),
+            "the root certificate was replaced concurrently: check it with `rswarm ca` and try again".into(),
         ));
     }
     let mut former = Vec::new();
-    if let Some(overtaken) = cluster.rotation.as_deref() {
-        former.clone_from(&overtaken.former);
+    if let Some(superseded) = cluster.rotation.as_deref() {
+        former.clone_from(&superseded.former);
         // A root that has not signed yet has issued no certificates, so it need not stay trusted.
-        if overtaken.signs {
-            former.push(overtaken.cert_pem.clone());
+        if superseded.signs {
+            former.push(superseded.cert_pem.clone());
         }
     }
-    if former.len() > FORMER_MAX {
+    if former.len() > SUPERSEDED_ROOTS_MAX {
         return Err(Refused::FailedPrecondition(format!(
-            "{FORMER_MAX} rotations have overtaken each other already: wait for the last to end (`rswarm ca` says \
-             whom it waits for)"
+            "{SUPERSEDED_ROOTS_MAX} unfinished CA rotations have already been superseded: wait for the current one to complete \
+             (`rswarm ca` lists the nodes that it is waiting for)"
         )));
     }
     let rotation = Rotation {
@@ -209,24 +209,24 @@ pub(crate) fn rotate(
     Ok((vec![Change::BeginRotation { version, rotation: Box::new(rotation) }], Answer::Done))
 }
 
-/// Ends a rotation without waiting for absent nodes.
+/// Completes a rotation without waiting for offline nodes.
 pub(crate) fn give_up(state: &State) -> Result<(Vec<Change>, Answer), Refused> {
     let cluster = state.cluster().ok_or_else(crate::refused::no_cluster)?;
     let Some(rotation) = cluster.rotation.as_deref() else {
         return Err(Refused::FailedPrecondition(
-            "the root certificate is not being rotated; `rswarm ca --rotate` begins that".into(),
+            "no CA rotation is in progress; start one with `rswarm ca --rotate`".into(),
         ));
     };
-    if let Some(node) = awaited(state, rotation).find(|node| is_there(node)) {
-        let what = if rotation.signs { "has no certificate of" } else { "does not trust" };
+    if let Some(node) = awaited(state, rotation).find(|node| is_online(node)) {
+        let what = if rotation.signs { "has no certificate from" } else { "does not trust" };
         return Err(Refused::FailedPrecondition(format!(
-            "node {} is there and {what} the next root yet: wait a moment; if that goes on, its log says why",
+            "node {} is online but {what} the new root CA yet: try again shortly, and check its log if this persists",
             node.hostname
         )));
     }
     if !rotation.signs {
         return Err(Refused::FailedPrecondition(
-            "the nodes have not been given certificates of the next root yet: wait a moment".into(),
+            "the nodes have not received certificates from the new root CA yet: try again shortly".into(),
         ));
     }
     Ok((vec![Change::EndRotation { version: cluster.meta.version }], Answer::Done))
@@ -239,8 +239,8 @@ pub(crate) fn check(state: &State, hostname: &str, description: &Description) ->
         return Ok(());
     }
     Err(Refused::FailedPrecondition(format!(
-        "the root certificate is being rotated, and {hostname} runs an rswarm that would not follow: wait for the \
-         end of that (`rswarm ca` on a manager says how far it is), or install the version that the managers run"
+        "a CA rotation is in progress, and the rswarm version on {hostname} does not support it: wait for it to \
+         complete (run `rswarm ca` on a manager to see its progress), or install the managers' version"
     )))
 }
 

@@ -1,4 +1,4 @@
-//! Dates of the Gregorian calendar, for all texts with times.
+//! Gregorian calendar conversions, for formatting and parsing timestamps.
 
 /// The days from 1970-01-01 to a date that is not earlier.
 pub fn days(year: u64, month: u64, day: u64) -> u64 {

@@ -26,7 +26,7 @@ impl NodeCondition {
         Self { kind: kind.word().into(), message: message.into(), fix: fix.into(), ..Self::default() }
     }
 
-    /// The kind of problem; [`Kind::Host`] for one that only a later version knows.
+    /// The kind of problem; [`Kind::Host`] for a kind introduced by a later version.
     pub fn kind(&self) -> Kind {
         Kind::of(&self.kind).unwrap_or(Kind::Host)
     }
@@ -53,7 +53,7 @@ impl Node {
     }
 }
 
-/// The change that records a node's report. `None` if the state already has it, or the cluster's level is too low.
+/// The change that records a node's report. `None` if the state already has it, or the feature level is too low.
 pub fn note(
     state: &State,
     node: NodeId,
@@ -61,7 +61,7 @@ pub fn note(
     reported: &[NodeCondition],
     now: Timestamp,
 ) -> Option<Change> {
-    let known = state.node(node).filter(|_| state.level() >= level::CONDITIONS)?;
+    let recorded = state.node(node).filter(|_| state.level() >= level::CONDITIONS)?;
     let is_settled = |peer| is_settled(state, peer, now);
     let relevant = reported.iter().filter(|condition| condition.peer.is_none_or(is_settled));
     let mut conditions: Vec<NodeCondition> = relevant.map(|condition| sanitize(condition, now)).collect();
@@ -70,12 +70,12 @@ pub fn note(
     conditions.dedup();
     conditions.truncate(CONDITIONS_MAX);
     for condition in &mut conditions {
-        let before = known.conditions.iter().find(|before| before.is_same(condition));
+        let before = recorded.conditions.iter().find(|before| before.is_same(condition));
         condition.since = before.map_or(now, |before| before.since);
     }
     let routes = widest(routes.iter().copied());
-    let is_news = conditions != known.conditions || routes != known.description.routes;
-    is_news.then_some(Change::NoteHost { node, routes, conditions })
+    let is_changed = conditions != recorded.conditions || routes != recorded.description.routes;
+    is_changed.then_some(Change::NoteHost { node, routes, conditions })
 }
 
 /// Whether it is a problem that other nodes cannot reach this one. A lost node is a problem of its own, which every
@@ -138,7 +138,7 @@ pub fn clock_skew(offset_ms: i64) -> Option<NodeCondition> {
     ))
 }
 
-/// Workers are not trusted, and the texts end up in terminals.
+/// Strips control characters and limits the length: workers are not trusted, and the texts end up in terminals.
 fn sanitize(condition: &NodeCondition, since: Timestamp) -> NodeCondition {
     let text = |text: &str| text.chars().filter(|c| !c.is_control()).take(TEXT_CHARS_MAX).collect();
     let NodeCondition { kind, message, fix, peer, .. } = condition;

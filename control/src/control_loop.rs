@@ -2,8 +2,8 @@
 
 use crate::liveness::{self, Heartbeats};
 use crate::model::{Role, Service};
-use crate::orchestrator::{SlotCache, TURN_MAX, TurnBudget};
-use crate::plan::{Hold, Memory, Plan, PlanBuilder};
+use crate::orchestrator::{SlotCache, SLOTS_PER_PASS_MAX, TurnBudget};
+use crate::plan::{Hold, Caches, Plan, PlanBuilder};
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 use crate::unchanged::UnchangedServices;
@@ -24,24 +24,24 @@ pub fn tick(state: &State, heartbeats: &Heartbeats, now: Timestamp) -> Plan {
     ControlLoop::default().turn(state, heartbeats, now)
 }
 
-/// Maximum computing time of a turn; after a longer one, the next turn does less.
-const THOUGHT_LONG: Duration = Duration::from_millis(75);
+/// Compute time budget of a reconcile pass; after a longer one, the next pass does less.
+const COMPUTE_TIME_BUDGET: Duration = Duration::from_millis(75);
 
-/// Consecutive turns of one leader. Unchanged parts of the state are not examined again.
+/// Consecutive reconcile passes of one leader. Unchanged parts of the state are not examined again.
 ///
-/// **Invariant:** each turn returns the same plan as [`tick`], unless its size is limited. Replacing the
+/// **Invariant:** each pass returns the same plan as [`tick`], unless its size is limited. Replacing the
 /// `ControlLoop` by a new one at any moment only costs time.
 #[derive(Debug)]
 pub struct ControlLoop {
-    /// Maximum number of slots that a turn opens or closes, not counting services that lack few.
+    /// Maximum number of slots that a pass adds or removes, not counting services that only need a few.
     slots: usize,
     unchanged: UnchangedServices,
-    memory: Memory,
+    memory: Caches,
 }
 
 impl Default for ControlLoop {
     fn default() -> Self {
-        Self { slots: TURN_MAX, unchanged: UnchangedServices::default(), memory: Memory::default() }
+        Self { slots: SLOTS_PER_PASS_MAX, unchanged: UnchangedServices::default(), memory: Caches::default() }
     }
 }
 
@@ -54,16 +54,16 @@ impl ControlLoop {
         this
     }
 
-    /// Adjusts the size of the next turn to the computing time of the last one: clients' requests wait for
-    /// the current turn and the next.
-    pub fn took(&mut self, thought: Duration) {
-        let slots = match thought {
-            long if long > THOUGHT_LONG => self.slots / 2,
-            // Most of a turn's time does not depend on the number of changes.
-            short if short < THOUGHT_LONG * 2 / 3 => self.slots * 2,
+    /// Adjusts the size of the next pass to the compute time of the last one: client requests wait for
+    /// the current pass and the next.
+    pub fn took(&mut self, compute_time: Duration) {
+        let slots = match compute_time {
+            long if long > COMPUTE_TIME_BUDGET => self.slots / 2,
+            // Most of a pass's time does not depend on the number of changes.
+            short if short < COMPUTE_TIME_BUDGET * 2 / 3 => self.slots * 2,
             _ => self.slots,
         };
-        self.slots = slots.clamp(TURN_MAX / 4, TURN_MAX);
+        self.slots = slots.clamp(SLOTS_PER_PASS_MAX / 4, SLOTS_PER_PASS_MAX);
     }
 
     /// See [`tick`].
@@ -71,13 +71,13 @@ impl ControlLoop {
         let mut builder = PlanBuilder::new(state, now);
         builder.memory = std::mem::take(&mut self.memory);
         *builder.memory.of() = TurnBudget::default();
-        self.draw(&mut builder, heartbeats);
+        self.build_plan(&mut builder, heartbeats);
         self.memory = std::mem::take(&mut builder.memory);
         self.memory.of::<SlotCache>().keep(|service| !state.task_map(service).is_empty());
         builder.finish()
     }
 
-    fn draw(&mut self, builder: &mut PlanBuilder, heartbeats: &Heartbeats) {
+    fn build_plan(&mut self, builder: &mut PlanBuilder, heartbeats: &Heartbeats) {
         if builder.state().cluster().is_none() {
             return;
         }
@@ -93,7 +93,7 @@ impl ControlLoop {
         rollout::activate(builder);
         self.unchanged.invalidate(builder.state(), builder.now);
         *builder.memory.of() = self.budget(builder);
-        let mut looked_at = Vec::new();
+        let mut reconciled = Vec::new();
         for service in builder.state().service_ids() {
             if let Some(wake_at) = self.unchanged.of(builder.state(), service) {
                 wake_at.into_iter().for_each(|wake_at| builder.wake_at(wake_at));
@@ -101,14 +101,14 @@ impl ControlLoop {
             }
             let before = builder.state().clone();
             let wake_at = builder.during(|builder| orchestrator::reconcile(builder, service));
-            looked_at.push((service, before, wake_at));
+            reconciled.push((service, before, wake_at));
         }
         loop {
             place(builder);
             let gave_up = rebalance::give_up(builder);
-            // Tasks that became unnecessary in this turn need not wait for the next.
+            // Tasks that became unnecessary in this pass need not wait for the next.
             reaper::end(builder);
-            // The result of this turn may make moves worthwhile, or no longer so, and may let services start.
+            // The result of this pass may make moves worthwhile, or no longer so, and may let services start.
             let mut changed = rebalance::step(builder);
             changed.extend(orchestrator::start(builder));
             changed.extend(rollout::activate(builder));
@@ -126,20 +126,20 @@ impl ControlLoop {
         reaper::remove_abandoned_networks(builder);
         gateways::step(builder);
         payloads::step(builder);
-        for (service, before, wake_at) in looked_at {
-            let known = builder.state().service(service).cloned();
+        for (service, before, wake_at) in reconciled {
+            let existing = builder.state().service(service).cloned();
             // A service that only waits for its share of slots still needs changes.
-            if known.is_none_or(|service| orchestrator::lacks(builder, &service) == 0) {
+            if existing.is_none_or(|service| orchestrator::lacks(builder, &service) == 0) {
                 self.unchanged.remember(&before, builder.state(), service, wake_at);
             }
         }
     }
 
-    /// Distributes the slots of one turn among the services. Skipped services need none.
+    /// Distributes the slot budget of one pass among the services. Skipped services need none.
     fn budget(&self, builder: &mut PlanBuilder) -> TurnBudget {
-        let restless = |service: &&Arc<Service>| self.unchanged.of(builder.state(), service.id).is_none();
-        let restless: Vec<Arc<Service>> = builder.state().services().filter(restless).cloned().collect();
-        TurnBudget::of(builder, &restless, self.slots)
+        let changed = |service: &&Arc<Service>| self.unchanged.of(builder.state(), service.id).is_none();
+        let changed: Vec<Arc<Service>> = builder.state().services().filter(changed).cloned().collect();
+        TurnBudget::of(builder, &changed, self.slots)
     }
 }
 
@@ -152,7 +152,7 @@ fn correct_clock(builder: &mut PlanBuilder) {
     }
 }
 
-/// Raises the cluster's level to the highest that all managers understand.
+/// Raises the cluster's feature level to the highest that all managers support.
 fn raise_level(builder: &mut PlanBuilder) {
     let state = builder.state();
     let Some(cluster) = state.cluster() else { return };
@@ -169,7 +169,7 @@ fn raise_level(builder: &mut PlanBuilder) {
 pub(crate) fn place(builder: &mut PlanBuilder) {
     loop {
         allocator::allocate(builder);
-        // A task that waits may be the reason to give up a volume's home, or to move it.
+        // A pending task may be the reason to give up a volume's home, or to move it.
         while builder.state().unplaced().next().is_some() && settle_volumes(builder) {
             allocator::allocate(builder);
         }
@@ -177,7 +177,7 @@ pub(crate) fn place(builder: &mut PlanBuilder) {
         let before = builder.len();
         settle_volumes(builder);
         let mut again = orchestrator::unblock(builder);
-        // Slots without a place may allow other slots of their service to continue.
+        // Unschedulable slots may allow other slots of their service to continue.
         again.extend(orchestrator::waiting(builder.state()));
         again.into_iter().for_each(|service| orchestrator::reconcile(builder, service));
         if builder.len() == before {
@@ -193,10 +193,10 @@ fn settle_volumes(builder: &mut PlanBuilder) -> bool {
     builder.len() != before
 }
 
-/// The decisions to wait that the next turn would make.
+/// The decisions to wait that the next pass would make.
 pub(crate) fn holds(state: &State, heartbeats: &Heartbeats, now: Timestamp) -> Vec<Hold> {
     let mut builder = PlanBuilder::new(state, now);
-    ControlLoop::default().draw(&mut builder, heartbeats);
+    ControlLoop::default().build_plan(&mut builder, heartbeats);
     builder.holds().to_vec()
 }
 
@@ -225,7 +225,7 @@ mod tests {
 
     #[test]
     fn the_size_of_a_turn_does_not_change_placements() {
-        let placed = |thought: Duration| {
+        let placed = |compute_time: Duration| {
             let mut testbed = Testbed::new();
             for (at, memory) in [4_000, 1_000, 8_000, 2_000, 3_000].into_iter().enumerate() {
                 testbed.node(&format!("w{at}"), memory);
@@ -235,7 +235,7 @@ mod tests {
             let (web, other) = (testbed.service(web), testbed.service(spec("other", 700)));
             let (mut control_loop, mut turns) = (ControlLoop::default(), 0);
             loop {
-                control_loop.took(thought);
+                control_loop.took(compute_time);
                 let plan = control_loop.turn(&testbed.state, &testbed.heartbeats, testbed.now);
                 if plan.changes.is_empty() {
                     let places = |service| testbed.tasks(service).iter().map(|t| (t.slot, t.node)).collect();
@@ -246,7 +246,7 @@ mod tests {
                 turns += 1;
             }
         };
-        let (quick, slow) = (placed(Duration::ZERO), placed(THOUGHT_LONG * 2));
+        let (quick, slow) = (placed(Duration::ZERO), placed(COMPUTE_TIME_BUDGET * 2));
         assert!(quick.0 < slow.0, "{} and {} turns", quick.0, slow.0);
         assert_eq!(quick.1, slow.1);
     }

@@ -1,4 +1,4 @@
-//! The progress of a service towards its spec, for clients that wait for it.
+//! The progress of a service toward its spec, for clients that wait for it to converge.
 
 use crate::ids::{NodeId, ServiceId, TaskId};
 use crate::model::{Desired, Node, NodeStatus, Observed, Service, Slot, Task};
@@ -12,7 +12,7 @@ use std::sync::Arc;
 /// The progress of a service.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Progress {
-    /// Number of tasks that the spec asks for; for a job, of completions.
+    /// Desired number of tasks; for a job, of completions.
     pub replicas: u32,
     /// Whether it is a job.
     pub job: bool,
@@ -22,13 +22,13 @@ pub struct Progress {
     pub running: u32,
     /// Number of those that run the current spec.
     pub current: u32,
-    /// Number of tasks that still have to end.
+    /// Number of tasks that still have to stop.
     pub leaving: u32,
     /// The summary of the above.
     pub verdict: Verdict,
-    /// When the youngest running task started to run.
+    /// When the newest running task started.
     pub since: Option<Timestamp>,
-    /// The task that holds the service up, if there is one.
+    /// The task that blocks convergence, if there is one.
     pub trouble: Option<Trouble>,
     /// Why the service has no tasks yet, if it waits for others: `waits for db to be healthy`.
     pub held: Option<String>,
@@ -37,19 +37,19 @@ pub struct Progress {
 /// The summary of a service's progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The service is as its spec says.
+    /// The service matches its spec.
     Settled,
-    /// The service may still get there by itself.
+    /// The service may still converge without intervention.
     Converging,
     /// Tasks are waiting, and it is unknown whether they can be placed.
     Pending,
     /// A failure has stopped the update; it stays stopped until somebody changes the spec.
     Paused,
-    /// Some slots were given up according to their restart policy, or a job at its deadline.
+    /// Some slots have exhausted their restart policy, or a job has passed its deadline.
     GivenUp,
 }
 
-/// A task that keeps a service from settling, with the reason.
+/// A task that keeps a service from converging, with the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trouble {
     /// The task.
@@ -63,7 +63,7 @@ pub struct Trouble {
 }
 
 impl Progress {
-    /// Whether the service is as its spec says.
+    /// Whether the service matches its spec.
     pub fn is_settled(&self) -> bool {
         self.verdict == Verdict::Settled
     }
@@ -86,7 +86,7 @@ pub fn all_wanted(state: &State) -> u32 {
 /// How long all tasks must have run before a rollout succeeds.
 pub(crate) const STABLE: std::time::Duration = std::time::Duration::from_secs(5);
 
-/// The total number of tasks that a service asks for; for a job, of completions.
+/// The total desired number of tasks of a service; for a job, of completions.
 pub fn total(state: &State, service: &Service) -> u32 {
     match service.spec.mode.is_job() {
         true => service.spec.mode.replicas().unwrap_or_else(|| orchestrator::holders(state, service)),
@@ -108,7 +108,7 @@ pub struct TaskCounts {
     pub desired: u32,
     /// For a job, the slots that have completed.
     pub completed: u32,
-    /// The tasks that the spec asks for; for a job, the completions.
+    /// The desired number of tasks; for a job, of completions.
     pub total: u32,
 }
 
@@ -158,7 +158,7 @@ pub fn progress(state: &State, service: ServiceId) -> Option<Progress> {
     for task in state.tasks_of(service.id) {
         let lost = state.is_lost(task);
         if task.is_live() && !task.is_wanted() {
-            // A task on a lost node will not end while the client waits.
+            // A task on a lost node will not stop while the client waits.
             progress.leaving += u32::from(!lost && task.node.is_some());
         }
         let seen = state.home(task).is_some_and(|node| node.status == NodeStatus::Ready);
@@ -218,7 +218,7 @@ pub fn progress(state: &State, service: ServiceId) -> Option<Progress> {
         let last = state.tasks_of(service.id).filter(|task| task.observed != Observed::Completed);
         progress.trouble = last.max_by_key(|task| task.meta.number).map(|task| Trouble {
             words: format!(
-                "the job was stopped at its deadline, {} s after it began",
+                "the job was stopped at its deadline, {} s after it started",
                 service.spec.mode.deadline().as_secs()
             ),
             ..trouble(task)
@@ -258,12 +258,12 @@ pub(crate) fn due(state: &State, service: &Service) -> Option<Timestamp> {
         return None;
     }
     let last = state.tasks_of(service.id).filter_map(|task| task.status.running_at).max();
-    // A service that waited for others has had no time before.
+    // Time spent waiting for dependencies does not count toward the deadline.
     Some(service.spec_since.max(service.version_since).max(last.unwrap_or_default()).after(deadline))
 }
 
-/// The youngest failed task of the current spec in whose slot no later task runs or has completed. A program that is
-/// meant to keep running has failed too if it exits with 0.
+/// The newest failed task of the current spec in whose slot no later task runs or has completed. A process that is
+/// meant to keep running has also failed if it exits with 0.
 fn last_failure<'a>(state: &'a State, service: &Service) -> Option<&'a Arc<Task>> {
     let is_done = |task: &Task| {
         task.observed == Observed::Completed && (service.spec.mode.is_job() || service.may_complete())
@@ -288,16 +288,16 @@ fn last_failure<'a>(state: &'a State, service: &Service) -> Option<&'a Arc<Task>
         .max_by_key(|task| task.meta.number)
 }
 
-/// The description of a task that keeps its service from settling.
+/// Describes a task that keeps its service from converging.
 pub fn trouble(task: &Task) -> Trouble {
-    let words = match task.observed {
+    let text = match task.observed {
         Observed::Completed if task.spec.restart.condition != crate::model::RestartCondition::Any => {
- "it exited with code 0 at once, but the task that it replaces kept running".into()
+ "it exited immediately with code 0, unlike the long-running task that it replaces".into()
  }
         Observed::Completed => "it exited with code 0 and is restarted; set the restart policy to `on-failure` if it should run only once".into(),
         _ => task.status_text(),
     };
-    Trouble { task: task.id, name: task.name(), node: task.node, words }
+    Trouble { task: task.id, name: task.name(), node: task.node, words: text }
 }
 
 #[cfg(test)]

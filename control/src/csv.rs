@@ -10,7 +10,7 @@ pub fn fields(text: &str) -> Result<Vec<String>, String> {
     let mut chars = text.chars().peekable();
     let mut is_quoted = false;
     while let Some(c) = chars.next() {
-        let field = fields.last_mut().expect("there is one from the beginning");
+        let field = fields.last_mut().expect("`fields` is never empty");
         match c {
             '"' if is_quoted && chars.next_if_eq(&'"').is_some() => field.push('"'),
             '"' if is_quoted => is_quoted = false,
@@ -19,10 +19,10 @@ pub fn fields(text: &str) -> Result<Vec<String>, String> {
             c => field.push(c),
         }
     }
-    if is_quoted { Err(format!("a quote is not closed in `{text}`")) } else { Ok(fields) }
+    if is_quoted { Err(format!("unterminated quote in `{text}`")) } else { Ok(fields) }
 }
 
-/// A field as [`fields`] reads it.
+/// Quotes a field so that [`fields`] reads it back unchanged.
 pub fn quote(field: &str) -> String {
     if field.contains([',', '"']) { format!("\"{}\"", field.replace('"', "\"\"")) } else { field.to_owned() }
 }

@@ -1,10 +1,10 @@
-//! The declaration of a stored type: plain Rust, with notes in brackets. Everything else about its fields follows
-//! from it:
+//! Declares a stored type: plain Rust, with annotations in brackets. Everything else about its fields is generated
+//! from the declaration:
 //!
 //! | what | where |
 //! |---|---|
-//! | the [level](crate::level) that a value needs, and the times in it | `field.rs` |
-//! | both conversions to its message | `proto/src/convert/declared.rs` |
+//! | the [feature level](crate::level) that a value needs, and its timestamps | `field.rs` |
+//! | conversions to and from its protobuf message | `proto/src/convert/declared.rs` |
 //! | its keys in `inspect` | `formats/src/docker/declared.rs` |
 //! | values for property tests | `proto/tests/strategies/declared.rs` |
 //! | the test that a new field has a new level | `proto/tests/levels/` |
@@ -19,9 +19,9 @@
 //! }
 //! ```
 //!
-//! Notes stand in the order of this table.
+//! Annotations must appear in the order of this table.
 //!
-//! | note | of a type | of a field or a variant |
+//! | annotation | on a type | on a field or a variant |
 //! |---|---|---|
 //! | `level 5` | the level from which daemons know the type. `, and f` adds a function for values that came later | its own level, if it is not the type's. `0` for a variant that an absent field means, and for a field that older daemons may drop |
 //! | `max 1000` | | the greatest valid number |
@@ -35,7 +35,7 @@
 //! enum NAME [LEVEL] [WIRE] { VARIANT [LEVEL] (CONTENT) { FIELD [LEVEL] [WIRE], … }, … }
 //! ```
 //!
-//! Brackets are empty where a note is absent. [`each_declared!`](crate::each_declared) does so for all types.
+//! Brackets are empty where an annotation is absent. [`each_declared!`](crate::each_declared) does so for all types.
 
 macro_rules! declare {
     (

@@ -50,9 +50,9 @@ pub enum Pressure {
 /// The configured thresholds, in percent of the disk. `None` is the default, and 100 turns a threshold off.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Thresholds {
-    /// From this usage on, unused images are removed.
+    /// Unused images are removed at or above this usage.
     pub image_gc: Option<u8>,
-    /// From this usage on, the node receives no new tasks.
+    /// The node receives no new tasks at or above this usage.
     pub pressure: Option<u8>,
 }
 

@@ -20,14 +20,14 @@ pub struct Remaining {
 pub fn remaining(state: &State, node: NodeId) -> Vec<Remaining> {
     let live = state.tasks_on(node).filter(|task| task.is_live());
     let mut remaining: Vec<Remaining> =
-        live.map(|task| Remaining { task: task.id, name: task.name(), words: holdup(state, task) }).collect();
+        live.map(|task| Remaining { task: task.id, name: task.name(), words: blocking_reason(state, task) }).collect();
     remaining.sort_by(|one, other| (&one.name, one.task).cmp(&(&other.name, other.task)));
     remaining
 }
 
-fn holdup(state: &State, task: &Task) -> String {
+fn blocking_reason(state: &State, task: &Task) -> String {
     if state.is_lost(task) {
-        return "the node is not heard; it ends when it is, or when the node is removed".into();
+        return "the node is unreachable; the task stops when the node reconnects or is removed".into();
     }
     if !task.is_wanted() {
         return "it is being stopped".into();
@@ -37,25 +37,25 @@ fn holdup(state: &State, task: &Task) -> String {
         other.slot == task.slot && other.id != task.id && other.is_live() && other.is_wanted()
     };
     if let Some(next) = state.tasks_of(service.id).find(after) {
-        return format!("the task that takes over is {}", said(next));
+        return format!("its replacement is {}", describe_state(next));
     }
-    match first_in_the_way(state, service, task) {
-        Some(other) => format!("its service replaces {} first, which is {}", other.name(), said(other)),
-        None => "its service's update settings hold it back".into(),
+    match blocking_task(state, service, task) {
+        Some(other) => format!("its service is first replacing {}, which is {}", other.name(), describe_state(other)),
+        None => "its service's update config is delaying the move".into(),
     }
 }
 
 /// The task's state, and the reason if it is stuck.
-fn said(task: &Task) -> String {
+fn describe_state(task: &Task) -> String {
     match (task.observed.to_string(), task.status_text()) {
-        (observed, words) if words == observed => observed,
-        (observed, words) => format!("{observed}: {words}"),
+        (observed, status_text) if status_text == observed => observed,
+        (observed, status_text) => format!("{observed}: {status_text}"),
     }
 }
 
 /// A task in another slot that is not running yet. The service moves a limited number of tasks at a time, so
 /// this one waits.
-fn first_in_the_way<'a>(state: &'a State, service: &Service, task: &Task) -> Option<&'a Arc<Task>> {
+fn blocking_task<'a>(state: &'a State, service: &Service, task: &Task) -> Option<&'a Arc<Task>> {
     let coming = |other: &&Arc<Task>| {
         other.slot != task.slot && other.is_live() && other.is_wanted() && other.observed != Observed::Running
     };

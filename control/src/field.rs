@@ -1,5 +1,5 @@
-//! The level that a part of a stored object needs, and the times in it. For a type with fields both follow from its
-//! declaration, see `declare.rs`.
+//! The feature level that a part of a stored object needs, and the timestamps in it. For a type with fields, both are
+//! generated from its declaration; see `declare.rs`.
 
 use crate::ids::{ClusterId, ContentId, NetworkId, NodeId, PayloadId, RaftId, ServiceId, TaskId};
 use crate::time::Timestamp;
@@ -8,20 +8,20 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The level of a value that every daemon knows.
-pub(crate) const KNOWN: u32 = 1;
+/// The feature level of a value that every daemon supports.
+pub(crate) const BASE_LEVEL: u32 = 1;
 
 /// A type that stored objects contain.
 pub(crate) trait Field {
-    /// The [level](crate::level) from which daemons know all of the value. It is zero for an unset value, which is
+    /// The lowest [feature level](crate::level) that supports the whole value. It is zero for an unset value, which is
     /// the same as an absent field.
     fn needs(&self) -> u32;
 
-    /// Visits each time in the value.
+    /// Visits each timestamp in the value.
     fn times(&mut self, _visit: &dyn Fn(&mut Timestamp)) {}
 }
 
-/// The level that the value needs in a field of this level.
+/// The feature level that the value needs in a field introduced at `level`.
 pub(crate) fn since(level: u32, value: &impl Field) -> u32 {
     match value.needs() {
         0 => 0,
@@ -29,19 +29,19 @@ pub(crate) fn since(level: u32, value: &impl Field) -> u32 {
     }
 }
 
-/// Types without parts of their own level. Those `with default` are unset if they have that value.
+/// Types whose parts have no feature level of their own. Those `with default` are unset if they have that value.
 macro_rules! values {
     (with default: $($type:ty),+) => {$(
         impl $crate::field::Field for $type {
             fn needs(&self) -> u32 {
-                if *self == Self::default() { 0 } else { $crate::field::KNOWN }
+                if *self == Self::default() { 0 } else { $crate::field::BASE_LEVEL }
             }
         }
     )+};
     ($($type:ty),+) => {$(
         impl $crate::field::Field for $type {
             fn needs(&self) -> u32 {
-                $crate::field::KNOWN
+                $crate::field::BASE_LEVEL
             }
         }
     )+};
@@ -61,7 +61,7 @@ impl Field for Timestamp {
 
 /// The level of a collection, which is set if it has an element, whatever its value.
 fn of_all<'a, T: Field + 'a>(elements: impl IntoIterator<Item = &'a T>) -> u32 {
-    elements.into_iter().map(|element| element.needs().max(KNOWN)).max().unwrap_or(0)
+    elements.into_iter().map(|element| element.needs().max(BASE_LEVEL)).max().unwrap_or(0)
 }
 
 impl<T: Field> Field for Option<T> {

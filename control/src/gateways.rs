@@ -1,7 +1,7 @@
-//! Gives each node's gateway an address on every network with a routed service, so that its connections to tasks run through
-//! the overlay itself and outlive the daemons. A gateway works without such an address, too: its daemon then passes the
-//! connection on. So services and tasks come first. Gateways fill a network up to one half at most, and a task that finds
-//! no other address takes one of theirs.
+//! Gives each node's gateway an address on every network with a routed service, so that its connections to tasks go
+//! directly through the overlay and survive daemon restarts. A gateway also works without such an address: its daemon
+//! then proxies the connection. So services and tasks take priority. Gateways fill at most half of a network, and a
+//! task that finds no other address takes one of theirs.
 
 use crate::endpoints::is_routed;
 use crate::http::has_gateway;
@@ -15,15 +15,15 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-/// Maximum number of addresses that one turn gives or takes back.
+/// Maximum number of addresses that one reconcile pass allocates or releases.
 const CHANGES_MAX: usize = 1_000;
 
-/// Gives gateways the addresses that they lack, and takes back those that they no longer need.
+/// Allocates the addresses that gateways are missing, and releases those that they no longer need.
 pub(crate) fn step(builder: &mut PlanBuilder) {
     if builder.state().level() < level::HTTP_ROUTES {
         return;
     }
-    let (settled, state) = builder.remembered::<Settled>();
+    let (settled, state) = builder.cached_state::<Settled>();
     if settled.holds(state) {
         return;
     }
@@ -34,7 +34,7 @@ pub(crate) fn step(builder: &mut PlanBuilder) {
     changes.into_iter().for_each(|change| builder.propose(change));
 }
 
-/// The parts of a state in which no gateway lacked an address or had one too many. As long as they are the same, that holds.
+/// The parts of a state in which all gateway addresses were correct. They stay correct while these are unchanged.
 #[derive(Default)]
 struct Settled {
     cluster: Option<Arc<Cluster>>,
@@ -70,9 +70,9 @@ fn changes(state: &State) -> (Vec<Change>, bool) {
         // Clients from outside reach a task by its first network.
         .filter_map(|service| service.spec.task.networks.first().copied())
         .collect();
-    let held: BTreeSet<NetworkId> = state.gateways().map(|(_, network, _)| network).collect();
+    let allocated: BTreeSet<NetworkId> = state.gateways().map(|(_, network, _)| network).collect();
     let left: BTreeSet<NetworkId> =
-        held.difference(&routed).filter(|network| has_routed_tasks(state, **network)).copied().collect();
+        allocated.difference(&routed).filter(|network| has_routed_tasks(state, **network)).copied().collect();
     let mut is_complete = left.is_empty();
 
     let is_over = |node: NodeId, network: NetworkId| {
@@ -83,9 +83,9 @@ fn changes(state: &State) -> (Vec<Change>, bool) {
     let mut changes: Vec<Change> =
         over.map(|(node, network, _)| Change::SetGateway { node, network, address: None }).collect();
     for network in routed.into_iter().filter_map(|id| state.network(id)) {
-        let lacks =
+        let needs_address =
             |node: &&Arc<Node>| has_gateway(node) && state.gateway_address(node.id, network.id).is_none();
-        let nodes: Vec<NodeId> = state.nodes().filter(lacks).map(|node| node.id).collect();
+        let nodes: Vec<NodeId> = state.nodes().filter(needs_address).map(|node| node.id).collect();
         let addresses = spare(state, network, nodes.len());
         is_complete &= addresses.len() == nodes.len();
         changes.extend(nodes.into_iter().zip(addresses).map(|(node, address)| Change::SetGateway {
@@ -109,20 +109,20 @@ fn has_routed_tasks(state: &State, network: NetworkId) -> bool {
     })
 }
 
-/// At most `count` free addresses that services and tasks can do without. Theirs are searched from the other end.
+/// At most `count` free addresses that services and tasks can spare. Those are allocated from the other end.
 fn spare(state: &State, network: &Network, count: usize) -> Vec<Ipv4Addr> {
     if count == 0 {
         return Vec::new();
     }
-    // The first address names the network, and the last is for broadcasts.
+    // The first address is the network address, and the last is the broadcast address.
     let hosts = network.subnet.size().saturating_sub(2);
     // The containers' gateway has an address, too.
     let used = state.owners_in(network.id).count() as u64 + 1;
-    let room = usize::try_from((hosts / 2).saturating_sub(used)).unwrap_or(usize::MAX);
+    let capacity = usize::try_from((hosts / 2).saturating_sub(used)).unwrap_or(usize::MAX);
     let is_free =
         |address: &Ipv4Addr| *address != network.gateway && state.owner_of(network.id, *address).is_none();
     let addresses = (1..=hosts).rev().filter_map(|number| network.subnet.nth(number));
-    addresses.filter(is_free).take(count.min(room)).collect()
+    addresses.filter(is_free).take(count.min(capacity)).collect()
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ const WORK_MAX: usize = 4_000_000;
 /// The result of the check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Headroom {
-    /// The nodes whose loss the cluster could not absorb, by host name.
+    /// The nodes whose loss the cluster could not absorb, sorted by hostname.
     pub losses: Vec<Loss>,
     /// Number of nodes that were checked, the fullest first.
     pub examined: usize,
@@ -32,13 +32,13 @@ pub struct Headroom {
 pub struct Loss {
     /// The node.
     pub node: NodeId,
-    /// The node's host name.
+    /// The node's hostname.
     pub hostname: String,
-    /// The tasks that would find no place, by the service's name.
+    /// The tasks that would be unschedulable, sorted by service name.
     pub shortfalls: Vec<Shortfall>,
 }
 
-/// Tasks of one service that would find no place.
+/// Tasks of one service that would be unschedulable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shortfall {
     /// The service.
@@ -63,22 +63,22 @@ fn within(state: &State, now: Timestamp, mut work: usize) -> Headroom {
         let tasks: Vec<Arc<Task>> = state.tasks_on(node.id).filter(|t| moves(state, t)).cloned().collect();
         (!tasks.is_empty()).then(|| (node.clone(), tasks))
     };
-    let mut asked: Vec<_> = state.nodes().filter(|node| !node.status.is_lost()).filter_map(movable).collect();
-    asked.sort_by_key(|(node, tasks)| (Reverse(fullness(node, tasks)), Reverse(tasks.len()), node.id));
+    let mut candidates: Vec<_> = state.nodes().filter(|node| !node.status.is_lost()).filter_map(movable).collect();
+    candidates.sort_by_key(|(node, tasks)| (Reverse(fullness(node, tasks)), Reverse(tasks.len()), node.id));
     let all: usize = state.nodes().map(|node| state.tasks_on(node.id).count()).sum();
-    let mut spare = Headroom { of: asked.len(), ..Headroom::default() };
-    for (node, tasks) in asked {
+    let mut report = Headroom { of: candidates.len(), ..Headroom::default() };
+    for (node, tasks) in candidates {
         let services: BTreeSet<ServiceId> = tasks.iter().map(|task| task.service).collect();
         let Some(left) = work.checked_sub(nodes + all + services.len() * nodes) else { break };
         work = left;
-        spare.examined += 1;
+        report.examined += 1;
         let shortfalls = without(state, now, &node, &tasks, &services);
         if !shortfalls.is_empty() {
-            spare.losses.push(Loss { node: node.id, hostname: node.hostname.clone(), shortfalls });
+            report.losses.push(Loss { node: node.id, hostname: node.hostname.clone(), shortfalls });
         }
     }
-    spare.losses.sort_by(|one, other| (&one.hostname, one.node).cmp(&(&other.hostname, other.node)));
-    spare
+    report.losses.sort_by(|one, other| (&one.hostname, one.node).cmp(&(&other.hostname, other.node)));
+    report
 }
 
 /// Whether another node takes over the task if its node is lost.
@@ -90,7 +90,7 @@ fn moves(state: &State, task: &Task) -> bool {
         && state.node_loss(task) != OnNodeLoss::Wait
 }
 
-/// The share of a node that these tasks reserve, in millionths: of processors or memory, whichever is higher.
+/// The share of a node that these tasks reserve, in millionths: of CPU or memory, whichever is higher.
 fn fullness(node: &Node, tasks: &[Arc<Task>]) -> u128 {
     let sum = |of: fn(&Task) -> u64| tasks.iter().map(|task| u128::from(of(task))).sum::<u128>();
     let share = |used: u128, all: u64| (used * 1_000_000).checked_div(u128::from(all)).unwrap_or(0);
@@ -99,7 +99,7 @@ fn fullness(node: &Node, tasks: &[Arc<Task>]) -> u128 {
     cpus.max(share(sum(|task| task.spec.resources.reservations.memory_bytes), capacity.memory_bytes))
 }
 
-/// The tasks that would find no place if the node with these tasks were lost for good.
+/// The tasks that would be unschedulable if the node with these tasks were lost permanently.
 fn without(
     state: &State,
     now: Timestamp,
@@ -168,9 +168,9 @@ mod tests {
         assert_eq!(testbed.state.snapshot(), before.snapshot(), "nothing is changed");
     }
 
-    fn words(spare: &Headroom) -> String {
-        let mut lines = vec![format!("{} of {} nodes", spare.examined, spare.of)];
-        for Loss { hostname, shortfalls, .. } in &spare.losses {
+    fn words(report: &Headroom) -> String {
+        let mut lines = vec![format!("{} of {} nodes", report.examined, report.of)];
+        for Loss { hostname, shortfalls, .. } in &report.losses {
             let tasks =
                 shortfalls.iter().map(|short| format!("{} of {}: {}", short.tasks, short.name, short.why));
             lines.push(format!("{hostname}: {}", tasks.collect::<Vec<_>>().join(", ")));
@@ -254,8 +254,8 @@ mod tests {
         testbed.service(of_memory("web", 8, 100));
         testbed.service(of_memory("db", 1, 4000));
         testbed.settle();
-        let spare = within(&testbed.state, testbed.now, 30);
-        assert_eq!((spare.examined, spare.of, spare.losses[0].hostname.as_str()), (1, 9, "n7"));
+        let report = within(&testbed.state, testbed.now, 30);
+        assert_eq!((report.examined, report.of, report.losses[0].hostname.as_str()), (1, 9, "n7"));
         assert_eq!(super::headroom(&testbed.state, testbed.now).examined, 9);
     }
 }

@@ -46,13 +46,13 @@ impl Monitor {
         self.next_at
     }
 
-    /// Records a check that began at `asked_at` and ended at `now`, and returns the status after it.
-    pub fn answered(&mut self, well: bool, asked_at: Timestamp, now: Timestamp) -> Status {
+    /// Records a check that began at `probed_at` and ended at `now`, and returns the status after it.
+    pub fn answered(&mut self, passed: bool, probed_at: Timestamp, now: Timestamp) -> Status {
         match self.status {
             Status::Unhealthy if !self.check.recovers => return Status::Unhealthy,
-            _ if well => (self.status, self.failures) = (Status::Healthy, 0),
+            _ if passed => (self.status, self.failures) = (Status::Healthy, 0),
             Status::Unhealthy => {}
-            Status::Starting if asked_at < self.patience_ends_at() => {}
+            Status::Starting if probed_at < self.start_period_end() => {}
             Status::Starting | Status::Healthy => {
                 self.failures += 1;
                 if self.failures >= self.check.retries {
@@ -70,13 +70,13 @@ impl Monitor {
     }
 
     /// The end of the start period. Until then, failures do not count unless the check has succeeded before.
-    fn patience_ends_at(&self) -> Timestamp {
+    fn start_period_end(&self) -> Timestamp {
         let period = self.check.start_period;
         self.started_at.after(if period.is_zero() { self.check.interval } else { period })
     }
 
     fn due(&self, from: Timestamp) -> Timestamp {
-        let (regular, ends) = (from.after(self.check.interval), self.patience_ends_at());
+        let (regular, ends) = (from.after(self.check.interval), self.start_period_end());
         if self.status != Status::Starting || from >= ends {
             return regular;
         }
@@ -96,7 +96,7 @@ pub struct ReadinessMonitor {
 }
 
 impl ReadinessMonitor {
-    /// A gate whose first probe is due at once.
+    /// A monitor whose first probe is due immediately.
     pub fn new(readiness: Readiness, now: Timestamp) -> Self {
         Self { readiness, ready: None, failures: 0, next_at: now }
     }
@@ -107,12 +107,12 @@ impl ReadinessMonitor {
     }
 
     /// Records a probe that ended at `now`, and returns whether the container is ready; `None` if that is not
-    /// known yet. A new gate (after a restart of the daemon) then leaves the earlier result in place, until
+    /// known yet. A new monitor (after a daemon restart) then leaves the earlier result in place, until
     /// the probe has failed often enough.
-    pub fn answered(&mut self, well: bool, now: Timestamp) -> Option<bool> {
+    pub fn answered(&mut self, passed: bool, now: Timestamp) -> Option<bool> {
         self.next_at = now.after(self.readiness.interval);
-        self.failures = if well { 0 } else { self.failures.saturating_add(1) };
-        if well {
+        self.failures = if passed { 0 } else { self.failures.saturating_add(1) };
+        if passed {
             self.ready = Some(true);
         } else if self.failures >= self.readiness.retries {
             self.ready = Some(false);
@@ -169,16 +169,16 @@ mod tests {
         let mut monitor = Monitor::new(check(times), start, start);
         let mut out = String::new();
         for answer in answers.split_whitespace() {
-            let (took, well) = answer.split_at(answer.len() - 1);
-            let asked_at = monitor.next_at();
-            let now = asked_at.after(Duration::from_secs(took.parse().unwrap_or(0)));
-            let status = monitor.answered(well == "+", asked_at, now);
+            let (took, passed) = answer.split_at(answer.len() - 1);
+            let probed_at = monitor.next_at();
+            let now = probed_at.after(Duration::from_secs(took.parse().unwrap_or(0)));
+            let status = monitor.answered(passed == "+", probed_at, now);
             let letter = match status {
                 Status::Starting => "s",
                 Status::Healthy => "H",
                 Status::Unhealthy => "U",
             };
-            write!(out, "{}{letter} ", asked_at.since(start).as_secs()).expect("a string takes everything");
+            write!(out, "{}{letter} ", probed_at.since(start).as_secs()).expect("a string takes everything");
         }
         out.trim_end().to_owned()
     }
@@ -220,8 +220,8 @@ mod tests {
     fn the_next_check_after_a_pause_waits_for_an_interval() {
         let start = Timestamp(1_000_000);
         let mut monitor = Monitor::new(check("interval=30"), start, start);
-        let asked_at = monitor.next_at();
-        monitor.answered(true, asked_at, asked_at);
+        let probed_at = monitor.next_at();
+        monitor.answered(true, probed_at, probed_at);
         let resumed = Timestamp(5_000_000);
         monitor.resumed(resumed);
         assert_eq!(monitor.next_at(), resumed.after(Duration::from_secs(30)));
@@ -234,7 +234,7 @@ mod tests {
         let mut gate = ReadinessMonitor::new(Readiness { retries: 2, ..Readiness::new(Probe::Tcp(80)) }, now);
         assert_eq!(gate.next_at(), now);
         let told: Vec<_> =
-            [false, true, false, true, false, false, false, true].map(|well| gate.answered(well, now)).into();
+            [false, true, false, true, false, false, false, true].map(|passed| gate.answered(passed, now)).into();
         let (ready, not) = (Some(true), Some(false));
         assert_eq!(told, [None, ready, ready, ready, ready, not, not, ready]);
         assert_eq!(gate.next_at(), now.after(Duration::from_secs(2)));

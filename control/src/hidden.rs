@@ -1,5 +1,5 @@
-//! Variables and volume options that look like secrets. Viewers see [`HIDDEN`] in place of their values. When a client
-//! writes that back, the value stays as it is.
+//! Redacts environment variables and volume options that look like secrets. Viewers see [`HIDDEN`] instead of their
+//! values. When a client writes that back, the value is left unchanged.
 
 use crate::model::{EnvVar, Mount, ServiceSpec};
 use crate::refused::Refused;
@@ -79,10 +79,10 @@ fn has_part(name: &str, parts: &[&str]) -> bool {
     parts.iter().any(|part| name.contains(part))
 }
 
-/// Replaces hidden values by those that the service has now. `before` is its present spec.
+/// Replaces redacted values with the service's current ones. `before` is its current spec.
 ///
 /// # Errors
-/// If a variable has no such value, and hardly means the text itself.
+/// If a variable has no current value to restore and is unlikely to mean the placeholder literally.
 pub(crate) fn reveal(spec: &mut ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Refused> {
     reveal_volume_options(spec, before)?;
     let mut variables = spec.task.containers.iter().flat_map(|container| &container.env);
@@ -90,9 +90,9 @@ pub(crate) fn reveal(spec: &mut ServiceSpec, before: Option<&ServiceSpec>) -> Re
         return Ok(());
     }
     for (at, container) in Arc::make_mut(&mut spec.task).containers.iter_mut().enumerate() {
-        let known = before.and_then(|before| before.task.containers.get(at)).map(|known| &known.env[..]);
+        let existing = before.and_then(|before| before.task.containers.get(at)).map(|existing| &existing.env[..]);
         for variable in container.env.iter_mut().filter(|variable| variable.value == HIDDEN) {
-            variable.value = meant(&variable.name, known.unwrap_or_default())?;
+            variable.value = resolve_placeholder(&variable.name, existing.unwrap_or_default())?;
         }
     }
     Ok(())
@@ -103,17 +103,17 @@ fn reveal_volume_options(spec: &mut ServiceSpec, before: Option<&ServiceSpec>) -
     if !spec.task.containers.iter().flat_map(|container| &container.mounts).any(is_hidden) {
         return Ok(());
     }
-    let known = before.iter().flat_map(|before| &before.task.containers).flat_map(|it| &it.mounts);
+    let existing = before.iter().flat_map(|before| &before.task.containers).flat_map(|it| &it.mounts);
     for mount in Arc::make_mut(&mut spec.task).containers.iter_mut().flat_map(|it| &mut it.mounts) {
         let Mount::Volume { source, spec, .. } = mount else { continue };
         for (name, value) in spec.options.iter_mut().filter(|(_, value)| *value == HIDDEN) {
-            let current = known.clone().find_map(|mount| match mount {
+            let current = existing.clone().find_map(|mount| match mount {
                 Mount::Volume { source: other, spec, .. } if other == source => spec.options.get(name),
                 _ => None,
             });
             *value = current.cloned().ok_or_else(|| {
                 Refused::Invalid(format!(
-                    "volume {source}: `{HIDDEN}` is a placeholder for the hidden option {name}; write its value"
+                    "volume {source}: `{HIDDEN}` is a placeholder for the hidden option {name}; specify the actual value"
                 ))
             })?;
         }
@@ -121,14 +121,14 @@ fn reveal_volume_options(spec: &mut ServiceSpec, before: Option<&ServiceSpec>) -
     Ok(())
 }
 
-/// The value that a client means with [`HIDDEN`].
-fn meant(name: &str, known: &[EnvVar]) -> Result<String, Refused> {
-    let now = known.iter().rev().find(|variable| variable.name == name).map(|variable| &variable.value);
+/// The value that a client's [`HIDDEN`] placeholder stands for.
+fn resolve_placeholder(name: &str, existing: &[EnvVar]) -> Result<String, Refused> {
+    let now = existing.iter().rev().find(|variable| variable.name == name).map(|variable| &variable.value);
     match now {
         Some(value) if value == HIDDEN || is_secret(name, value) => Ok(value.clone()),
         _ if is_secret_name(name) || has_part(name, &ADDRESSES) => Err(Refused::Invalid(format!(
-            "env {name}: `{HIDDEN}` stands for a value that was hidden from a client, and the service has none to keep; \
-             write the value itself"
+            "env {name}: `{HIDDEN}` is a placeholder for a hidden value, but the service has no such value to keep; \
+             specify the actual value"
         ))),
         _ => Ok(HIDDEN.to_owned()),
     }
@@ -226,7 +226,7 @@ mod tests {
         let create = |env: &[(&str, &str)]| Request::CreateService { spec: web(env), networks: Vec::new() };
         for name in ["DB_PASSWORD", "DATABASE_URL"] {
             let words = testbed.words(&create(&[(name, HIDDEN)]));
-            assert!(words.starts_with(&format!("Invalid: env {name}: `***` stands for")), "{words}");
+            assert!(words.starts_with(&format!("Invalid: env {name}: `***` is a placeholder")), "{words}");
         }
         assert_eq!(testbed.words(&create(&[("MASK", HIDDEN)])), "done");
     }

@@ -1,20 +1,20 @@
-//! Services whose containers use the network of their node, as `--network host` asks. Such containers have no
-//! address, name or published port in the cluster, so options about these are refused.
+//! Services that use host networking (`--network host`). Their containers have no address, DNS name or published
+//! port in the cluster, so options about these are rejected.
 
 use crate::ids::ServiceId;
 use crate::model::{HOST_NETWORK, PortMode, ServiceSpec};
 use crate::refused::Refused;
 use crate::state::State;
 
-/// The reason why a service has no further names on its nodes' own network.
-pub const NO_ALIASES: &str = "network host: the cluster has no names for containers on their node's own network; leave the aliases out";
+/// The error for network aliases on the host network.
+pub const NO_ALIASES: &str = "network host: containers on the host network have no DNS names; remove the aliases";
 
-/// Whether `name` stands for the nodes' own network. A network of the cluster with that name takes precedence.
+/// Whether `name` refers to the host network. A cluster network with that name takes precedence.
 pub(crate) fn is_meant(state: &State, name: &str) -> bool {
     name == HOST_NETWORK && state.network_named(name).is_none()
 }
 
-/// Checks that a service on its nodes' own network asks for nothing that only networks of the cluster have.
+/// Checks that a service on the host network uses no features of overlay networks.
 pub(crate) fn check(spec: &ServiceSpec) -> Result<(), Refused> {
     let (task, endpoint) = (&spec.task, &spec.endpoint);
     if !task.is_on_host() {
@@ -22,21 +22,20 @@ pub(crate) fn check(spec: &ServiceSpec) -> Result<(), Refused> {
     }
     let mut settings = task.containers.iter().flat_map(|container| container.profile.sysctls.keys());
     let why = if !task.networks.is_empty() {
-        "containers on their node's own network join no other; leave out one of them, or remove it with --network-rm".to_owned()
+        "containers on the host network cannot join other networks; omit one of them, or remove it with --network-rm".to_owned()
     } else if let Some(port) = endpoint.ports.iter().find(|port| port.mode == PortMode::Ingress) {
         format!(
-            "port {} cannot be published, because the program opens its ports on the node itself; leave \
-             --publish out",
+            "port {} cannot be published because the container listens directly on the node; remove --publish",
             port.target
         )
     } else if !endpoint.allow.is_empty() {
-        "only the node's firewall decides who connects to its own network; leave --allow-from out".to_owned()
+        "access to the host network is controlled only by the node's firewall; remove --allow-from".to_owned()
     } else if !endpoint.http.is_empty() {
-        "routes lead to tasks on networks of the cluster; leave --http out".to_owned()
+        "HTTP routes require an overlay network; remove --http".to_owned()
     } else if endpoint.client_affinity {
-        "clients connect to a node of their choice; leave --client-affinity out".to_owned()
+        "clients connect directly to a node, without load balancing; remove --client-affinity".to_owned()
     } else if let Some(name) = settings.find(|name| name.starts_with("net.")) {
-        format!("the setting {name} would change the node; leave it out, or set it on the node")
+        format!("sysctl {name} would affect the whole node; remove it, or set it on the node")
     } else {
         return Ok(());
     };
@@ -51,8 +50,8 @@ pub fn warning(state: &State, service: ServiceId) -> Option<String> {
         return None;
     }
     Some(format!(
-        "--publish only keeps two tasks of {} off one node: on network host, the program opens its ports on the \
-         node itself",
+        "--publish only prevents two tasks of {} from sharing a node: on the host network, the container listens \
+         directly on the node",
         spec.name
     ))
 }
@@ -93,7 +92,7 @@ mod tests {
         let agent = named(&testbed, "agent");
         assert!(agent.spec.task.is_on_host() && agent.spec.task.networks.is_empty());
         assert!(agent.endpoint.vips.is_empty());
-        assert!(warning(&testbed.state, agent.id).expect("a port").contains("off one node"));
+        assert!(warning(&testbed.state, agent.id).expect("a port").contains("from sharing a node"));
         testbed.settle();
         let tasks = testbed.tasks(agent.id);
         assert_eq!(tasks.len(), 2, "one on each node that takes tasks");
@@ -114,19 +113,19 @@ mod tests {
             let words = testbed.words(&create(spec, networks));
             assert!(words.starts_with("Invalid: network host: ") && words.contains(why), "{words}");
         };
-        refused(&["host", "default"], |_| {}, "join no other");
+        refused(&["host", "default"], |_| {}, "cannot join other networks");
         refused(&["host"], |spec| spec.endpoint.ports.push(port(None, 80, PortMode::Ingress)), "port 80");
         refused(
             &["host"],
             |spec| spec.endpoint.allow.push("web".parse().expect("an entry")),
-            "leave --allow-from out",
+            "remove --allow-from",
         );
         refused(&["host"], |spec| spec.endpoint.client_affinity = true, "--client-affinity");
         let setting = |spec: &mut ServiceSpec| {
             let task = Arc::make_mut(&mut spec.task);
             task.containers[0].profile.sysctls.insert("net.core.somaxconn".into(), "9".into());
         };
-        refused(&["host"], setting, "net.core.somaxconn would change the node");
+        refused(&["host"], setting, "net.core.somaxconn would affect the whole node");
     }
 
     #[test]

@@ -10,7 +10,7 @@ pub const ID_LEN: usize = 13;
 
 /// The error for a text that is not an id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("an id is {ID_LEN} characters of 0-9 and a-z")]
+#[error("an id must be {ID_LEN} characters of 0-9 and a-z")]
 pub struct NotAnId;
 
 macro_rules! ids {
@@ -61,17 +61,17 @@ ids! {
     NetworkId,
     /// A secret, a config or a credential.
     ContentId,
-    /// The bytes of one of their versions.
+    /// The data of one version of a secret, config or credential.
     PayloadId,
 }
 
-/// A manager's seat in the Raft group. Never given twice: a machine that lost its disk gets a new seat,
-/// because it may have voted with the old one.
+/// A manager's Raft member ID. Never reused: a machine that lost its disk gets a new ID, because it may have voted
+/// with the old one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RaftId(pub u64);
 
 impl RaftId {
-    /// The seat of the node that creates a cluster.
+    /// The member ID of the node that creates a cluster.
     pub const FIRST: Self = Self(1);
 }
 
@@ -81,7 +81,7 @@ impl fmt::Display for RaftId {
     }
 }
 
-/// A bijection on 64 bits that spreads similar inputs far apart (the finaliser of SplitMix64).
+/// A bijection on 64 bits that spreads similar inputs far apart (the finalizer of SplitMix64).
 fn mix(mut x: u64) -> u64 {
     x = x.wrapping_add(0x9e37_79b9_7f4a_7c15);
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -91,8 +91,8 @@ fn mix(mut x: u64) -> u64 {
 
 fn encode(mut value: u64) -> [u8; ID_LEN] {
     let mut text = [b'0'; ID_LEN];
-    for place in text.iter_mut().rev() {
-        *place = b"0123456789abcdefghijklmnopqrstuvwxyz"[(value % 36) as usize];
+    for digit in text.iter_mut().rev() {
+        *digit = b"0123456789abcdefghijklmnopqrstuvwxyz"[(value % 36) as usize];
         value /= 36;
     }
     text

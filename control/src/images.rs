@@ -1,14 +1,14 @@
-//! Decides which image a name means when a service is created or changed, and which images managers keep.
+//! Resolves image names to digests when a service is created or updated, and decides which images managers retain.
 //!
-//! The registry's answer takes precedence. Without one, the image of the manager on which the command was
-//! typed is used, then another manager's. The result does not depend on which manager leads.
+//! The registry's response takes precedence. Without one, the image on the manager where the command was run is
+//! used, then another manager's. The result does not depend on which manager is the leader.
 
 use crate::model::{Platform, ServiceSpec};
 use crate::state::State;
 use crate::time::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The registry of Docker's images, which have none in their names.
+/// The default registry, for image names without one.
 pub const DOCKER_HUB: &str = "docker.io";
 
 /// The registry in an image's name: `nginx` is on [`DOCKER_HUB`].
@@ -33,30 +33,30 @@ pub struct Pinned {
     pub platforms: Vec<Platform>,
 }
 
-/// A registry's answer for an image name.
+/// A registry's response for an image name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// The name currently means this image.
+    /// The name currently resolves to this image.
     Has {
         /// The image.
         image: Pinned,
-        /// The registry, or the mirror that answered in its place.
+        /// The registry or mirror that responded.
         host: String,
     },
     /// The registry has no such image; with its message.
     Lacks(String),
-    /// The registry did not answer, or refused access; with the reason.
+    /// The registry did not respond, or denied access; with the reason.
     None(String),
 }
 
 /// An image that a manager holds under a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocalImage {
-    /// The manager's host name.
+    /// The manager's hostname.
     pub manager: String,
     /// The image.
     pub image: Pinned,
-    /// Whether the command was typed there.
+    /// Whether the command was run on this manager.
     pub typed: bool,
     /// Whether a user gave it this name there (by pull, build or tag), rather than a service that runs it.
     pub by_hand: bool,
@@ -67,47 +67,47 @@ pub struct LocalImage {
 pub struct Choice {
     /// The image.
     pub image: Pinned,
-    /// The manager or registry that the choice is based on, for people.
+    /// The manager or registry that the choice is based on, for display.
     pub from: String,
     /// A warning that names the managers with other images, if there are any.
     pub warning: Option<String>,
 }
 
-/// The error if it is not known which image a name means.
+/// The error for an image name that cannot be resolved.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unknown {
     /// The registry has no such image, and no manager has one.
     Nowhere(String),
-    /// The registry did not answer: a node may still be able to pull the image.
+    /// The registry did not respond: a node may still be able to pull the image.
     Perhaps(String),
 }
 
-/// The image that `name` means, given the registry's answer and the images that managers have (`held`).
+/// Resolves `name`, given the registry's response and the managers' local images (`local_images`).
 ///
 /// # Errors
 /// [`Unknown`], with the registry's message, if neither the registry nor a manager has the image.
-pub fn choose(name: &str, answer: Answer, mut held: Vec<LocalImage>) -> Result<Choice, Unknown> {
-    let words = match answer {
+pub fn choose(name: &str, response: Answer, mut local_images: Vec<LocalImage>) -> Result<Choice, Unknown> {
+    let message = match response {
         Answer::Has { image, host } => {
             return Ok(Choice { image, from: format!("from {host}"), warning: None });
         }
-        Answer::Lacks(ref words) | Answer::None(ref words) => words.clone(),
+        Answer::Lacks(ref message) | Answer::None(ref message) => message.clone(),
     };
-    held.sort_by(|a, b| (!a.typed, !a.by_hand, &a.manager).cmp(&(!b.typed, !b.by_hand, &b.manager)));
-    let Some(first) = held.first().cloned() else {
-        return Err(match answer {
-            Answer::Lacks(_) => Unknown::Nowhere(words),
-            _ => Unknown::Perhaps(words),
+    local_images.sort_by(|a, b| (!a.typed, !a.by_hand, &a.manager).cmp(&(!b.typed, !b.by_hand, &b.manager)));
+    let Some(first) = local_images.first().cloned() else {
+        return Err(match response {
+            Answer::Lacks(_) => Unknown::Nowhere(message),
+            _ => Unknown::Perhaps(message),
         });
     };
-    let place = if first.typed { ", where the command was typed" } else { "" };
+    let reason = if first.typed { " because the command was run there" } else { "" };
     let from = format!("from node {}", first.manager);
-    let others = held.iter().filter(|other| other.by_hand && other.image.digest != first.image.digest);
+    let others = local_images.iter().filter(|other| other.by_hand && other.image.digest != first.image.digest);
     let others: Vec<String> =
         others.map(|other| format!("{} has {}", other.manager, short(&other.image.digest))).collect();
     let warning = (!others.is_empty()).then(|| {
         format!(
-            "managers have different images under the name {name}: {}, and {} has {}, which is used{place}",
+            "managers have different images under the name {name}: {}, and {} has {}, which is used{reason}",
             others.join(", "),
             first.manager,
             short(&first.image.digest)
@@ -116,12 +116,12 @@ pub fn choose(name: &str, answer: Answer, mut held: Vec<LocalImage>) -> Result<C
     Ok(Choice { image: first.image, from, warning })
 }
 
-/// A digest, shortened for people.
+/// Shortens a digest for display.
 pub fn short(digest: &str) -> &str {
     digest.get(.."sha256:".len() + 12).unwrap_or(digest)
 }
 
-/// An image that a service uses, or could return to.
+/// An image that a service uses, or could roll back to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RetainedImage {
     /// The name in the service's spec.
@@ -138,7 +138,7 @@ pub struct RetainedImage {
     pub services: BTreeSet<String>,
 }
 
-/// The images that services use or could return to, most recently requested first.
+/// The images that services use or could roll back to, most recently requested first.
 pub fn retained(state: &State) -> Vec<RetainedImage> {
     let mut images: BTreeMap<(&str, Option<&str>), RetainedImage> = BTreeMap::new();
     for service in state.services() {
@@ -147,7 +147,7 @@ pub fn retained(state: &State) -> Vec<RetainedImage> {
         for (spec, since) in former.chain([(&service.spec, Some(service.spec_since))]).chain(pending) {
             for container in &spec.task.containers {
                 let key = (container.image.as_str(), container.image_digest.as_deref());
-                let kept = images.entry(key).or_insert_with(|| RetainedImage {
+                let entry = images.entry(key).or_insert_with(|| RetainedImage {
                     name: container.image.clone(),
                     digest: container.image_digest.clone(),
                     platforms: spec.task.placement.platforms.clone(),
@@ -155,16 +155,16 @@ pub fn retained(state: &State) -> Vec<RetainedImage> {
                     newest: false,
                     services: BTreeSet::new(),
                 });
-                kept.since = kept.since.max(since);
-                kept.services.insert(service.spec.name.clone());
+                entry.since = entry.since.max(since);
+                entry.services.insert(service.spec.name.clone());
             }
         }
     }
     let mut images: Vec<RetainedImage> = images.into_values().collect();
-    images.sort_by_key(|kept| std::cmp::Reverse(kept.since));
+    images.sort_by_key(|entry| std::cmp::Reverse(entry.since));
     let mut names = BTreeSet::new();
-    for kept in &mut images {
-        kept.newest = kept.since.is_some() && names.insert(kept.name.clone());
+    for entry in &mut images {
+        entry.newest = entry.since.is_some() && names.insert(entry.name.clone());
     }
     images
 }
@@ -215,12 +215,12 @@ mod tests {
         }
     }
 
-    fn case(answer: Answer, managers: &[&str], said: &Expect) {
+    fn case(response: Answer, managers: &[&str], said: &Expect) {
         // The order of the answers must not matter.
         for turn in 0..managers.len().max(1) {
-            let mut held: Vec<LocalImage> = managers.iter().map(|text| held(text)).collect();
-            held.rotate_left(turn);
-            said.assert_eq(&match choose("app", answer.clone(), held) {
+            let mut local_images: Vec<LocalImage> = managers.iter().map(|text| held(text)).collect();
+            local_images.rotate_left(turn);
+            said.assert_eq(&match choose("app", response.clone(), local_images) {
                 Ok(Choice { image, from, warning }) => {
                     let warning = warning.map(|warning| format!("\n{warning}")).unwrap_or_default();
                     format!("{}, {from}{warning}", short(&image.digest))
@@ -269,11 +269,11 @@ mod tests {
         testbed.pass(Duration::from_secs(1));
         testbed.update(of("web", "app", "3"));
         let told = |testbed: &Testbed| {
-            let line = |kept: &RetainedImage| {
-                let digest = kept.digest.as_deref().unwrap_or_default();
-                let asked = if kept.since.is_some() { "asked for" } else { "former" };
-                let newest = if kept.newest { ", newest" } else { "" };
-                format!("{}@{digest} of {:?}: {asked}{newest}", kept.name, kept.services)
+            let line = |entry: &RetainedImage| {
+                let digest = entry.digest.as_deref().unwrap_or_default();
+                let asked = if entry.since.is_some() { "asked for" } else { "former" };
+                let newest = if entry.newest { ", newest" } else { "" };
+                format!("{}@{digest} of {:?}: {asked}{newest}", entry.name, entry.services)
             };
             retained(&testbed.state).iter().map(line).collect::<Vec<_>>().join("\n")
         };

@@ -1,15 +1,15 @@
-//! The level: which features of the log all managers of a cluster understand. It rises when the last of them
+//! The feature level: the Raft log features that all managers of a cluster support. It rises when the last manager
 //! has been upgraded.
 //!
-//! All managers apply the same log, so none may receive changes that it does not know. Each daemon reports
-//! the highest level that it understands. The leader raises the cluster's level to the lowest of these, and
-//! writes no change that needs a higher one. The level never falls: a manager that understands less is
-//! refused from then on, with an explanation.
+//! All managers apply the same log, so none may receive changes that it does not support. Each daemon reports
+//! the highest level that it supports. The leader raises the cluster's level to the lowest of these, and
+//! writes no change that needs a higher one. The level never falls: a manager with a lower level is
+//! rejected from then on, with an explanation.
 //!
 //! | level | adds |
 //! |---|---|
 //! | 1 | everything that is not named below |
-//! | 2 | answers to requests are stored |
+//! | 2 | responses to requests are stored |
 //! | 3 | health events, rebalancing, [profiles](crate::model::Profile) of containers, [bounds](crate::model::Bounds) of tasks, limits changed while a task runs |
 //! | 4 | isolated networks, allow lists, services without a virtual IP, client affinity, the PROXY protocol |
 //! | 5 | [rotation](crate::authority) of the root certificate, aliases, more limits and [volumes](crate::model::VolumeSpec) |
@@ -19,18 +19,18 @@
 //! it does not know. So a task with such options is only placed on nodes that report the level for it
 //! ([`of_task`]).
 //!
-//! Every addition to the log has a level above that of the last release. It stands in the declaration of the field
-//! or the change (`declare.rs`), and a test refuses an addition without it. The constants here are for decisions
+//! Every addition to the log has a level above that of the last release. It is part of the declaration of the field
+//! or the change (`declare.rs`), and a test rejects an addition without it. The constants here are for decisions
 //! that depend on the level.
 
-use crate::field::{Field, KNOWN};
+use crate::field::{Field, BASE_LEVEL};
 use crate::model::{Description, Node, ServiceSpec, TaskSpec};
 
-/// The level that every daemon understands.
-pub const OLDEST: u32 = KNOWN;
-/// The level that this program understands.
+/// The level that every daemon supports.
+pub const OLDEST: u32 = BASE_LEVEL;
+/// The level that this binary supports.
 pub const LATEST: u32 = 7;
-/// The level from which answers to requests are stored.
+/// The level from which responses to requests are stored.
 pub const REQUESTS: u32 = 2;
 /// The level from which results of health checks are events.
 pub const HEALTH_EVENTS: u32 = 3;
@@ -47,24 +47,24 @@ pub const POLICY: u32 = 4;
 /// it.
 pub const ROTATION: u32 = 5;
 
-/// The level from which services can have aliases, which older nodes' name servers do not know.
+/// The level from which services can have aliases, which the DNS servers of older nodes do not resolve.
 pub const ALIASES: u32 = 5;
 
 /// The level from which the managers know each node's volumes.
 pub const VOLUME_PLACES: u32 = 6;
-/// The level from which services and networks may belong to a set, which has [releases](crate::model::Release).
+/// The level from which services and networks may belong to a stack, which has [releases](crate::model::Release).
 pub const DECLARATIONS: u32 = 6;
 /// The level from which there are secrets, configs and credentials.
 pub const CONTENTS: u32 = 6;
-/// The level from which tasks that are stopping may get less time.
+/// The level from which the grace period of a stopping task can be shortened.
 pub const SHORTER_STOP: u32 = 6;
-/// The level from which a new service may wait for others.
+/// The level from which a new service may wait for its dependencies.
 pub const DEPENDENCIES: u32 = 6;
 /// The level from which containers may have a socket of their own for Docker's API.
 pub const API_SOCKETS: u32 = 6;
-/// The level from which services may have routes over HTTP, and gateways addresses.
+/// The level from which services may have HTTP routes, and gateways may have overlay addresses.
 pub const HTTP_ROUTES: u32 = 6;
-/// The level from which the cluster orders certificates for hosts of routes.
+/// The level from which the cluster obtains ACME certificates for the hosts of routes.
 pub const CERTIFICATES: u32 = 6;
 /// The level from which services keep the [spelling](crate::model::Spelling) of Docker's clients, roles apply to the
 /// node's own socket, and logs can have attributes.

@@ -1,4 +1,4 @@
-//! The decisions of a cluster's managers, as functions of `(state, what was heard, now)`.
+//! The decisions of a cluster's managers, as pure functions of `(state, heartbeats, now)`.
 //!
 //! ```text
 //! a request ──► admission::admit(state, request, now) ──► changes | Refused
@@ -18,10 +18,10 @@
 //! whole cluster can run in a simulator from a seed, and a new leader can continue where the old one stopped:
 //! a delay is a [`Timestamp`] in the state and a `wake_at`, never a timer.
 //!
-//! Four nouns are objects ([`model`]): a *service* is what a user asked for, a *slot* one of its places, a
-//! *task* one attempt to fill a slot, a *node* a machine. The four others describe the flow of decisions: a
-//! *change* is one fact, a *plan* the changes of one turn, an *assignment* what a node should hold, an
-//! *effect* what the node does about it.
+//! The objects ([`model`]): a *service* is the user's desired state, a *slot* is one of its replicas, a *task* is
+//! one attempt to fill a slot, and a *node* is a machine. The flow of decisions: a *change* is one state mutation, a
+//! *plan* holds the changes of one reconcile pass (also called a *turn*), an *assignment* is what a node should run,
+//! and an *effect* is what the node does about it.
 
 #![forbid(unsafe_code)]
 

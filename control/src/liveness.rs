@@ -14,39 +14,39 @@ use std::time::Duration;
 
 /// Interval of a node's heartbeats.
 pub const HEARTBEAT: Duration = Duration::from_millis(250);
-/// Silence after which a node gets no new connections.
+/// Time without a heartbeat after which a node gets no new connections.
 pub const SUSPECT_AFTER: Duration = Duration::from_millis(1_000);
-/// Silence after which a node is down. With the start of a replacement elsewhere, that makes three seconds.
+/// Time without a heartbeat after which a node is down. With the start of a replacement, failover takes three seconds.
 pub const DOWN_AFTER: Duration = Duration::from_millis(2_500);
-/// Silence after which a node is down if its daemon has announced a restart. Its containers are still running, and
-/// an upgrade on a slow machine takes longer than [`DOWN_AFTER`].
+/// Time without a heartbeat after which a node is down if its daemon has announced a restart. Its containers are still
+/// running, and an upgrade on a slow machine takes longer than [`DOWN_AFTER`].
 pub const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time for which replacement is held back after many nodes have become silent at once.
+/// How long rescheduling is paused after many nodes have stopped responding at once.
 pub const BRAKE_HOLD: Duration = Duration::from_secs(30);
 /// Time for which a node that has just come back still counts as missing. Nodes return one after the other;
 /// otherwise the remaining ones would be replaced as soon as enough were back.
-pub const BRAKE_AFTERMATH: Duration = Duration::from_secs(5);
-/// Replacement is held back if more than this percentage of the nodes is missing.
-pub const BRAKE_PERCENT: usize = 55;
-/// Smallest cluster in which replacement is ever held back.
-pub const BRAKE_NODES_MIN: usize = 5;
+pub const RECOVERY_WINDOW: Duration = Duration::from_secs(5);
+/// Rescheduling is paused if more than this percentage of the nodes is missing.
+pub const RESCHEDULING_PAUSE_PERCENT: usize = 55;
+/// Smallest cluster in which rescheduling is ever paused.
+pub const RESCHEDULING_PAUSE_NODES_MIN: usize = 5;
 
 /// A node that has had no confirmation from a leader for this long stops its fenced tasks.
 pub const LEASE: Duration = Duration::from_secs(6);
 /// Grace period after which those tasks are killed, even if their own is longer.
 pub const LEASE_GRACE: Duration = Duration::from_secs(4);
-/// Silence after which a node that is down has certainly stopped its fenced tasks, even if its clock runs 5 %
+/// Time without a heartbeat after which a down node has certainly stopped its fenced tasks, even if its clock runs 5%
 /// slower than the leader's.
 pub const FENCED_AFTER: Duration = Duration::from_secs(12);
 
-/// Silence after which even a very irregular node is suspect.
+/// Upper bound of the adaptive timeout after which a node is suspect.
 const SUSPECT_MAX: Duration = Duration::from_secs(5);
-/// Silence after which even a very irregular node is down.
+/// Upper bound of the adaptive timeout after which a node is down.
 const DOWN_MAX: Duration = Duration::from_secs(15);
 
 /// Time that a new leader gives nodes to reach it before it places new tasks, if more than one node is
 /// missing.
-const FOUND_WITHIN: Duration = Duration::from_millis(500);
+const LEADER_DISCOVERY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The heartbeats that a leader has received during its term.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -54,18 +54,18 @@ pub struct Heartbeats {
     since: Timestamp,
     /// The leader's own node.
     here: Option<NodeId>,
-    nodes: BTreeMap<NodeId, Beat>,
+    nodes: BTreeMap<NodeId, LastHeartbeat>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-struct Beat {
+struct LastHeartbeat {
     at: Timestamp,
     /// The longest recent pause between two heartbeats; decays.
     gap: Duration,
 }
 
 impl Heartbeats {
-    /// No heartbeats yet, for a leader whose term began at `since`. Earlier silence does not count.
+    /// No heartbeats yet, for a leader whose term began at `since`. Timeouts are measured from then.
     pub fn new(since: Timestamp) -> Self {
         Self { since, here: None, nodes: BTreeMap::new() }
     }
@@ -77,27 +77,27 @@ impl Heartbeats {
 
     /// The nodes that may get new tasks, judged by their heartbeats.
     pub(crate) fn reach(&self, state: &State, now: Timestamp) -> Reach {
-        let is_heard = |node: &Node| {
+        let is_confirmed = |node: &Node| {
             let is_new = node.status_since >= self.since;
             is_new || self.here == Some(node.id) || self.nodes.contains_key(&node.id)
         };
         let open = |node: &&Arc<Node>| node.accepts_tasks();
-        let (heartbeats, unheard): (Vec<_>, Vec<_>) =
-            state.nodes().filter(open).partition(|node| is_heard(node));
-        // Nodes whose search for the leader took long are still on their way back.
-        if heartbeats.is_empty() || unheard.is_empty() || self.since > now {
+        let (heartbeats, unconfirmed): (Vec<_>, Vec<_>) =
+            state.nodes().filter(open).partition(|node| is_confirmed(node));
+        // Nodes that took long to find the leader are still reconnecting.
+        if heartbeats.is_empty() || unconfirmed.is_empty() || self.since > now {
             return Reach::All;
         }
-        let due = self.since.after(FOUND_WITHIN);
-        if unheard.len() > 1 && now < due {
+        let due = self.since.after(LEADER_DISCOVERY_TIMEOUT);
+        if unconfirmed.len() > 1 && now < due {
             return Reach::Wait(due);
         }
-        Reach::Without(unheard.into_iter().map(|node| node.id).collect())
+        Reach::Without(unconfirmed.into_iter().map(|node| node.id).collect())
     }
 
     /// Records a heartbeat of a node.
     pub fn beat(&mut self, node: NodeId, at: Timestamp) {
-        let beat = self.nodes.entry(node).or_insert(Beat { at, gap: HEARTBEAT });
+        let beat = self.nodes.entry(node).or_insert(LastHeartbeat { at, gap: HEARTBEAT });
         let pause = at.since(beat.at.max(self.since));
         // Such a long pause was an outage and does not show how regular the node is.
         if pause < DOWN_AFTER {
@@ -106,15 +106,14 @@ impl Heartbeats {
         beat.at = if beat.at.is_ahead_of(at) { at } else { beat.at.max(at) };
     }
 
-    /// Records that the cluster's time was set back to `now`: nodes that are silent were heard by then, and not in
-    /// the future.
+    /// Records that the cluster's time was set back to `now`, so that no node's last heartbeat lies in the future.
     pub fn set_back(&mut self, now: Timestamp) {
         self.since = self.since.min(now);
         self.nodes.values_mut().for_each(|beat| beat.at = beat.at.min(now));
     }
 
     /// Records that the leader itself was not running until `at`, because it or its machine was paused.
-    /// Earlier silence of nodes does not count.
+    /// Heartbeats missed before then are ignored.
     pub fn resumed(&mut self, at: Timestamp) {
         self.since = self.since.max(at);
     }
@@ -124,17 +123,17 @@ impl Heartbeats {
         self.nodes.remove(&node);
     }
 
-    /// When this leader last heard a node.
+    /// When this leader last received a heartbeat from a node.
     pub fn last(&self, node: NodeId) -> Option<Timestamp> {
         self.nodes.get(&node).map(|beat| beat.at)
     }
 
-    /// The start of a node's current silence. A node that has just opened a session is present, although the
-    /// first heartbeat of that session may still be in flight. A suspect node's silence is counted from the
-    /// same point as before it became suspect.
-    fn silent_since(&self, node: &Node, now: Timestamp) -> Timestamp {
+    /// The time from which a node's heartbeat timeout is measured. A node that has just opened a session is present,
+    /// although the first heartbeat of that session may still be in flight. For a suspect node, this is the same
+    /// point as before it became suspect.
+    fn last_contact(&self, node: &Node, now: Timestamp) -> Timestamp {
         let (suspect_after, _) = self.patience(node.id);
-        // Rounded up, or the node would be ready again in the next turn.
+        // Rounded up, or the node would be ready again in the next reconcile pass.
         let suspect_after = u64::try_from(suspect_after.as_millis()).unwrap_or(u64::MAX).saturating_add(1);
         let ready_since = match node.status {
             NodeStatus::Ready if node.status_since <= now => node.status_since,
@@ -151,7 +150,7 @@ impl Heartbeats {
         self.last(node.id).is_some_and(|last| now.since(last) < self.patience(node.id).0)
     }
 
-    /// The silence after which a node is suspect, and after which it is down. A node that is often late,
+    /// The heartbeat timeouts after which a node is suspect and down. A node that is often late,
     /// because its machine is slow or loaded, gets more time.
     pub fn patience(&self, node: NodeId) -> (Duration, Duration) {
         match self.nodes.get(&node) {
@@ -165,12 +164,12 @@ impl Heartbeats {
     }
 }
 
-/// Replacement is held back because many nodes became silent at once. A fault of the leader's own network or
-/// of the network between them is likelier then, and starting all tasks again on the few remaining nodes
+/// Rescheduling is paused because many nodes stopped responding at once. A fault in the leader's own network or
+/// the network between them is then more likely, and restarting all tasks on the few remaining nodes
 /// would make it worse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Brake {
-    /// Number of silent nodes.
+pub struct ReschedulingPause {
+    /// Number of unresponsive nodes.
     pub silent: usize,
     /// Number of all nodes.
     pub nodes: usize,
@@ -178,22 +177,22 @@ pub struct Brake {
     pub until: Option<Timestamp>,
 }
 
-/// The brake, if replacement is held back now.
-pub fn brake(state: &State, heartbeats: &Heartbeats, now: Timestamp) -> Option<Brake> {
-    brake_if(state, now, |node| match node.status {
-        // A node that has come back in this very turn is no longer missing.
+/// The current pause in rescheduling, if there is one.
+pub fn brake(state: &State, heartbeats: &Heartbeats, now: Timestamp) -> Option<ReschedulingPause> {
+    rescheduling_pause_if(state, now, |node| match node.status {
+        // A node that has come back in this reconcile pass is no longer missing.
         NodeStatus::Down => !heartbeats.is_back(node, now),
-        _ => now.since(heartbeats.silent_since(node, now)) >= heartbeats.patience(node.id).0,
+        _ => now.since(heartbeats.last_contact(node, now)) >= heartbeats.patience(node.id).0,
     })
 }
 
-/// The brake, judged by the stored state alone. For managers that receive no heartbeats.
-pub fn brake_by(state: &State, now: Timestamp) -> Option<Brake> {
+/// The pause in rescheduling, derived from the stored state alone. For managers that receive no heartbeats.
+pub fn brake_by(state: &State, now: Timestamp) -> Option<ReschedulingPause> {
     let held = state.nodes().any(|node| node.status == NodeStatus::Suspect);
-    held.then(|| brake_if(state, now, |node| node.status != NodeStatus::Ready)).flatten()
+    held.then(|| rescheduling_pause_if(state, now, |node| node.status != NodeStatus::Ready)).flatten()
 }
 
-fn brake_if(state: &State, now: Timestamp, is_silent: impl Fn(&Node) -> bool) -> Option<Brake> {
+fn rescheduling_pause_if(state: &State, now: Timestamp, is_unresponsive: impl Fn(&Node) -> bool) -> Option<ReschedulingPause> {
     let (mut silent, mut nodes, mut back) = (0, 0, Vec::new());
     for node in state.nodes() {
         let recent = now.since(node.status_since) < BRAKE_HOLD;
@@ -203,24 +202,24 @@ fn brake_if(state: &State, now: Timestamp, is_silent: impl Fn(&Node) -> bool) ->
             NodeStatus::Unknown | NodeStatus::Down | NodeStatus::Left => continue,
         }
         nodes += 1;
-        let until = node.status_since.after(BRAKE_AFTERMATH);
+        let until = node.status_since.after(RECOVERY_WINDOW);
         // A node that has only just joined was not away.
         let was_away = node.status_since > node.meta.created_at.after(DOWN_AFTER);
-        if is_silent(node) {
+        if is_unresponsive(node) {
             silent += 1;
         } else if node.status == NodeStatus::Ready && was_away && now < until {
             back.push(until);
         }
     }
-    let are_many = |missing: usize| missing * 100 > nodes * BRAKE_PERCENT;
-    if nodes < BRAKE_NODES_MIN || silent == 0 || !are_many(silent + back.len()) {
+    let are_many = |missing: usize| missing * 100 > nodes * RESCHEDULING_PAUSE_PERCENT;
+    if nodes < RESCHEDULING_PAUSE_NODES_MIN || silent == 0 || !are_many(silent + back.len()) {
         return None;
     }
-    // The brake holds as long as this number of returned nodes still counts as missing.
+    // The pause lasts as long as this number of returned nodes still counts as missing.
     let needed = (0..=back.len()).find(|some| are_many(silent + some))?;
     back.sort_unstable_by(|one, other| other.cmp(one));
     let until = needed.checked_sub(1).map(|last| back[last]);
-    Some(Brake { silent, nodes, until })
+    Some(ReschedulingPause { silent, nodes, until })
 }
 
 pub(crate) fn watch(builder: &mut PlanBuilder, heartbeats: &Heartbeats) {
@@ -230,18 +229,18 @@ pub(crate) fn watch(builder: &mut PlanBuilder, heartbeats: &Heartbeats) {
         let (status, due) = verdict(&node, heartbeats, builder.now, brake);
         match due {
             Some(due) if node.status == NodeStatus::Suspect => {
-                builder.hold(HoldSubject::Node(node.id), due, HoldReason::Silence);
+                builder.hold(HoldSubject::Node(node.id), due, HoldReason::HeartbeatTimeout);
             }
             Some(due) => builder.wake_at(due),
             None => {}
         }
         if status != node.status {
-            let silence = builder.now.since(heartbeats.silent_since(&node, builder.now)).as_secs_f32();
+            let silence = builder.now.since(heartbeats.last_contact(&node, builder.now)).as_secs_f32();
             let message = match status {
                 NodeStatus::Suspect if node.description.restarting => "its daemon is restarting".into(),
                 NodeStatus::Suspect => match brake {
-                    None | Some(Brake { until: Some(_), .. }) => format!("not heard from for {silence:.1} s"),
-                    Some(Brake { silent, nodes, until: None }) => format!(
+                    None | Some(ReschedulingPause { until: Some(_), .. }) => format!("not heard from for {silence:.1} s"),
+                    Some(ReschedulingPause { silent, nodes, until: None }) => format!(
                         "not heard from for {silence:.1} s; {silent} of {nodes} nodes are silent at once, so nothing is \
                          replaced for {} s",
                         BRAKE_HOLD.as_secs()
@@ -257,8 +256,8 @@ pub(crate) fn watch(builder: &mut PlanBuilder, heartbeats: &Heartbeats) {
     }
 }
 
-/// Ends the fenced tasks of a node that has been down for so long that it has certainly stopped them. A new
-/// leader does not know when the node was last heard, and waits the full time.
+/// Marks the fenced tasks of a node as orphaned once it has been down so long that it has certainly stopped them. A new
+/// leader does not know the node's last heartbeat, and waits the full time.
 fn fence(builder: &mut PlanBuilder, heartbeats: &Heartbeats, id: NodeId) {
     if builder.state().node(id).is_none_or(|node| node.status != NodeStatus::Down) {
         return;
@@ -275,21 +274,21 @@ fn fence(builder: &mut PlanBuilder, heartbeats: &Heartbeats, id: NodeId) {
     }
 }
 
-/// A node's status now, and when it changes next if the node stays silent.
+/// A node's current status, and when it changes next if no heartbeat arrives.
 fn verdict(
     node: &Node,
     heartbeats: &Heartbeats,
     now: Timestamp,
-    brake: Option<Brake>,
+    brake: Option<ReschedulingPause>,
 ) -> (NodeStatus, Option<Timestamp>) {
-    let since = heartbeats.silent_since(node, now);
+    let since = heartbeats.last_contact(node, now);
     let (suspect_after, down_after) = heartbeats.patience(node.id);
     let down_after = if node.description.restarting { down_after.max(RESTART_TIMEOUT) } else { down_after };
     let held = since.after(down_after.max(BRAKE_HOLD));
     let down_at = match brake {
         None => since.after(down_after),
-        Some(Brake { until: None, .. }) => held,
-        Some(Brake { until: Some(until), .. }) => since.after(down_after).max(until).min(held),
+        Some(ReschedulingPause { until: None, .. }) => held,
+        Some(ReschedulingPause { until: Some(until), .. }) => since.after(down_after).max(until).min(held),
     };
     match node.status {
         NodeStatus::Unknown | NodeStatus::Left => (node.status, None),
@@ -404,13 +403,13 @@ mod tests {
         assert!(placed(&mut testbed, "nobody-was-heard").iter().all(Option::is_some), "there is no telling");
         testbed.heartbeats.lead_on(n2);
         assert_eq!(placed(&mut testbed, "only-itself"), [None, None], "the others are given a moment");
-        assert!(testbed.tick().wake_at.is_some_and(|at| at <= testbed.now.after(FOUND_WITHIN)));
+        assert!(testbed.tick().wake_at.is_some_and(|at| at <= testbed.now.after(LEADER_DISCOVERY_TIMEOUT)));
         testbed.heartbeats.beat(n3, testbed.now);
         let both = placed(&mut testbed, "all-but-one");
         assert!(both.contains(&Some(n2)) && both.contains(&Some(n3)), "{both:?}");
         testbed.heartbeats = Heartbeats::new(testbed.now);
         testbed.heartbeats.lead_on(n1);
-        testbed.pass(FOUND_WITHIN);
+        testbed.pass(LEADER_DISCOVERY_TIMEOUT);
         assert_eq!(placed(&mut testbed, "after-a-moment"), [Some(n1), Some(n1)]);
     }
 

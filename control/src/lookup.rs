@@ -1,4 +1,4 @@
-//! Finds objects by the text that users type: an id, the beginning of an id, or a name.
+//! Finds objects by id, id prefix or name.
 
 use crate::ids::{NodeId, ServiceId, TaskId};
 use crate::model::{Content, ContentKind, Network, Node, Observed, Service, Task};
@@ -7,7 +7,7 @@ use crate::spelling::hint;
 use crate::state::State;
 use std::sync::Arc;
 
-/// An object that a user asks about.
+/// A reference to a task, service or node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum About {
     /// A task.
@@ -39,7 +39,7 @@ pub fn find_content(state: &State, kind: ContentKind, text: &str) -> Result<Arc<
     )
 }
 
-/// The node that `text` names. Host names need not be unique, so `text` may be ambiguous.
+/// The node that `text` names. Hostnames need not be unique, so `text` may be ambiguous.
 pub fn find_node(state: &State, text: &str) -> Result<Arc<Node>, Refused> {
     let describe = |node: &Node| {
         let status = format!("{:?}", node.status).to_lowercase();
@@ -49,7 +49,7 @@ pub fn find_node(state: &State, text: &str) -> Result<Arc<Node>, Refused> {
     find_described("node", text, all.collect(), |_, node| describe(node))
 }
 
-/// The task that `text` names. `web.1` is the youngest live task of that slot, or else the youngest task.
+/// The task that `text` names. `web.1` is the newest live task of that slot, or else the newest task.
 pub fn find_task(state: &State, text: &str) -> Result<Arc<Task>, Refused> {
     find_task_that(state, text, |_| true)
 }
@@ -71,7 +71,7 @@ pub fn find_started_task(state: &State, text: &str) -> Result<Arc<Task>, Refused
     }
 }
 
-/// Among the tasks with this name, prefers one that `fits`, then a live one, then the youngest.
+/// Among the tasks with this name, prefers one that `fits`, then a live one, then the newest.
 fn find_task_that(state: &State, text: &str, fits: fn(&Task) -> bool) -> Result<Arc<Task>, Refused> {
     let named = state.tasks().filter(|task| task.name() == text);
     let named = named.max_by_key(|task| (fits(task), task.is_live(), task.meta.number));
@@ -81,7 +81,7 @@ fn find_task_that(state: &State, text: &str, fits: fn(&Task) -> bool) -> Result<
     }
 }
 
-/// The tasks that a client wants listed.
+/// The filter of a request to list tasks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AskedTasks {
     /// The services that were named.
@@ -110,7 +110,7 @@ impl AskedTasks {
 
     /// The tasks themselves, by id.
     pub fn of<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a Arc<Task>> {
-        // The tasks of one service are found without a look at all others.
+        // The tasks of a single service are found without scanning all others.
         let only = self.services.first().filter(|_| self.services.len() == 1);
         let all = only.is_none().then(|| state.tasks()).into_iter().flatten();
         all.chain(only.into_iter().flat_map(|service| state.tasks_of(*service)))
@@ -136,23 +136,23 @@ pub fn find_any(state: &State, text: &str, kind: &str) -> Result<About, Refused>
         "task" => return task(),
         "" => {}
         other => {
-            let why = format!("there is nothing of type `{other}` to ask about; it is task, service or node");
+            let why = format!("unknown object type `{other}`; expected task, service or node");
             return Err(Refused::Invalid(why));
         }
     }
     let mut hints = Vec::new();
     for found in [service(), node(), task()] {
         match found {
-            Err(Refused::NotFound(words)) => hints.push(words),
+            Err(Refused::NotFound(message)) => hints.push(message),
             found => return found,
         }
     }
-    let hint = hints.iter().find_map(|words| words.split_once("; ")).map_or("", |(_, hint)| hint);
+    let hint = hints.iter().find_map(|message| message.split_once("; ")).map_or("", |(_, hint)| hint);
     let hint = if hint.is_empty() { String::new() } else { format!("; {hint}") };
     Err(Refused::NotFound(format!("no such task, service or node: {text}{hint}")))
 }
 
-/// A complete id wins over a name, and a name over the beginning of an id.
+/// A full id takes precedence over a name, and a name over an id prefix.
 fn find<T>(kind: &str, text: &str, all: Vec<(String, String, &Arc<T>)>) -> Result<Arc<T>, Refused> {
     find_described(kind, text, all, |id, _| id.to_owned())
 }
@@ -166,7 +166,7 @@ fn find_described<T>(
 ) -> Result<Arc<T>, Refused> {
     if text.is_empty() {
         return Err(Refused::Invalid(format!(
-            "which {kind}? Give its name, its id, or the beginning of its id"
+            "no {kind} specified; provide its name, id or id prefix"
         )));
     }
     if let Some((_, _, object)) = all.iter().find(|(id, _, _)| id == text) {
@@ -184,7 +184,7 @@ fn find_described<T>(
                     several.iter().take(3).map(|(id, _, object)| describe(id, object)).collect();
                 let (count, ids) = (several.len(), ids.join(", "));
                 return Err(Refused::Invalid(format!(
-                    "`{text}` is ambiguous: {count} {kind}s are meant by it ({ids}{}); give more of the id",
+                    "`{text}` is ambiguous: it matches {count} {kind}s ({ids}{}); use a longer id",
                     if count > 3 { ", …" } else { "" },
                 )));
             }

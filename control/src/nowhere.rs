@@ -1,5 +1,5 @@
-//! Why a global service has no tasks. It has none that could wait and tell the reason, because a node that may
-//! not run one has no slot.
+//! Explains why a global service has no tasks. There is no pending task to carry the reason, because an ineligible
+//! node gets no slot.
 
 use crate::convergence;
 use crate::ids::ServiceId;

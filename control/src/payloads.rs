@@ -1,4 +1,4 @@
-//! Drops versions of secrets and configs that nothing needs any more, with their bytes.
+//! Garbage-collects unused versions of secrets and configs, with their data.
 
 use crate::plan::PlanBuilder;
 use crate::state::{Change, State};
@@ -10,16 +10,16 @@ struct Seen(Option<(State, Option<Timestamp>)>);
 
 pub(crate) fn step(builder: &mut PlanBuilder) {
     let now = builder.now;
-    let (seen, state) = builder.remembered::<Seen>();
+    let (seen, state) = builder.cached_state::<Seen>();
     if state.payloads().next().is_none() {
         seen.0 = None;
         return;
     }
-    let known = seen
+    let cached = seen
         .0
         .as_ref()
         .filter(|(before, next)| before.needs_the_same_payloads(state) && next.is_none_or(|next| now < next));
-    let next = match known {
+    let next = match cached {
         Some((_, next)) => *next,
         None => {
             let unused = state.unused_payloads(now);

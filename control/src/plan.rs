@@ -1,4 +1,4 @@
-//! The plan builder: the state that a turn of the leader reads, and the changes that it collects.
+//! The plan builder: the state that a reconcile pass reads, and the changes that it collects.
 
 use crate::ids::{NodeId, ServiceId, TaskId};
 use crate::model::{Desired, Node, Slot, Task};
@@ -9,24 +9,24 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-/// The changes to make next, and when to run the next turn.
+/// The changes to make next, and when to run the next reconcile pass.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Plan {
     /// Changes that are proposed together.
     pub changes: Vec<Change>,
-    /// When the next turn is due even if nothing else happens.
+    /// When the next pass is due even if nothing else happens.
     pub wake_at: Option<Timestamp>,
 }
 
-/// A plan in the making: the changes so far, and the state that they lead to.
+/// A plan under construction: the changes so far, and the state that they lead to.
 ///
 /// Changes are applied by the same function as entries of the replicated log. So later steps see the
 /// proposals of earlier ones, and the plan has the same effect everywhere.
 pub(crate) struct PlanBuilder {
     pub(crate) now: Timestamp,
     /// The caches of the parts of the control loop.
-    pub(crate) memory: Memory,
-    /// Which nodes the leader has heard from.
+    pub(crate) memory: Caches,
+    /// Which nodes have sent the leader a heartbeat.
     pub(crate) reach: Reach,
     turn: Turn,
     plan: Plan,
@@ -37,7 +37,7 @@ impl PlanBuilder {
     pub(crate) fn new(state: &State, now: Timestamp) -> Self {
         Self {
             now,
-            memory: Memory::default(),
+            memory: Caches::default(),
             reach: Reach::All,
             turn: Turn::new(state.clone(), state.index() + 1, now),
             plan: Plan::default(),
@@ -50,21 +50,21 @@ impl PlanBuilder {
     }
 
     /// The caller's cache, found by its type, and the state that the plan leads to.
-    pub(crate) fn remembered<M: Any + Default + Send>(&mut self) -> (&mut M, &State) {
+    pub(crate) fn cached_state<M: Any + Default + Send>(&mut self) -> (&mut M, &State) {
         (self.memory.of(), &self.turn.state)
     }
 
     pub(crate) fn propose(&mut self, change: Change) {
-        self.turn.apply(&change).expect("a plan agrees with the state it was drawn from");
+        self.turn.apply(&change).expect("a planned change must apply to the state that it was derived from");
         self.plan.changes.push(change);
     }
 
-    /// Requests another turn at `when`, even if nothing else happens.
+    /// Requests another pass at `when`, even if nothing else happens.
     pub(crate) fn wake_at(&mut self, when: Timestamp) {
         self.plan.wake_at = Some(self.plan.wake_at.map_or(when, |wake| wake.min(when)));
     }
 
-    /// Runs `work`, and returns when it requests another turn, if it does.
+    /// Runs `work`, and returns the time for which it requests another pass, if any.
     pub(crate) fn during(&mut self, work: impl FnOnce(&mut Self)) -> Option<Timestamp> {
         let before = self.plan.wake_at.take();
         work(self);
@@ -73,7 +73,7 @@ impl PlanBuilder {
         during
     }
 
-    /// Requests another turn at `until`, and records what waits for it.
+    /// Requests another pass at `until`, and records what waits for it.
     pub(crate) fn hold(&mut self, subject: HoldSubject, until: Timestamp, why: HoldReason) {
         self.wake_at(until);
         let hold = Hold { subject, until: Some(until), why };
@@ -143,28 +143,28 @@ pub(crate) enum Reach {
     /// These nodes only if no other can take a task: their status is ready, but they have not sent a
     /// heartbeat to this leader yet. One of them may be the former leader's node, which is lost.
     Without(BTreeSet<NodeId>),
-    /// No node before this time, or before more nodes have been heard: the first ones would get all tasks.
+    /// No node until this time, or until more nodes have sent heartbeats: the first ones would get all tasks.
     Wait(Timestamp),
 }
 
-/// The caches that parts of the control loop keep from one turn to the next, each with a type of its own that the
-/// plan builder does not know.
+/// The caches that parts of the control loop keep between passes. Each is looked up by its type, which is opaque to
+/// the plan builder.
 #[derive(Default)]
-pub(crate) struct Memory(Vec<Box<dyn Any + Send>>);
+pub(crate) struct Caches(Vec<Box<dyn Any + Send>>);
 
-impl Memory {
+impl Caches {
     pub(crate) fn of<M: Any + Default + Send>(&mut self) -> &mut M {
         let at = self.0.iter().position(|memory| memory.is::<M>()).unwrap_or_else(|| {
             self.0.push(Box::<M>::default());
             self.0.len() - 1
         });
-        self.0[at].downcast_mut().expect("it was found by its type")
+        self.0[at].downcast_mut().expect("the cache was found by its type")
     }
 }
 
-impl fmt::Debug for Memory {
+impl fmt::Debug for Caches {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the memory of {} parts", self.0.len())
+        write!(f, "{} caches", self.0.len())
     }
 }
 
@@ -190,18 +190,18 @@ pub(crate) enum HoldSubject {
 pub(crate) enum HoldReason {
     /// The delay before another attempt.
     Restart,
-    /// The delay between one new task and the next slot.
-    Rest,
-    /// The observation of the first or last tasks of a new spec.
-    Watched,
+    /// The update delay between one new task and the next slot.
+    UpdateDelay,
+    /// The monitor period of the first or last tasks of a new spec.
+    MonitorPeriod,
     /// The time that a new task must run before the old one stops.
     HealthyTime,
     /// Other slots that come first.
     Turn,
     /// The deadline at which an update fails if no task has started.
     Deadline,
-    /// The time after which a silent node counts as lost.
-    Silence,
+    /// The timeout after which an unresponsive node is marked down.
+    HeartbeatTimeout,
 }
 
 /// The earliest start of a new task, and the restart counters of its slot.
@@ -234,8 +234,8 @@ impl State {
 
     /// Whether a task may be running, as far as is known.
     pub(crate) fn may_run(&self, task: &Task) -> bool {
-        let told = task.is_live() && task.has_begun() && task.node.is_some();
-        told && (!self.is_lost(task) || self.keeps_place(task))
+        let was_started = task.is_live() && task.has_begun() && task.node.is_some();
+        was_started && (!self.is_lost(task) || self.keeps_place(task))
     }
 
     /// The slots of a service in which a task may be running, as far as is known.

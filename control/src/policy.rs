@@ -44,7 +44,7 @@ pub fn judge(network: &Network, from: &str, to: &Service, port: u16, protocol: P
     entry.map_or(Verdict::Missing { isolated: network.isolated }, |entry| Verdict::Allowed(entry.clone()))
 }
 
-/// The ways in which one service may reach another.
+/// The paths over which one service may reach another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ways {
     /// The networks that both services have joined, in the order in which the client resolves names: the name
@@ -61,7 +61,7 @@ impl Ways {
     }
 }
 
-/// The ways from one service to a port of another. `network` looks up networks by id.
+/// The paths from one service to a port of another. `network` looks up networks by id.
 pub fn ways<'a>(
     from: &Service,
     to: &Service,

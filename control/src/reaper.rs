@@ -1,4 +1,4 @@
-//! Ends tasks on which no node will report, and deletes old history.
+//! Finalizes tasks on which no node will report, and prunes the task history.
 
 use crate::ids::{NetworkId, ServiceId, TaskId};
 use crate::model::{Network, Node, NodeStatus, Observed, RestartPolicy, Service, Task};
@@ -7,12 +7,12 @@ use crate::state::Change;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Time after which the tasks of a node that is down are given up, and their addresses are released.
+/// Time after which the tasks of a down node are marked orphaned, and their addresses are released.
 pub const ORPHAN_AFTER: Duration = Duration::from_secs(24 * 3600);
 /// Maximum number of ended tasks that are kept for a restart policy to count.
 const WINDOW_HISTORY_MAX: u32 = 100;
 
-/// Ends tasks on which no node will report.
+/// Moves tasks on which no node will report to a terminal state.
 pub(crate) fn end(builder: &mut PlanBuilder) {
     let mut endings = Vec::new();
     for task in builder.state().unplaced().filter(|task| !task.is_wanted()) {
@@ -41,7 +41,7 @@ pub(crate) fn end(builder: &mut PlanBuilder) {
     }
 }
 
-/// Removes networks that their sets no longer name, once nothing uses them.
+/// Removes networks that their stacks no longer declare, once nothing uses them.
 pub(crate) fn remove_abandoned_networks(builder: &mut PlanBuilder) {
     let state = builder.state();
     let is_abandoned = |network: &&Arc<Network>| {
@@ -59,7 +59,7 @@ pub(crate) fn forget(builder: &mut PlanBuilder, id: ServiceId) {
     let mut unwanted: Vec<TaskId> = unwanted.iter().map(|task| task.id).collect();
     let service = builder.state().service(id).cloned();
     let slots = match &service {
-        Some(service) => builder.restless(service),
+        Some(service) => builder.unsettled(service),
         None => builder.slots(id),
     };
     let state = builder.state();
@@ -70,7 +70,7 @@ pub(crate) fn forget(builder: &mut PlanBuilder, id: ServiceId) {
     };
     let counted = if service.as_ref().is_some_and(moves) { 2 } else { 0 };
     for tasks in slots.values() {
-        // The last task of a slot that was given up records that fact.
+        // The last task of a slot whose restart policy is exhausted records that fact.
         let given_up = usize::from(!tasks.iter().any(|task| task.is_wanted() && task.is_live()));
         let keep = tasks.last().map_or(0, |task| history(&task.spec.restart, limit)).max(given_up);
         let keep = keep.max(counted);

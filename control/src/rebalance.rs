@@ -18,10 +18,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Time for which a node must have been back before tasks are moved to it automatically.
-pub const BACK_FOR: Duration = Duration::from_secs(60);
+pub const NODE_RETURN_DELAY: Duration = Duration::from_secs(60);
 
 /// Maximum number of moves for each task, on average.
-const MOVES_EACH: u32 = 4;
+const MOVES_PER_TASK_MAX: u32 = 4;
 
 /// Decides on a user's request to rebalance services; without names, all that can be. Nothing is changed if
 /// no task would be better placed on another node.
@@ -32,7 +32,7 @@ pub(crate) fn admit(
 ) -> Result<(Vec<Change>, Answer), Refused> {
     if state.level() < level::REBALANCE {
         return Err(Refused::FailedPrecondition(
-            "tasks can be rebalanced when all managers run this version: upgrade the others first".into(),
+            "rebalancing requires all managers to run this version: upgrade the other managers first".into(),
         ));
     }
     let services: Vec<Arc<Service>> = match names {
@@ -73,7 +73,7 @@ fn obstacle(state: &State, service: &Service) -> Option<String> {
     };
     match service.spec.mode {
         Mode::Replicated { .. } if service.spec.task.volumes().next().is_some() || is_pinned() => {
-            Some("its tasks keep data in volumes of their nodes".into())
+            Some("its tasks store data in node-local volumes".into())
         }
         Mode::Replicated { .. } => None,
         Mode::Global | Mode::ReplicatedJob { .. } | Mode::GlobalJob { .. } => {
@@ -84,17 +84,17 @@ fn obstacle(state: &State, service: &Service) -> Option<String> {
 
 /// Maximum number of tasks to move, so that a rebalance ends even if placement rules contradict each other.
 fn budget(state: &State, service: &Service) -> u32 {
-    u32::try_from(movable(state, service).len()).unwrap_or(u32::MAX).saturating_mul(MOVES_EACH)
+    u32::try_from(movable(state, service).len()).unwrap_or(u32::MAX).saturating_mul(MOVES_PER_TASK_MAX)
 }
 
 /// The next tasks that would be better placed on another node, at most `width`, with the reasons. They are
 /// examined in the order in which they will be placed. With a `width` above one, the node set then shows the
-/// tasks on their new nodes, while the room that they leave stays reserved until they have ended. So each
+/// tasks on their new nodes, while their old resources stay reserved until they have stopped. So each
 /// task ends up on the node that was found for it.
 fn next(node_set: &mut NodeSet, state: &State, service: &Service, width: usize) -> BTreeMap<TaskId, String> {
     let mut moves = BTreeMap::new();
     let mut filled = BTreeSet::new();
-    // Tasks with the same spec on the same node have the same answer.
+    // Tasks with the same spec on the same node have the same result.
     let mut settled = BTreeSet::new();
     for task in movable(state, service) {
         if moves.len() == width {
@@ -122,7 +122,7 @@ fn next(node_set: &mut NodeSet, state: &State, service: &Service, width: usize) 
 }
 
 /// Takes the next step, for one service at a time: a move is evaluated when all other moves are complete, so
-/// that an immediate second turn has nothing to do. Returns the changed services.
+/// that an immediate second pass has nothing to do. Returns the changed services.
 pub(crate) fn step(builder: &mut PlanBuilder) -> Vec<ServiceId> {
     if builder.state().level() < level::REBALANCE {
         return Vec::new();
@@ -139,7 +139,7 @@ pub(crate) fn step(builder: &mut PlanBuilder) -> Vec<ServiceId> {
         } else if is_quiet(builder, &service, &rebalance) {
             quiet.push((service, rebalance));
         } else if !rebalance.moving.is_empty() {
-            match falters(builder.state(), &service, &rebalance) {
+            match is_replacement_failing(builder.state(), &service, &rebalance) {
                 true => changes.push((service.id, rebalance.since, None)),
                 false => moves = true,
             }
@@ -187,7 +187,7 @@ pub(crate) fn step(builder: &mut PlanBuilder) -> Vec<ServiceId> {
     changed
 }
 
-/// Ends rebalances that cannot continue: the new task must run before the old one stops, and there is no room
+/// Aborts rebalances that cannot continue: the new task must run before the old one stops, and there is no capacity
 /// for both. Returns whether there were any, so that other services may move.
 pub(crate) fn give_up(builder: &mut PlanBuilder) -> bool {
     let state = builder.state();
@@ -214,7 +214,7 @@ pub(crate) fn give_up(builder: &mut PlanBuilder) -> bool {
 
 /// Whether all tasks of the last step have left and a replacement keeps failing. Other services need not wait
 /// for that.
-fn falters(state: &State, service: &Service, rebalance: &Rebalance) -> bool {
+fn is_replacement_failing(state: &State, service: &Service, rebalance: &Rebalance) -> bool {
     let mut live = state.tasks_of(service.id).filter(|task| task.is_live());
     let moves = |id: &TaskId| state.task(*id).is_some_and(|task| task.is_live());
     !rebalance.moving.keys().any(moves)
@@ -225,17 +225,17 @@ fn is_updating(service: &Service) -> bool {
     service.update_status.as_ref().is_some_and(|status| !status.state.is_complete())
 }
 
-/// Whether the last moves are complete and have rested, and nothing else is changing in the service.
+/// Whether the last moves are complete, the update delay has passed, and nothing else is changing in the service.
 fn is_quiet(builder: &mut PlanBuilder, service: &Service, rebalance: &Rebalance) -> bool {
     let state = builder.state();
     let moves = |id: &TaskId| state.task(*id).is_some_and(|task| task.is_live());
     let live = state.tasks_of(service.id).filter(|task| task.is_live() && !state.is_lost(task));
-    // A task without a place may find one through the rebalance.
-    let restless =
+    // An unschedulable task may become schedulable through the rebalance.
+    let unsettled =
         |task: &Arc<Task>| task.node.is_some() && (task.observed != Observed::Running || !task.is_wanted());
     let (mut waits, mut newest) = (false, None);
     for task in live {
-        waits |= restless(task);
+        waits |= unsettled(task);
         newest = newest.max(task.status.running_at);
     }
     if is_updating(service) || waits || rebalance.moving.keys().any(moves) {
@@ -244,7 +244,7 @@ fn is_quiet(builder: &mut PlanBuilder, service: &Service, rebalance: &Rebalance)
     let due = newest.map(|newest| newest.after(service.pace().rest())).filter(|due| *due > builder.now);
     match due.filter(|_| !rebalance.moving.is_empty()) {
         Some(due) => {
-            builder.hold(HoldSubject::Service(service.id), due, HoldReason::Rest);
+            builder.hold(HoldSubject::Service(service.id), due, HoldReason::UpdateDelay);
             false
         }
         None => true,
@@ -263,9 +263,9 @@ fn on_return(builder: &mut PlanBuilder) {
     });
     let back: BTreeSet<Timestamp> = back.map(|node| node.status_since).collect();
     let (ready, later): (Vec<Timestamp>, Vec<Timestamp>) =
-        back.into_iter().partition(|at| at.after(BACK_FOR) <= builder.now);
+        back.into_iter().partition(|at| at.after(NODE_RETURN_DELAY) <= builder.now);
     if let Some(next) = later.first() {
-        builder.wake_at(next.after(BACK_FOR));
+        builder.wake_at(next.after(NODE_RETURN_DELAY));
     }
     let Some(seen) = ready.last() else { return };
     let mut settings = cluster.settings.clone();

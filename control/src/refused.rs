@@ -1,6 +1,6 @@
-//! Refusals of requests.
+//! Errors for rejected requests.
 
-/// The reason for a refusal, as a sentence for the user.
+/// Why a request was rejected, with a message for the user.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     /// The request names an object that does not exist.
@@ -24,21 +24,21 @@ pub enum Refused {
 }
 
 impl Refused {
-    /// The same refusal with the object that it is about, for a request with several.
+    /// Prefixes the message with the object that it is about, for requests that affect several.
     pub(crate) fn about(self, object: &str) -> Self {
-        let add = |words: String| format!("{object}: {words}");
+        let add = |text: String| format!("{object}: {text}");
         match self {
-            Self::NotFound(words) => Self::NotFound(add(words)),
-            Self::AlreadyExists(words) => Self::AlreadyExists(add(words)),
-            Self::Invalid(words) => Self::Invalid(add(words)),
-            Self::FailedPrecondition(words) => Self::FailedPrecondition(add(words)),
-            Self::Conflict(words) => Self::Conflict(add(words)),
-            Self::Denied(words) => Self::Denied(add(words)),
+            Self::NotFound(text) => Self::NotFound(add(text)),
+            Self::AlreadyExists(text) => Self::AlreadyExists(add(text)),
+            Self::Invalid(text) => Self::Invalid(add(text)),
+            Self::FailedPrecondition(text) => Self::FailedPrecondition(add(text)),
+            Self::Conflict(text) => Self::Conflict(add(text)),
+            Self::Denied(text) => Self::Denied(add(text)),
         }
     }
 }
 
-/// The refusal of a machine that is in no cluster.
+/// The error on a machine that is not part of a cluster.
 pub(crate) fn no_cluster() -> Refused {
     Refused::FailedPrecondition(
         "this machine is not part of a cluster; run `rswarm init` or `rswarm join`".into(),

@@ -1,7 +1,7 @@
 //! The tasks whose metrics Prometheus reads, and the address of each.
 //!
-//! A service asks for it by labels. Each of its running tasks is one target, even if the task is on several networks: the
-//! address is one that the client reaches.
+//! A service opts in with labels. Each of its running tasks is one target, even if the task is on several networks:
+//! the address is one that the client can reach.
 
 use crate::ids::NetworkId;
 use crate::model::{Desired, Network, Node, Observed, PortMode, Protocol, PublishedPort, Service, Task};
@@ -15,7 +15,7 @@ pub const PATH_LABEL: &str = "prometheus.path";
 /// The label with the name of the network on which the metrics are read.
 pub const NETWORK_LABEL: &str = "prometheus.network";
 
-/// The place at which a task gives metrics.
+/// A task's scrape target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Target {
     /// The address with the port.
@@ -24,16 +24,16 @@ pub struct Target {
     pub network: Option<NetworkId>,
 }
 
-/// The port at which a service's tasks give metrics, if the service has the label for it.
+/// The metrics port of a service's tasks, if the service has the label for it.
 pub fn port(service: &Service) -> Option<u16> {
     let port = service.spec.labels.get(PORT_LABEL)?.parse::<u16>().ok()?;
     (port != 0).then_some(port)
 }
 
-/// The place at which a task gives metrics to `client`, if its service asks for that and the task runs.
+/// The address at which `client` can scrape a task, if its service has opted in and the task is running.
 ///
-/// The network that the service names comes first, then one that the client is on. Other clients are probably outside of
-/// the cluster, and reach ports of the task's node. Without such a port, Prometheus shows a target that does not answer.
+/// The network that the service names comes first, then one that the client is on. Other clients are probably outside
+/// the cluster, and can reach ports on the task's node. Without such a port, Prometheus shows the target as down.
 pub fn target(
     service: &Service,
     task: &Task,
@@ -57,7 +57,7 @@ pub fn target(
         .or_else(|| on(&|_| true))
 }
 
-/// The place at the task's node, if the port leads to this very task there.
+/// The target on the task's node, if the port there leads to this specific task.
 fn on_node(service: &Service, task: &Task, node: &Node, port: u16) -> Option<Target> {
     let is_own = |published: &&PublishedPort| {
         (published.target, published.protocol, published.mode) == (port, Protocol::Tcp, PortMode::Host)

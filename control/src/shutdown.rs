@@ -3,7 +3,7 @@
 //! The node announces the shutdown in its description, so it gets no new tasks until a later session says
 //! otherwise. It then evicts its tasks, dependents first, by reporting each as not ready. The leader replaces such a
 //! task and asks the node to stop it once no other node routes to it. If that request does not come, because there is
-//! no leader or the cluster's level is too low, the node stops the task anyway.
+//! no leader or the cluster's feature level is too low, the node stops the task anyway.
 
 use crate::assignment::Assignment;
 use crate::ids::TaskId;

@@ -1,14 +1,14 @@
-//! Words of users in messages: the beginnings of long ones, and the known ones that may have been meant.
+//! User input in error messages: escaping, truncation and "did you mean" suggestions.
 
 /// The longest word that is compared, in bytes.
 const WORD_MAX: usize = 64;
 
-/// The beginning of a text, without characters that a terminal would obey.
+/// Escapes control characters and truncates the text, so that it is safe to print in a terminal.
 pub fn shown(text: &str) -> String {
     text.escape_debug().take(80).collect()
 }
 
-/// `; did you mean …?` if one of the known words is a typing error away, else nothing.
+/// `; did you mean …?` if the word looks like a typo of one of the known words, otherwise an empty string.
 pub fn hint<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> String {
     if word.len() > WORD_MAX {
         return String::new();
@@ -19,7 +19,7 @@ pub fn hint<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> String 
     near.map_or(String::new(), |(_, known)| format!("; did you mean `{known}`?"))
 }
 
-/// The number of letters to change, add or remove that makes one word the other.
+/// The Levenshtein distance between two words.
 pub fn edits(one: &str, other: &str) -> usize {
     let other: Vec<char> = other.chars().collect();
     let mut row: Vec<usize> = (0..=other.len()).collect();

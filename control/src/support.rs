@@ -14,12 +14,12 @@ pub(crate) fn admits(state: &State, spec: &ServiceSpec, before: Option<&ServiceS
     let aliases = &spec.endpoint.aliases;
     if !aliases.is_empty() && before.is_none_or(|before| before.endpoint.aliases != *aliases) {
         has_level(state, level::ALIASES)?;
-        everywhere(state, level::ALIASES, "find services by their aliases")?;
+        require_on_all_nodes(state, level::ALIASES, "support network aliases")?;
     }
     let http = &spec.endpoint.http;
     if !http.is_empty() && before.is_none_or(|before| before.endpoint.http != *http) {
         has_level(state, level::HTTP_ROUTES)?;
-        everywhere(state, level::HTTP_ROUTES, "answer requests over HTTP")?;
+        require_on_all_nodes(state, level::HTTP_ROUTES, "support HTTP routes")?;
         if http.iter().any(|route| !route.options.is_empty()) {
             http_options(state)?;
         }
@@ -27,11 +27,11 @@ pub(crate) fn admits(state: &State, spec: &ServiceSpec, before: Option<&ServiceS
     let is_new = |port: &PortSpec| before.is_none_or(|before| !before.endpoint.ports.contains(port));
     if spec.endpoint.ports.iter().any(|port| port.host_ip.is_some() && is_new(port)) {
         has_level(state, level::COMPOSE)?;
-        everywhere(state, level::COMPOSE, "publish a port on one address")?;
+        require_on_all_nodes(state, level::COMPOSE, "support publishing a port on a specific address")?;
     }
     let mut containers = spec.task.containers.iter();
     if containers.any(|it| it.profile.log.has_attributes()) && before.is_none_or(|it| it.task != spec.task) {
-        everywhere(state, level::DOCKER_CLIENTS, "know the log options `env` and `labels`")?;
+        require_on_all_nodes(state, level::DOCKER_CLIENTS, "support the log options `env` and `labels`")?;
     }
     stores(state, spec)
 }
@@ -39,20 +39,20 @@ pub(crate) fn admits(state: &State, spec: &ServiceSpec, before: Option<&ServiceS
 /// Checks that managers can store the options and settings of routes, and that all nodes apply them.
 pub fn http_options(state: &State) -> Result<(), Refused> {
     has_level(state, level::HTTP_OPTIONS)?;
-    everywhere(state, level::HTTP_OPTIONS, "apply the options of HTTP routes")
+    require_on_all_nodes(state, level::HTTP_OPTIONS, "support HTTP route options")
 }
 
 /// Whether all nodes can run containers as Docker Compose does.
 pub(crate) fn follows_compose(state: &State) -> bool {
-    state.level() >= level::COMPOSE && everywhere(state, level::COMPOSE, "").is_ok()
+    state.level() >= level::COMPOSE && require_on_all_nodes(state, level::COMPOSE, "").is_ok()
 }
 
-/// Checks that the managers can store the whole spec. One of an earlier version would leave out what it does not know.
+/// Checks that the managers can store the whole spec. An older manager would drop the fields that it does not know.
 fn stores(state: &State, spec: &ServiceSpec) -> Result<(), Refused> {
     has_level(state, level::of_spec(spec))
 }
 
-/// Checks that all managers know the options of this level.
+/// Checks that all managers support this feature level.
 ///
 /// # Errors
 /// If some of them do not.
@@ -61,7 +61,7 @@ pub fn has_level(state: &State, needed: u32) -> Result<(), Refused> {
         return Ok(());
     }
     Err(Refused::FailedPrecondition(format!(
-        "some managers of this cluster run an rswarm that does not know these options (level {}, and they need \
+        "some managers run an rswarm version that does not support these options (feature level {}, required: \
          {needed}): upgrade all managers first",
         state.level()
     )))
@@ -70,13 +70,13 @@ pub fn has_level(state: &State, needed: u32) -> Result<(), Refused> {
 /// Checks that managers can store network policies, and that all nodes enforce them.
 pub(crate) fn enforced(state: &State) -> Result<(), Refused> {
     has_level(state, level::POLICY)?;
-    everywhere(state, level::POLICY, "enforce who may connect to whom")
+    require_on_all_nodes(state, level::POLICY, "enforce network policies")
 }
 
 /// Checks that managers can store a rotation of the root certificate, and that all nodes follow it.
 pub(crate) fn rotates(state: &State) -> Result<(), Refused> {
     has_level(state, level::ROTATION)?;
-    everywhere(state, level::ROTATION, "follow the cluster from one root certificate to another")
+    require_on_all_nodes(state, level::ROTATION, "support CA rotation")
 }
 
 /// Checks that managers can store secrets, configs and credentials.
@@ -84,17 +84,17 @@ pub(crate) fn keeps_contents(state: &State) -> Result<(), Refused> {
     has_level(state, level::CONTENTS)
 }
 
-/// Checks that managers can store to which set an object belongs.
+/// Checks that managers can store which stack an object belongs to.
 pub(crate) fn declares(state: &State) -> Result<(), Refused> {
     has_level(state, level::DECLARATIONS)
 }
 
-fn everywhere(state: &State, needed: u32, what: &str) -> Result<(), Refused> {
+fn require_on_all_nodes(state: &State, needed: u32, what: &str) -> Result<(), Refused> {
     let mut present = state.nodes().filter(|node| node.status != NodeStatus::Left);
     match present.find(|node| level::of(&node.description) < needed) {
         None => Ok(()),
         Some(node) => Err(Refused::FailedPrecondition(format!(
-            "node {} runs an rswarm that does not {what}: upgrade it first, or remove it if it is gone",
+            "node {} runs an rswarm version that does not {what}: upgrade it first, or remove it if it is gone",
             node.hostname
         ))),
     }
@@ -110,12 +110,12 @@ pub fn check(state: &State, hostname: &str, description: &Description) -> Result
         return Ok(());
     }
     let version = match description.engine_version.as_str() {
-        "" => "an rswarm of unknown version".to_owned(),
+        "" => "an unknown rswarm version".to_owned(),
         version => format!("rswarm {version}"),
     };
     Err(Refused::FailedPrecondition(format!(
-        "{hostname} runs {version}, which understands the log up to level {its}, and the managers of this cluster \
-         have gone on to level {ours}: install the version there that they run"
+        "{hostname} runs {version}, which supports feature level {its}, but this cluster is at feature \
+         level {ours}: install the managers' version on it"
     )))
 }
 
@@ -193,7 +193,7 @@ mod tests {
         let create = Request::CreateService { spec: guarded, networks: Vec::new() };
         let isolate = Request::CreateNetwork(NetworkSpec { isolated: true, ..NetworkSpec::new("shut") });
         let told = |testbed: &mut Testbed| [testbed.words(&create), testbed.words(&isolate)];
-        assert!(told(&mut testbed).iter().all(|words| words.contains("they need 4")));
+        assert!(told(&mut testbed).iter().all(|words| words.contains("required: 4")));
         speaks(&mut testbed, founder, LATEST);
         testbed.tick();
         assert!(

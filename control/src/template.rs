@@ -20,7 +20,7 @@ pub struct Placeholders<'a> {
 }
 
 impl<'a> Placeholders<'a> {
-    /// The values for a task on the node `node_id`, whose host name is `hostname`.
+    /// The values for a task on the node with this id and hostname.
     pub(crate) fn with(
         (service, service_name): (ServiceId, &'a str),
         (slot, task): (Slot, TaskId),

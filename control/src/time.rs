@@ -1,10 +1,10 @@
-//! Points in time. This crate reads no clock: the leader does, once per turn, and passes the time in.
+//! Timestamps. This crate reads no clock: the leader does, once per reconcile pass, and passes the time in.
 
 use std::fmt;
 use std::time::Duration;
 
-/// A time that is further ahead of a right clock than this comes from a wrong one.
-const AHEAD: Duration = Duration::from_secs(60);
+/// A timestamp that is further than this ahead of a correct clock must come from a wrong one.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 
 /// Milliseconds since the Unix epoch, by the clock of the leader that wrote the entry.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -21,9 +21,9 @@ impl Timestamp {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
     }
 
-    /// Whether this time comes from a clock that was wrong, if `now` comes from a right one.
+    /// Whether this time comes from a clock that was ahead, assuming that `now` is correct.
     pub fn is_ahead_of(self, now: Self) -> bool {
-        self.since(now) > AHEAD
+        self.since(now) > CLOCK_SKEW_MAX
     }
 }
 

@@ -1,7 +1,7 @@
 //! Skips services for which the leader has nothing to do.
 //!
 //! The leader's decisions about a service depend on the service, its tasks, their nodes and the cluster's
-//! settings. If the last turn changed nothing and none of these has changed since, this turn has nothing to
+//! settings. If the last pass changed nothing and none of these has changed since, this pass has nothing to
 //! do either. States share unchanged parts, so comparing pointers is enough.
 
 use crate::ids::{NodeId, ServiceId};
@@ -14,19 +14,19 @@ use imbl::ordmap::DiffItem;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The services that needed no changes in an earlier turn.
+/// The services that needed no changes in an earlier reconcile pass.
 #[derive(Debug, Default)]
 pub(crate) struct UnchangedServices {
     now: Timestamp,
     cluster: Option<Arc<Cluster>>,
     nodes: OrdMap<NodeId, Arc<Node>>,
     volumes: OrdMap<String, Arc<Volume>>,
-    /// All services of the last turn.
+    /// All services of the last pass.
     listed: OrdMap<ServiceId, Arc<Service>>,
     services: BTreeMap<ServiceId, CheckedService>,
 }
 
-/// A service and its tasks in a turn without changes. This stays valid until `wake_at` if neither changes.
+/// A service and its tasks in a pass without changes. This stays valid until `wake_at` if neither changes.
 #[derive(Debug)]
 struct CheckedService {
     service: Option<Arc<Service>>,
@@ -70,8 +70,7 @@ impl UnchangedServices {
         self.listed = state.service_map().clone();
     }
 
-    /// `None` if the service must be looked at; otherwise when it must be at the latest, if time matters to
-    /// it.
+    /// `None` if the service must be reconciled now; otherwise the time at which it must be, if there is one.
     pub(crate) fn of(&self, state: &State, service: ServiceId) -> Option<Option<Timestamp>> {
         let seen = self.services.get(&service)?;
         let is_same = same(seen.service.as_ref(), state.service(service))
@@ -79,7 +78,7 @@ impl UnchangedServices {
         is_same.then_some(seen.wake_at)
     }
 
-    /// Remembers a service if a turn has changed nothing about it.
+    /// Caches a service if a pass has changed nothing about it.
     pub(crate) fn remember(
         &mut self,
         before: &State,
@@ -100,7 +99,7 @@ impl UnchangedServices {
 }
 
 /// Whether a service's needs follow from its own tasks and their nodes alone. An updating service may be
-/// waiting for resources that other services' tasks release, and a held one waits for other services.
+/// waiting for resources that other services' tasks release, and a held one waits for its dependencies.
 fn depends_on_its_own(service: &Service) -> bool {
     let is_updated = service.update_status.as_ref().is_some_and(|status| status.state.is_moving());
     match service.spec.mode {

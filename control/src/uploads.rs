@@ -46,14 +46,14 @@ pub(crate) fn superseded(state: &State, task: &Task) -> BTreeSet<String> {
     of_spec(&task.spec).filter(is_superseded).map(|(volume, _)| volume.to_owned()).collect()
 }
 
-/// Warnings about the paths at which a service has got another volume of its project, with other files.
+/// Warnings about mount targets at which a service now has a different project volume, with different files.
 pub fn switched(before: &ServiceSpec, after: &ServiceSpec) -> Vec<String> {
     let warning = |mount: &Mount| {
         let (name, target) = (mount.local_volume()?, mount.target());
         let former = before.task.mounts().find(|former| former.target() == target)?.local_volume()?;
         (name != former && Upload::is_volume(name) && Upload::is_volume(former)).then(|| {
             format!(
-                "{} now has volume {name} at {target}; the files that it has written there stay in {former}",
+                "{} now mounts volume {name} at {target}; files that it wrote there earlier remain in volume {former}",
                 after.name
             )
         })

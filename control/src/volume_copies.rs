@@ -1,7 +1,7 @@
 //! A node's instructions about volumes, and the steps that it takes with its copies as a result.
 //!
-//! A node mounts a copy only if it has the generation that the managers name. It never deletes a copy that is in the
-//! way, but sets it aside.
+//! A node mounts a copy only if it has the generation that the managers specify. It never deletes a conflicting copy,
+//! but sets it aside.
 
 use crate::ids::{NodeId, PayloadId};
 use crate::model::{CopyLocation, VolumeCopy, VolumeOrigin};
@@ -106,7 +106,7 @@ pub fn next_step(assigned: Option<&AssignedVolume>, copies: &[VolumeCopy]) -> Op
     let is_finished = |copy: &&VolumeCopy| match (copy.location, assigned) {
         (CopyLocation::Removed, _) => assigned.is_none_or(|volume| !awaits_removal(volume, copy)),
         (CopyLocation::Incoming, Some(volume)) => {
-            // A later generation belongs to a move that a restored cluster has never heard of.
+            // A later generation belongs to a move that a restored cluster has no record of.
             let is_pending = volume.role == VolumeRole::Home
                 && volume.origin == VolumeOrigin::Copy
                 && volume.source_generation == copy.generation;

@@ -1,4 +1,4 @@
-//! Enums whose values have a word each, by which people and other programs know them.
+//! Enums whose variants each have a stable string name, for users and other programs.
 
 /// Declares such an enum.
 macro_rules! words {
@@ -11,7 +11,7 @@ macro_rules! words {
     };
 }
 
-/// Gives an enum its words, if it has some.
+/// Implements the string conversions of an enum, if its variants have names.
 macro_rules! with_words {
     ($name:ident {}) => {};
     ($name:ident { $($variant:ident = $word:literal,)* }) => {
@@ -19,12 +19,12 @@ macro_rules! with_words {
             /// All values.
             pub const ALL: &[Self] = &[$(Self::$variant,)*];
 
-            /// The word for this value.
+            /// The name of this variant.
             pub fn word(self) -> &'static str {
                 match self { $(Self::$variant => $word,)* }
             }
 
-            /// The value for a word.
+            /// Parses a variant from its name.
             pub fn of(word: &str) -> Option<Self> {
                 match word { $($word => Some(Self::$variant),)* _ => None }
             }

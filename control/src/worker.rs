@@ -1,8 +1,8 @@
 //! The worker: decides how a node carries out its assignment. It sends [`Effect`]s to the executor, which
-//! answers with [`Observation`], and produces reports for the managers.
+//! responds with an [`Observation`], and produces reports for the managers.
 //!
 //! Effects are idempotent and numbered. The executor ignores an effect that is older than the last one for
-//! the same task, and its answers contain the number of the effect.
+//! the same task, and its responses contain the number of the effect.
 
 use crate::assignment::{AssignedTask, Assignment};
 use crate::ids::{NodeId, PayloadId, TaskId};
@@ -60,9 +60,9 @@ pub enum Action {
     Prepare(Box<AssignedTask>),
     /// Start a prepared task. Answered by [`Observation::Running`] or [`Observation::Ended`].
     Start(TaskId),
-    /// Change the limits of a running task, and write its secrets and configs anew where their bytes differ; the
+    /// Update a running task in place: change its limits, and rewrite its secrets and configs where they differ; the
     /// container's process then gets the signal of [`OnChange`](crate::model::OnChange). A restarted daemon gets this
-    /// for each running task, so nothing may happen if all is as it should be. Answered by
+    /// for each running task, so it must be a no-op if nothing differs. Answered by
     /// [`Observation::Retuned`] or [`Observation::Untuned`].
     Retune {
         /// The task with its new limits and files.
@@ -98,7 +98,7 @@ pub enum Action {
 
 /// An observation of a task by the executor.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names and types say it")]
+#[allow(missing_docs, reason = "the names and types are self-explanatory")]
 pub enum Observation {
     /// The task is being prepared; the text describes the progress.
     Preparing(String),
@@ -148,7 +148,7 @@ pub enum Observation {
 #[derive(Clone, Debug)]
 struct LocalTask {
     observed: Observed,
-    asked: PendingRequest,
+    pending: PendingRequest,
     /// The grace period of the last request to stop; the longest possible before the first.
     grace: Duration,
     message: String,
@@ -160,36 +160,36 @@ struct LocalTask {
     /// Whether the task is being stopped because the machine is shutting down.
     evicted: bool,
     health: Health,
-    /// Whether the task is stopped because it is unhealthy.
-    condemned: bool,
+    /// Whether the task is being stopped because it is unhealthy.
+    stopping_unhealthy: bool,
     /// The last result of the readiness probe.
     ready: Option<bool>,
     /// The last [`Observation::Warning`].
     warning: String,
     /// The limits and files that the executor last received; `None` if an earlier daemon sent them.
-    tuned: Option<Tuning>,
-    /// Number of consecutive refusals of new limits or files, and whether to try again.
+    applied_config: Option<LiveConfig>,
+    /// Number of consecutive failed in-place updates, and whether to try again.
     refusals: u32,
     refused: bool,
     /// The task's slot and spec; `None` if the managers have not sent them to this daemon.
-    place: Option<volume_exclusion::SlotSpec>,
+    slot_spec: Option<volume_exclusion::SlotSpec>,
 }
 
 /// The parts of a task's spec that can change while it runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Tuning {
+struct LiveConfig {
     resources: TaskResources,
     /// The bytes of its secrets and configs.
     payloads: Vec<PayloadId>,
 }
 
-impl Tuning {
+impl LiveConfig {
     fn of(spec: &TaskSpec) -> Self {
         Self { resources: spec.resources.clone(), payloads: spec.payloads().collect() }
     }
 }
 
-/// The last request to the executor about a task, while it is unanswered.
+/// The last request to the executor about a task, while it is outstanding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PendingRequest {
     Nothing,
@@ -213,9 +213,9 @@ impl Worker {
             lease: Lease::Unknown,
             shutdown: None,
         };
-        for (task, seen) in found {
+        for (task, observation) in found {
             let mut held = LocalTask::new();
-            held.see(seen, false);
+            held.see(observation, false);
             this.held.insert(task, held);
         }
         this
@@ -227,8 +227,8 @@ impl Worker {
         let tasks: BTreeSet<TaskId> = assignment.tasks.keys().chain(self.held.keys()).copied().collect();
         // This happens before any task starts, as a task may have to wait for one that comes later in the
         // list.
-        for (task, held) in self.held.iter_mut().filter(|(_, held)| held.place.is_none()) {
-            held.place = assignment.tasks.get(task).map(volume_exclusion::SlotSpec::of);
+        for (task, held) in self.held.iter_mut().filter(|(_, held)| held.slot_spec.is_none()) {
+            held.slot_spec = assignment.tasks.get(task).map(volume_exclusion::SlotSpec::of);
         }
         let mut effects = Effects { generation: &mut self.generation, list: Vec::new() };
         for task in tasks {
@@ -241,8 +241,8 @@ impl Worker {
             step(self.node, self.lease, &assignment.tasks, &mut self.held, task, &mut effects);
             // The managers do not know yet that the task has ended; an earlier report may have been lost.
             let Some(held) = self.held.get_mut(&task) else { continue };
-            let unheard = assigned.is_some_and(|assigned| !assigned.ended) && held.observed.is_terminal();
-            if unheard && effects.list.len() == before {
+            let is_unreported = assigned.is_some_and(|assigned| !assigned.ended) && held.observed.is_terminal();
+            if is_unreported && effects.list.len() == before {
                 if assigned.is_some_and(|assigned| !assigned.is_wanted()) {
                     held.observed = Observed::Shutdown;
                 }
@@ -253,15 +253,15 @@ impl Worker {
     }
 
     /// Handles an observation of the executor.
-    pub fn observe(&mut self, task: TaskId, seen: Observation) -> Vec<Effect> {
+    pub fn observe(&mut self, task: TaskId, observation: Observation) -> Vec<Effect> {
         let mut effects = Effects { generation: &mut self.generation, list: Vec::new() };
         let assigned = self.assigned.as_ref().map(|tasks| tasks.get(&task));
         let Some(held) = self.held.get_mut(&task) else { return Vec::new() };
-        if seen == Observation::Gone {
+        if observation == Observation::Gone {
             self.held.remove(&task);
         } else {
             let unwanted = assigned.flatten().is_some_and(|assigned| !assigned.is_wanted());
-            if held.see(seen, unwanted) {
+            if held.see(observation, unwanted) {
                 effects.push(Action::Report(held.report(task, self.node)));
             }
         }
@@ -278,12 +278,12 @@ impl Worker {
         effects.list
     }
 
-    /// Renews the lease after a leader has confirmed a message that the node sent at `said`. Times are by the
+    /// Renews the lease after a leader has confirmed a message that the node sent at `sent_at`. Times are by the
     /// node's own clock, which must continue while the machine sleeps. Fenced tasks may run for a lease from
     /// then on.
-    pub fn renew(&mut self, said: Timestamp, now: Timestamp) -> Vec<Effect> {
-        let until = said.after(LEASE);
-        if until <= now || matches!(self.lease, Lease::Until(known) if known >= until) {
+    pub fn renew(&mut self, sent_at: Timestamp, now: Timestamp) -> Vec<Effect> {
+        let until = sent_at.after(LEASE);
+        if until <= now || matches!(self.lease, Lease::Until(current) if current >= until) {
             return Vec::new();
         }
         let resumed = !matches!(self.lease, Lease::Until(_));
@@ -309,7 +309,7 @@ impl Worker {
         for (task, held) in self.held.iter_mut().filter(|(_, held)| !held.observed.is_terminal()) {
             let assigned = self.assigned.as_ref().and_then(|assigned| assigned.get(task));
             if assigned.is_some_and(|assigned| assigned.spec.is_fenced()) && !held.fenced {
-                (held.asked, held.fenced) = (PendingRequest::Stop, true);
+                (held.pending, held.fenced) = (PendingRequest::Stop, true);
                 let (grace, delay) = (grace(assigned).min(LEASE_GRACE), Duration::ZERO);
                 held.grace = grace;
                 effects.push(Action::Stop { task: *task, grace, delay });
@@ -375,11 +375,11 @@ fn step(
     let waits = wanted.is_some_and(|task| volume_exclusion::must_wait(task, tasks, held));
     let Some(this) = held.get_mut(&id) else {
         let Some(assigned) = assigned.filter(|task| !task.ended) else { return };
-        let mut new = LocalTask { place: Some(volume_exclusion::SlotSpec::of(assigned)), ..LocalTask::new() };
+        let mut new = LocalTask { slot_spec: Some(volume_exclusion::SlotSpec::of(assigned)), ..LocalTask::new() };
         match wanted {
             Some(task) if !task.started => {
-                (new.observed, new.asked) = (Observed::Preparing, PendingRequest::Prepare);
-                new.tuned = Some(Tuning::of(&task.spec));
+                (new.observed, new.pending) = (Observed::Preparing, PendingRequest::Prepare);
+                new.applied_config = Some(LiveConfig::of(&task.spec));
                 effects.push(Action::Report(new.report(id, node)));
                 effects.push(Action::Prepare(Box::new(task.clone())));
                 held.insert(id, new);
@@ -399,48 +399,48 @@ fn step(
     };
     let ended = this.observed.is_terminal();
     match (wanted, assigned) {
-        // Another effect would take the place of its stop.
+        // Another effect would cancel its stop.
         (Some(_), _) if this.evicted => {}
-        (Some(task), _) if this.observed == Observed::Ready && this.asked == PendingRequest::Nothing => {
+        (Some(task), _) if this.observed == Observed::Ready && this.pending == PendingRequest::Nothing => {
             let may_run = !task.spec.is_fenced() || matches!(lease, Lease::Until(_));
             if task.desired == Desired::Running && may_run && !waits {
-                (this.observed, this.asked) = (Observed::Starting, PendingRequest::Start);
+                (this.observed, this.pending) = (Observed::Starting, PendingRequest::Start);
                 effects.push(Action::Start(id));
                 effects.push(Action::Report(this.report(id, node)));
             }
         }
         // An earlier daemon stopped during the preparation, so it is repeated.
-        (Some(task), _) if this.observed < Observed::Ready && this.asked == PendingRequest::Nothing => {
-            this.asked = PendingRequest::Prepare;
-            this.tuned = Some(Tuning::of(&task.spec));
+        (Some(task), _) if this.observed < Observed::Ready && this.pending == PendingRequest::Nothing => {
+            this.pending = PendingRequest::Prepare;
+            this.applied_config = Some(LiveConfig::of(&task.spec));
             effects.push(Action::Prepare(Box::new(task.clone())));
         }
-        (Some(task), _) if this.condemned && !ended => {
+        (Some(task), _) if this.stopping_unhealthy && !ended => {
             // The managers first tell other nodes to send no more connections. The wait for that is limited.
-            let (asked, delay) = match task.unhealthy {
+            let (pending, delay) = match task.unhealthy {
                 true => (PendingRequest::Stop, Duration::ZERO),
                 false => (PendingRequest::StopSoon, UNROUTED_WITHIN),
             };
-            if this.asked != asked && this.asked != PendingRequest::Stop {
-                (this.asked, this.grace) = (asked, grace(Some(task)));
+            if this.pending != pending && this.pending != PendingRequest::Stop {
+                (this.pending, this.grace) = (pending, grace(Some(task)));
                 effects.push(Action::Stop { task: id, grace: this.grace, delay });
             }
         }
-        // The stop of a fenced task goes on: another effect would take its place.
+        // A fenced task must keep stopping, and another effect would cancel that.
         (Some(task), _) if this.observed == Observed::Running && !this.fenced => {
-            let tuning = Some(Tuning::of(&task.spec));
-            let others = this.tuned != tuning;
+            let config = Some(LiveConfig::of(&task.spec));
+            let others = this.applied_config != config;
             if others || this.refused {
                 this.refusals = if others { 0 } else { this.refusals };
-                (this.tuned, this.refused) = (tuning, false);
-                let delay = retuned_after(this.refusals);
+                (this.applied_config, this.refused) = (config, false);
+                let delay = update_retry_delay(this.refusals);
                 effects.push(Action::Retune { task: Box::new(task.clone()), delay });
             }
         }
         (Some(_), _) => {}
         (None, None) if ended => {
-            if this.asked != PendingRequest::Remove {
-                this.asked = PendingRequest::Remove;
+            if this.pending != PendingRequest::Remove {
+                this.pending = PendingRequest::Remove;
                 effects.push(Action::Remove(id));
             }
         }
@@ -448,22 +448,22 @@ fn step(
         (None, Some(_)) if ended => {}
         (None, _) => {
             let grace = grace(assigned);
-            if this.asked != PendingRequest::Stop || grace < this.grace {
-                (this.asked, this.grace) = (PendingRequest::Stop, grace);
+            if this.pending != PendingRequest::Stop || grace < this.grace {
+                (this.pending, this.grace) = (PendingRequest::Stop, grace);
                 effects.push(Action::Stop { task: id, grace, delay: Duration::ZERO });
             }
         }
     }
 }
 
-/// Time before refused limits or files are tried again, after this number of consecutive refusals: the task may
-/// use less by then.
-fn retuned_after(refusals: u32) -> Duration {
-    const FIRST: Duration = Duration::from_secs(2);
-    const MOST: Duration = Duration::from_secs(60);
+/// Backoff before an in-place update is retried, after this number of consecutive failures: the task may
+/// use fewer resources by then.
+fn update_retry_delay(refusals: u32) -> Duration {
+    const BACKOFF_INITIAL: Duration = Duration::from_secs(2);
+    const BACKOFF_MAX: Duration = Duration::from_secs(60);
     match refusals {
         0 => Duration::ZERO,
-        refusals => FIRST.saturating_mul(1 << (refusals - 1).min(5)).min(MOST),
+        refusals => BACKOFF_INITIAL.saturating_mul(1 << (refusals - 1).min(5)).min(BACKOFF_MAX),
     }
 }
 
@@ -471,7 +471,7 @@ fn retuned_after(refusals: u32) -> Duration {
 /// connections.
 pub const UNROUTED_WITHIN: Duration = Duration::from_secs(2);
 
-/// The start of a running task's error message if its new limits or files were refused.
+/// The prefix of a running task's error message if its new limits or files could not be applied.
 pub const UNTUNED: &str = "has not been given ";
 
 /// The start of a task's message while its preparation or its start waits for something.
@@ -489,7 +489,7 @@ impl LocalTask {
     fn new() -> Self {
         Self {
             observed: Observed::Accepted,
-            asked: PendingRequest::Nothing,
+            pending: PendingRequest::Nothing,
             grace: Duration::MAX,
             message: String::new(),
             error: String::new(),
@@ -498,43 +498,43 @@ impl LocalTask {
             fenced: false,
             evicted: false,
             health: Health::Unchecked,
-            condemned: false,
+            stopping_unhealthy: false,
             ready: None,
             warning: String::new(),
-            tuned: None,
+            applied_config: None,
             refusals: 0,
             refused: false,
-            place: None,
+            slot_spec: None,
         }
     }
 
     /// Records an observation, and returns whether it contains anything new. An ended task never changes.
-    fn see(&mut self, seen: Observation, unwanted: bool) -> bool {
+    fn see(&mut self, observation: Observation, unwanted: bool) -> bool {
         if self.observed.is_terminal() {
             return false;
         }
-        let said = |this: &Self| {
-            let words = (this.message.clone(), this.error.clone(), this.warning.clone());
-            (this.observed, words, this.pid, this.health, this.ready)
+        let snapshot = |this: &Self| {
+            let text = (this.message.clone(), this.error.clone(), this.warning.clone());
+            (this.observed, text, this.pid, this.health, this.ready)
         };
-        let before = said(self);
-        let ill = self.condemned;
-        let stopping = self.asked == PendingRequest::Stop && !ill;
-        let settle = |this: &mut Self, observed, answers: PendingRequest| {
+        let before = snapshot(self);
+        let is_unhealthy = self.stopping_unhealthy;
+        let stopping = self.pending == PendingRequest::Stop && !is_unhealthy;
+        let settle = |this: &mut Self, observed, completes: PendingRequest| {
             this.observed = this.observed.max(observed);
-            if this.asked == answers {
-                this.asked = PendingRequest::Nothing;
+            if this.pending == completes {
+                this.pending = PendingRequest::Nothing;
             }
         };
-        match seen {
+        match observation {
             // A late result of a probe must not bring the task back into load balancing.
             Observation::Ready | Observation::Unhealthy(_) | Observation::Degraded(_) if self.evicted => {}
             Observation::Ended { exit_code, .. } if self.evicted => self.interrupt(exit_code, unwanted),
             Observation::Unpreparable(_) if self.evicted => self.interrupt(None, unwanted),
             Observation::Interrupted(exit_code) => self.interrupt(exit_code, unwanted),
-            // The message was overtaken by the end of its step.
+            // The message is stale: its step has already finished.
             Observation::Preparing(_)
-                if self.observed >= Observed::Ready && self.asked != PendingRequest::Start => {}
+                if self.observed >= Observed::Ready && self.pending != PendingRequest::Start => {}
             Observation::Preparing(message) => {
                 settle(self, Observed::Preparing, PendingRequest::Nothing);
                 self.message = message;
@@ -551,10 +551,10 @@ impl LocalTask {
                 }
             }
             // Only the first failure is reported, since the output may be different each time.
-            Observation::Ailing(words) if self.health == Health::Starting && self.message.is_empty() => {
-                self.message = format!("not healthy yet: {words}");
+            Observation::Ailing(text) if self.health == Health::Starting && self.message.is_empty() => {
+                self.message = format!("not healthy yet: {text}");
             }
-            Observation::Healthy if !ill && self.pid.is_some() => {
+            Observation::Healthy if !is_unhealthy && self.pid.is_some() => {
                 settle(self, Observed::Running, PendingRequest::Start);
                 self.message.clear();
                 if self.health == Health::Unhealthy {
@@ -562,20 +562,20 @@ impl LocalTask {
                 }
                 self.health = Health::Healthy;
             }
-            Observation::Unhealthy(ref words) | Observation::Degraded(ref words) if self.pid.is_some() => {
-                self.condemned = matches!(seen, Observation::Unhealthy(_));
-                let colon = if words.is_empty() { "" } else { ": " };
-                (self.health, self.error) = (Health::Unhealthy, format!("unhealthy container{colon}{words}"));
+            Observation::Unhealthy(ref text) | Observation::Degraded(ref text) if self.pid.is_some() => {
+                self.stopping_unhealthy = matches!(observation, Observation::Unhealthy(_));
+                let colon = if text.is_empty() { "" } else { ": " };
+                (self.health, self.error) = (Health::Unhealthy, format!("unhealthy container{colon}{text}"));
                 self.message.clear();
             }
             Observation::Ready => {
                 self.ready = Some(true);
                 self.message.clear();
             }
-            Observation::Unready(words) if self.ready != Some(false) => {
+            Observation::Unready(text) if self.ready != Some(false) => {
                 self.ready = Some(false);
                 if self.message.is_empty() {
-                    self.message = format!("not ready: {words}");
+                    self.message = format!("not ready: {text}");
                 }
             }
             // The observation contains nothing new, or the task no longer has a container.
@@ -592,17 +592,17 @@ impl LocalTask {
             Observation::Warning(warning) => self.warning = warning,
             Observation::Retuned => {
                 self.refusals = 0;
-                if !ill {
+                if !is_unhealthy {
                     self.error.clear();
                 }
             }
-            Observation::Untuned(words) => {
-                // Only the first refusal is reported, as above.
-                if self.refusals == 0 && !ill {
-                    let has_files = self.tuned.as_ref().is_some_and(|tuned| !tuned.payloads.is_empty());
-                    // Managers of earlier versions, and scripts, look for these words about a task without files.
+            Observation::Untuned(text) => {
+                // Only the first failure is reported, as above.
+                if self.refusals == 0 && !is_unhealthy {
+                    let has_files = self.applied_config.as_ref().is_some_and(|applied_config| !applied_config.payloads.is_empty());
+                    // Older managers and scripts match this exact text for a task without files.
                     let refused = if has_files { "limits and files" } else { "limits" };
-                    self.error = format!("{UNTUNED}the {refused} asked for: {words}");
+                    self.error = format!("{UNTUNED}the {refused} asked for: {text}");
                 }
                 (self.refusals, self.refused) = (self.refusals.saturating_add(1), true);
             }
@@ -616,15 +616,15 @@ impl LocalTask {
             Observation::Ended { exit_code, error } => {
                 let observed = match exit_code {
                     _ if stopping || unwanted => Observed::Shutdown,
-                    _ if ill => Observed::Failed,
+                    _ if is_unhealthy => Observed::Failed,
                     Some(0) if error.is_empty() => Observed::Completed,
                     Some(_) | None => Observed::Failed,
                 };
                 let error = match observed {
-                    Observed::Failed if ill && !self.warning.is_empty() => {
+                    Observed::Failed if is_unhealthy && !self.warning.is_empty() => {
                         format!("{}; it {}", self.error, self.warning)
                     }
-                    Observed::Failed if ill => std::mem::take(&mut self.error),
+                    Observed::Failed if is_unhealthy => std::mem::take(&mut self.error),
                     // A task that was told to stop and ended by a signal did not fail.
                     Observed::Shutdown if exit_code.is_some_and(|code| code > 128) => String::new(),
                     _ => error,
@@ -637,7 +637,7 @@ impl LocalTask {
             }
             Observation::Gone => self.end(Observed::Orphaned, None, "its container is gone".into()),
         }
-        before != said(self)
+        before != snapshot(self)
     }
 
     /// Ends a task because of a shutdown. If the managers did not ask for that, only `Orphaned` keeps their restart
@@ -651,13 +651,13 @@ impl LocalTask {
 
     fn end(&mut self, observed: Observed, exit_code: Option<i32>, error: String) {
         self.observed = observed;
-        self.asked = PendingRequest::Nothing;
+        self.pending = PendingRequest::Nothing;
         self.message.clear();
         self.warning.clear();
         self.exit_code = exit_code;
         self.error = error;
         self.pid = None;
-        if !self.condemned {
+        if !self.stopping_unhealthy {
             self.health = Health::Unchecked;
         }
     }

@@ -76,7 +76,7 @@ pub fn warnings(state: &State, service: ServiceId) -> Vec<String> {
             && !is_uploaded
         {
             warnings.push(format!(
-                "tasks of {} that are on one node write to the same volume {name}; `{name}-{{{{.Task.Slot}}}}` gives each \
+                "tasks of {} on the same node write to the same volume {name}; use `{name}-{{{{.Task.Slot}}}}` to give each \
                  its own",
                 service.spec.name
             ));
@@ -91,12 +91,12 @@ pub fn warnings(state: &State, service: ServiceId) -> Vec<String> {
         for other in others.filter(|other| volumes(&other.spec.task).any(|its| volume.is(&its))) {
             let by_hand = other.spec.task.containers.iter().any(|container| container.profile.standalone);
             let what = if by_hand { "container" } else { "service" };
-            warnings.push(format!("{what} {} writes to volume {name} as well", other.spec.name));
+            warnings.push(format!("{what} {} also writes to volume {name}", other.spec.name));
         }
     }
     if service.spec.update.order == UpdateOrder::StartFirst {
         let paths = directories(&service.spec.task).map(|path| {
-            format!("start-first, the old and the new task write to {path} of one node at the same time")
+            format!("with start-first, the old and new tasks on a node write to {path} at the same time")
         });
         warnings.extend(paths);
     }
@@ -137,8 +137,8 @@ mod tests {
         assert_eq!(
             told,
             [
-                "tasks of backup that are on one node write to the same volume data; `data-{{.Task.Slot}}` gives each its own",
-                "service db writes to volume data as well"
+                "tasks of backup on the same node write to the same volume data; use `data-{{.Task.Slot}}` to give each its own",
+                "service db also writes to volume data"
             ]
         );
         let mut bound = spec("own", false, &[]);
@@ -156,7 +156,7 @@ mod tests {
         let told = asked("bound", 1, bound);
         assert_eq!(
             told,
-            ["start-first, the old and the new task write to /srv/pg of one node at the same time"]
+            ["with start-first, the old and new tasks on a node write to /srv/pg at the same time"]
         );
     }
 

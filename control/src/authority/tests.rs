@@ -91,7 +91,7 @@ fn an_absent_node_holds_up_the_end_of_a_rotation_and_no_earlier_step() {
     testbed.tick();
     assert_eq!(testbed.state.node(w2).unwrap().status, NodeStatus::Down);
     testbed.ask(&next(&testbed, "new")).expect("a node may be away");
-    assert!(testbed.words(&Request::EndRotation).contains("is there and does not trust"));
+    assert!(testbed.words(&Request::EndRotation).contains("is online but does not trust"));
     for (node, moved) in [(m1, false), (w1, false), (m1, true)] {
         papers(&mut testbed, node, "new", true, moved);
     }
@@ -99,7 +99,7 @@ fn an_absent_node_holds_up_the_end_of_a_rotation_and_no_earlier_step() {
     assert_eq!((held.nodes, held.trusting, held.moved, held.signs), (3, 2, 1, true));
     assert_eq!(BTreeSet::from_iter(held.awaited), BTreeSet::from([w1, w2]));
     let words = testbed.words(&Request::EndRotation);
-    assert!(words.contains("node w1 is there and has no certificate of the next root"), "{words}");
+    assert!(words.contains("node w1 is online but has no certificate from the new root"), "{words}");
     papers(&mut testbed, w1, "new", true, true);
     assert!(is(&testbed, "new cert", r#"cert ["new cert"]"#), "w2 may come back");
 
@@ -112,7 +112,7 @@ fn an_absent_node_holds_up_the_end_of_a_rotation_and_no_earlier_step() {
     testbed.state = back;
     assert_eq!(testbed.words(&Request::EndRotation), "done");
     assert!(is(&testbed, "new cert", "new cert []"), "it was given up");
-    assert!(testbed.words(&Request::EndRotation).contains("is not being rotated"));
+    assert!(testbed.words(&Request::EndRotation).contains("no CA rotation is in progress"));
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn the_last_of_several_rotations_counts_and_each_root_that_signed_is_trusted_unt
         Request::RotateRoot(next) => NextRoot { replaces: "cert".into(), ..next },
         other => panic!("{other:?}"),
     });
-    assert!(testbed.words(&late).contains("was replaced meanwhile"));
+    assert!(testbed.words(&late).contains("was replaced concurrently"));
 }
 
 #[test]
@@ -170,12 +170,12 @@ fn a_node_that_goes_back_to_what_it_was_is_waited_for_again() {
 fn a_rotation_is_refused_if_a_node_would_not_follow() {
     let (mut testbed, [_, w1, _]) = testbed();
     testbed.alter(w1, |node| node.description.level = level::POLICY);
-    assert!(testbed.words(&next(&testbed, "new")).contains("node w1 runs an rswarm that does not follow"));
+    assert!(testbed.words(&next(&testbed, "new")).contains("node w1 runs an rswarm version that does not support"));
     testbed.alter(w1, |node| node.description.level = level::LATEST);
     testbed.ask(&next(&testbed, "new")).unwrap();
     let old = Description { level: level::POLICY, ..Description::default() };
     let words = check(&testbed.state, "w3", &old).expect_err("it would be cut off").to_string();
-    assert!(words.contains("w3 runs an rswarm that would not follow"), "{words}");
+    assert!(words.contains("version on w3 does not support it"), "{words}");
     let new = Description { level: level::ROTATION, ..old };
     check(&testbed.state, "w3", &new).expect("it follows");
 }

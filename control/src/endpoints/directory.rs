@@ -43,9 +43,9 @@ pub struct NodeEntry {
     pub addr: String,
     /// Its status, as the leader sees it.
     pub status: NodeStatus,
-    /// Whether it is left out where nodes answer HTTP.
+    /// Whether it is excluded from serving HTTP routes.
     pub without_http: bool,
-    /// Its host name, for those of containers that contain it.
+    /// Its hostname, for container hostname templates.
     pub hostname: String,
 }
 
@@ -59,7 +59,7 @@ pub struct Section {
     /// Live tasks, by network and address. In a network's part also the gateways, as if they were tasks of
     /// [`GATEWAYS`].
     pub rows: BTreeMap<NetworkAddress, TaskEntry>,
-    /// The answers for authorities that check hosts, by token; only in the part for published ports.
+    /// The ACME HTTP-01 challenge responses, by token; only in the part for published ports.
     pub answers: BTreeMap<String, ChallengeAnswer>,
 }
 
@@ -133,7 +133,7 @@ pub struct TaskEntry {
     pub spec_version: u64,
     /// Whether the task is wanted and its container runs, but it is not healthy or not ready.
     pub is_ailing: bool,
-    /// The task's id, which gives its default host name; only in a network's part, and [not for all](names::id).
+    /// The task's id, which gives its default hostname; only in a network's part, and [not for all](names::id).
     pub task: TaskId,
     /// The lowest port that its image exposes; only in the part for published ports, and for services with labels.
     pub exposed_port: u16,
@@ -150,9 +150,9 @@ pub enum TrafficState {
     Draining,
 }
 
-/// A difference that does not fit the directory it is applied to.
+/// A delta that does not match the directory it is applied to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a difference names an unknown entry")]
+#[error("a directory delta refers to an unknown entry")]
 pub struct Mismatch;
 
 impl Directory {
@@ -164,9 +164,9 @@ impl Directory {
             .values()
             .filter_map(|section| Some((section.network.clone()?, section)))
             .map(|(network, section)| {
-                let is_here = |row: &TaskEntry| home(row).is_some_and(|place| place.id == me);
+                let is_here = |row: &TaskEntry| home(row).is_some_and(|node_entry| node_entry.id == me);
                 let has_tasks = section.rows.values().any(|row| row.service != GATEWAYS && is_here(row));
-                // Gateways do not connect to one another, so nodes without a task need no way to others' gateways.
+                // Gateways do not connect to one another, so nodes without a task need no route to other gateways.
                 let is_needed = |row: &TaskEntry| has_tasks || row.service != GATEWAYS || is_here(row);
                 let route = |((_, address), row): (&NetworkAddress, &TaskEntry)| {
                     let node = home(row).filter(|_| is_needed(row))?.id;
@@ -189,13 +189,13 @@ impl Directory {
         let peers = self
             .nodes
             .values()
-            .filter(|place| place.id != me)
-            .filter(|place| named.contains(&place.id) || called && !place.status.is_lost())
-            .map(|place| (place.id, place.addr.clone()))
+            .filter(|node_entry| node_entry.id != me)
+            .filter(|node_entry| named.contains(&node_entry.id) || called && !node_entry.status.is_lost())
+            .map(|node_entry| (node_entry.id, node_entry.addr.clone()))
             .collect();
         let answers = self.sections.get(&Part::Published).map(|section| section.answers.values().cloned());
         let answers = answers.into_iter().flatten().collect();
-        let without_http = self.nodes.values().any(|place| place.id == me && place.without_http);
+        let without_http = self.nodes.values().any(|node_entry| node_entry.id == me && node_entry.without_http);
         Table { peers, networks, ports, routed, answers, without_http }
     }
 
@@ -204,7 +204,7 @@ impl Directory {
         let entry = |(service, reached): (&ServiceId, &ServiceAccess)| {
             let rows = rows.remove(service).unwrap_or_default();
             let is_lost =
-                |row: &TaskEntry| self.nodes.get(&row.node).is_none_or(|place| place.status.is_lost());
+                |row: &TaskEntry| self.nodes.get(&row.node).is_none_or(|node_entry| node_entry.status.is_lost());
             let backends: Vec<Backend> =
                 self.usable(&rows, reached.fails_open, me).into_iter().map(|(_, backend)| backend).collect();
             // A task on a suspect node gets no new connections and keeps those that it has: its node may be back soon.
@@ -254,13 +254,13 @@ impl Directory {
     ) -> Vec<(u32, Backend)> {
         let (mut seen, mut suspect) = (Vec::new(), Vec::new());
         for ((vni, address), row) in rows {
-            let Some(place) = self.nodes.get(&row.node) else { continue };
+            let Some(node_entry) = self.nodes.get(&row.node) else { continue };
             let backend = (
                 *vni,
-                Backend { slot: row.slot, node: place.id, address: *address, spec_version: row.spec_version },
+                Backend { slot: row.slot, node: node_entry.id, address: *address, spec_version: row.spec_version },
             );
-            match place.status {
-                _ if place.id == me => seen.push(backend),
+            match node_entry.status {
+                _ if node_entry.id == me => seen.push(backend),
                 NodeStatus::Ready => seen.push(backend),
                 NodeStatus::Suspect => suspect.push(backend),
                 NodeStatus::Unknown | NodeStatus::Down | NodeStatus::Left => {}
@@ -290,7 +290,7 @@ impl Directory {
     /// peers.
     fn is_called(&self, me: NodeId) -> bool {
         let Some(section) = self.sections.get(&Part::Published) else { return false };
-        let number = self.nodes.iter().find(|(_, place)| place.id == me).map(|(number, _)| *number);
+        let number = self.nodes.iter().find(|(_, node_entry)| node_entry.id == me).map(|(number, _)| *number);
         let on_every_node =
             |service: &ServiceId| section.services.get(service).is_some_and(ServiceAccess::is_on_every_node);
         section.rows.values().any(|row| Some(row.node) == number && on_every_node(&row.service))
@@ -354,8 +354,8 @@ fn routed(reached: &[Reached<'_>]) -> Vec<RoutedService> {
 
 fn by_service(section: &Section) -> BTreeMap<ServiceId, Vec<(NetworkAddress, TaskEntry)>> {
     let mut services: BTreeMap<ServiceId, Vec<(NetworkAddress, TaskEntry)>> = BTreeMap::new();
-    for (spot, row) in &section.rows {
-        services.entry(row.service).or_default().push((*spot, *row));
+    for (key, row) in &section.rows {
+        services.entry(row.service).or_default().push((*key, *row));
     }
     services
 }

@@ -1,7 +1,7 @@
 //! The data that a node needs to reach services: addresses, virtual IPs, names and published ports.
 //!
 //! A node learns only of published ports and of the networks that its gateway or its own live tasks join. It
-//! receives parts of a [`Directory`], which are the same for all nodes, first whole and then as differences, and
+//! receives parts of a [`Directory`], which are the same for all nodes, first in full and then as deltas, and
 //! derives its [`Table`] from them.
 
 mod directory;
@@ -37,11 +37,11 @@ pub struct Table {
     pub peers: BTreeMap<NodeId, String>,
     /// The networks that live tasks of this node join, and those on which its gateway has an address.
     pub networks: BTreeMap<NetworkId, NetworkTable>,
-    /// The ports that this node answers on, sorted.
+    /// The ports that this node listens on, sorted.
     pub ports: Vec<PublishedPort>,
-    /// The services for which gateways answer, by id.
+    /// The services that gateways route to, by id.
     pub routed: Vec<RoutedService>,
-    /// The answers for authorities that check its hosts, by token.
+    /// The ACME HTTP-01 challenge responses, by token.
     pub answers: Vec<ChallengeAnswer>,
 }
 
@@ -106,14 +106,14 @@ pub struct Backend {
     pub spec_version: u64,
 }
 
-/// A port that this node answers on.
+/// A port that this node listens on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[allow(missing_docs, reason = "the names and types say it")]
+#[allow(missing_docs, reason = "the names and types are self-explanatory")]
 pub struct PublishedPort {
     pub published: u16,
     pub protocol: Protocol,
     pub target: u16,
-    /// Whether every node answers on the port; if not, all backends are on this one.
+    /// Whether every node listens on the port; if not, all backends are on this one.
     pub mode: PortMode,
     pub service: ServiceId,
     pub service_name: String,
@@ -168,7 +168,7 @@ pub fn routes_of(services: &[RoutedService]) -> Vec<Vec<rswarm_routes::Route>> {
 pub fn of(state: &State, node: NodeId) -> Table {
     let mut directory = Directory::default();
     for part in parts(assignment::of(state, node).networks.into_keys(), is_published(state)) {
-        directory.follow(whole(state, part)).expect("a whole part follows from nothing");
+        directory.follow(whole(state, part)).expect("a full snapshot applies to an empty directory");
     }
     directory.table(node)
 }

@@ -1,4 +1,4 @@
-//! The DNS names of single tasks: those of their slots, and their host names. Unlike a service's name they are not used
+//! The DNS names of individual tasks: their slot names and hostnames. Unlike a service's name they are not used
 //! for load balancing, so they resolve before a task is healthy. Peers of a clustered application need that to start.
 
 use super::Route;
@@ -9,10 +9,10 @@ use crate::template::Placeholders;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-/// The last replica whose default host name resolves. An id is twice as large as the rest of a task's row, which every
+/// The last replica whose default hostname resolves. An id is twice as large as the rest of a task's row, which every
 /// member of the network receives.
 const NAMED_REPLICAS_MAX: u32 = 256;
-/// The length of a default host name, which is the beginning of the task's id.
+/// The length of a default hostname, which is a prefix of the task's id.
 const DEFAULT_HOSTNAME_CHARS: usize = 12;
 
 /// The settings of a service from which the names of its tasks follow.
@@ -20,7 +20,7 @@ const DEFAULT_HOSTNAME_CHARS: usize = 12;
 pub struct Discovery {
     /// Its stack, whose names its tasks prefer to those of others; may be empty.
     pub stack: String,
-    /// The host name of its containers, with placeholders; empty for the default.
+    /// The hostname of its containers, with placeholders; empty for the default.
     pub hostname: String,
     /// Their domain; may be empty.
     pub domainname: String,
@@ -37,7 +37,7 @@ impl Discovery {
     }
 }
 
-/// The id in a task's row; zero if its host name is not published.
+/// The id in a task's row; zero if its hostname is not published.
 pub(super) fn id(task: &Task) -> TaskId {
     match task.slot {
         Slot::Replica(number) if number > NAMED_REPLICAS_MAX => TaskId(0),
@@ -88,7 +88,7 @@ fn of_slot(service: &ServiceAccess, slot: Slot) -> Vec<String> {
     all.flat_map(|name| [format!("{name}.{slot}"), format!("{slot}.{name}")]).chain(container).collect()
 }
 
-/// A task's host name. One that is the same as its node's still stands for the machine.
+/// A task's hostname. If it equals its node's, the name still resolves to the machine.
 fn hostname(service: &ServiceAccess, row: &TaskEntry, node: &NodeEntry) -> Option<String> {
     let name = match service.discovery.hostname.as_str() {
         "" if row.task == TaskId(0) => return None,

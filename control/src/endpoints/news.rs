@@ -1,4 +1,4 @@
-//! Differences of the [`Directory`] between two states, part by part. If one state was derived from the
+//! Deltas of the [`Directory`] between two states, part by part. If one state was derived from the
 //! other, the cost depends on the number of changes and not on the size of the state.
 
 use super::directory::{
@@ -18,16 +18,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-/// The difference of one part.
+/// The delta of one part.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Piece {
-    /// The difference of [`Part::Nodes`].
+    /// The delta of [`Part::Nodes`].
     Nodes(NodesNews),
-    /// The difference of any other part.
+    /// The delta of any other part.
     Section(Part, SectionNews),
 }
 
-/// The difference of the nodes.
+/// The delta of the nodes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodesNews {
     /// Whether this replaces everything that was known before.
@@ -38,7 +38,7 @@ pub struct NodesNews {
     pub gone: Vec<u64>,
 }
 
-/// The difference of a part that holds services and tasks.
+/// The delta of a part that holds services and tasks.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SectionNews {
     /// Whether this replaces everything that was known before.
@@ -52,39 +52,38 @@ pub struct SectionNews {
     pub services_gone: Vec<ServiceId>,
     /// New and changed tasks.
     pub rows: Vec<(NetworkAddress, TaskEntry)>,
-    /// Tasks of which only the standing has changed.
+    /// Tasks of which only the traffic state has changed.
     pub turned: Vec<(NetworkAddress, TrafficState)>,
     /// Removed tasks.
     pub rows_gone: Vec<NetworkAddress>,
-    /// New answers for authorities that check hosts.
+    /// New ACME HTTP-01 challenge responses.
     pub answers: Vec<ChallengeAnswer>,
-    /// The tokens of answers that are no longer needed.
+    /// The tokens of challenge responses that are no longer needed.
     pub answers_gone: Vec<String>,
 }
 
 impl Directory {
-    /// Applies the difference of one part.
+    /// Applies the delta of one part.
     ///
     /// # Errors
-    /// If the difference refers to something unknown. The directory is then unusable until it has been sent
-    /// whole again.
+    /// If the delta refers to an unknown entry. The directory is then unusable until it has been sent in full again.
     pub fn follow(&mut self, piece: Piece) -> Result<(), Mismatch> {
         match piece {
-            Piece::Nodes(news) => {
-                if news.whole {
+            Piece::Nodes(delta) => {
+                if delta.whole {
                     self.nodes.clear();
                 }
-                for number in &news.gone {
+                for number in &delta.gone {
                     self.nodes.remove(number);
                 }
-                self.nodes.extend(news.places);
+                self.nodes.extend(delta.places);
                 Ok(())
             }
-            Piece::Section(part, news) => {
-                if news.whole {
+            Piece::Section(part, delta) => {
+                if delta.whole {
                     self.sections.insert(part, Section::default());
                 }
-                self.sections.get_mut(&part).ok_or(Mismatch)?.follow(news)
+                self.sections.get_mut(&part).ok_or(Mismatch)?.follow(delta)
             }
         }
     }
@@ -96,31 +95,31 @@ impl Directory {
 }
 
 impl Section {
-    fn follow(&mut self, news: SectionNews) -> Result<(), Mismatch> {
-        if let Some(network) = news.network {
+    fn follow(&mut self, delta: SectionNews) -> Result<(), Mismatch> {
+        if let Some(network) = delta.network {
             self.network = Some(network);
         }
-        for service in &news.services_gone {
+        for service in &delta.services_gone {
             self.services.remove(service);
         }
-        self.services.extend(news.services);
-        for spot in &news.rows_gone {
-            self.rows.remove(spot);
+        self.services.extend(delta.services);
+        for key in &delta.rows_gone {
+            self.rows.remove(key);
         }
-        self.rows.extend(news.rows);
-        for token in &news.answers_gone {
+        self.rows.extend(delta.rows);
+        for token in &delta.answers_gone {
             self.answers.remove(token);
         }
-        self.answers.extend(news.answers.into_iter().map(|answer| (answer.token.clone(), answer)));
-        for (spot, standing) in news.turned {
-            self.rows.get_mut(&spot).ok_or(Mismatch)?.standing = standing;
+        self.answers.extend(delta.answers.into_iter().map(|answer| (answer.token.clone(), answer)));
+        for (key, standing) in delta.turned {
+            self.rows.get_mut(&key).ok_or(Mismatch)?.standing = standing;
         }
         Ok(())
     }
 }
 
 /// The parts that a node with these `networks` needs: the networks, published ports if there are any, and,
-/// with either of them, the nodes. [`is_published`] gives the same answer for all nodes.
+/// with either of them, the nodes. [`is_published`] gives the same result for all nodes.
 pub fn parts(networks: impl IntoIterator<Item = NetworkId>, is_published: bool) -> BTreeSet<Part> {
     let mut parts: BTreeSet<Part> = networks.into_iter().map(Part::Network).collect();
     if is_published {
@@ -137,7 +136,7 @@ pub fn is_published(state: &State) -> bool {
     state.services().any(|service| has_clients(state, service))
 }
 
-/// Whether two states give the same services the same meaning for routes.
+/// Whether identical services have identical HTTP routes in both states.
 fn routes_alike(before: &State, after: &State) -> bool {
     let same_settings = before.cluster().zip(after.cluster()).is_some_and(|(before, after)| {
         let (before, after) = (&before.settings, &after.settings);
@@ -161,54 +160,54 @@ pub(crate) fn is_routed(state: &State, service: &Service) -> bool {
     state.cluster().is_some_and(|cluster| http::is_routed(state, &cluster.settings, service))
 }
 
-/// A whole part.
+/// A full snapshot of one part.
 pub fn whole(state: &State, part: Part) -> Piece {
     let id = match part {
         Part::Nodes => {
-            let places = state.nodes().map(|node| (node.meta.number, place(node))).collect();
+            let places = state.nodes().map(|node| (node.meta.number, node_entry(node))).collect();
             return Piece::Nodes(NodesNews { whole: true, places, gone: Vec::new() });
         }
         Part::Published => None,
         Part::Network(network) => Some(network),
     };
     let services = state.services().filter_map(|service| Some((service.id, reached(state, service, part)?)));
-    let mut news = SectionNews {
+    let mut delta = SectionNews {
         whole: true,
         network: id.and_then(|id| state.network(id)).cloned(),
         services: services.collect(),
         ..SectionNews::default()
     };
     if part == Part::Published {
-        news.answers = answers(state).into_values().cloned().collect();
+        delta.answers = answers(state).into_values().cloned().collect();
     }
     for network in state.networks().filter(|network| id.is_none_or(|id| id == network.id)) {
         for (address, _) in state.owners_in(network.id) {
             let row = row(state, network.id, address).filter(|row| part != Part::Published || row.published);
-            news.rows.extend(row.map(|found| ((network.vni, address), found.of(part))));
+            delta.rows.extend(row.map(|found| ((network.vni, address), found.of(part))));
         }
     }
-    Piece::Section(part, news)
+    Piece::Section(part, delta)
 }
 
-/// The differences between two states. Unchanged parts are left out.
+/// The deltas between two states. Unchanged parts are omitted.
 pub fn between(before: &State, after: &State) -> BTreeMap<Part, Piece> {
     let mut nodes = NodesNews::default();
     let mut sections = Sections::default();
     // Addresses whose tasks may be reached in another way than before.
-    let mut spots: BTreeSet<(NetworkId, Ipv4Addr)> = BTreeSet::new();
-    let spots_of = |task: &Arc<Task>| task.addresses.clone();
+    let mut addresses: BTreeSet<(NetworkId, Ipv4Addr)> = BTreeSet::new();
+    let addresses_of = |task: &Arc<Task>| task.addresses.clone();
 
     for change in before.node_map().diff(after.node_map()) {
         let (old, new) = sides(change);
-        let (old_place, new_place) = (old.map(|node| place(node)), new.map(|node| place(node)));
-        if old_place == new_place {
+        let (old_entry, new_entry) = (old.map(|node| node_entry(node)), new.map(|node| node_entry(node)));
+        if old_entry == new_entry {
             continue;
         }
         if let Some(id) = old.xor(new).map(|node| node.id) {
-            spots.extend(before.tasks_on(id).chain(after.tasks_on(id)).flat_map(spots_of));
+            addresses.extend(before.tasks_on(id).chain(after.tasks_on(id)).flat_map(addresses_of));
         }
-        match new.zip(new_place) {
-            Some((node, place)) => nodes.places.push((node.meta.number, place)),
+        match new.zip(new_entry) {
+            Some((node, node_entry)) => nodes.places.push((node.meta.number, node_entry)),
             None => nodes.gone.extend(old.map(|node| node.meta.number)),
         }
     }
@@ -230,7 +229,7 @@ pub fn between(before: &State, after: &State) -> BTreeMap<Part, Piece> {
         };
         let Some(id) = old.or(new).map(|service| service.id) else { continue };
         if publishes(before, old) != publishes(after, new) {
-            spots.extend(before.tasks_of(id).chain(after.tasks_of(id)).flat_map(spots_of));
+            addresses.extend(before.tasks_of(id).chain(after.tasks_of(id)).flat_map(addresses_of));
         }
         let networks = || old.into_iter().chain(new).flat_map(|service| service.named_on());
         let parts: BTreeSet<Part> = networks().map(Part::Network).chain([Part::Published]).collect();
@@ -249,61 +248,61 @@ pub fn between(before: &State, after: &State) -> BTreeMap<Part, Piece> {
     }
     for change in before.all_tasks().diff(after.all_tasks()) {
         let (old, new) = sides(change);
-        let is_same = |(old, new): (&Arc<Task>, &Arc<Task>)| shows(old) == shows(new);
+        let is_same = |(old, new): (&Arc<Task>, &Arc<Task>)| row_fields(old) == row_fields(new);
         if !old.zip(new).is_some_and(is_same) {
-            spots.extend(old.into_iter().chain(new).flat_map(spots_of));
+            addresses.extend(old.into_iter().chain(new).flat_map(addresses_of));
         }
     }
-    spots.extend(gateway_spots(before, after));
-    for (id, address) in spots {
+    addresses.extend(changed_gateway_addresses(before, after));
+    for (id, address) in addresses {
         // A network exists as long as any task has an address on it.
         let Some(network) = after.network(id).or_else(|| before.network(id)) else { continue };
         let (was, is) = (row(before, id, address), row(after, id, address));
-        let spot = (network.vni, address);
-        sections.note(Part::Network(id), spot, was.map(|found| found.row), is.map(|found| found.row));
+        let key = (network.vni, address);
+        sections.note(Part::Network(id), key, was.map(|found| found.row), is.map(|found| found.row));
         let published = |found: Option<Found>| {
             found.filter(|found| found.published).map(|found| found.of(Part::Published))
         };
-        sections.note(Part::Published, spot, published(was), published(is));
+        sections.note(Part::Published, key, published(was), published(is));
     }
 
-    let mut pieces: BTreeMap<Part, Piece> =
-        sections.0.into_iter().map(|(part, news)| (part, Piece::Section(part, news))).collect();
+    let mut deltas: BTreeMap<Part, Piece> =
+        sections.0.into_iter().map(|(part, delta)| (part, Piece::Section(part, delta))).collect();
     if nodes != NodesNews::default() {
-        pieces.insert(Part::Nodes, Piece::Nodes(nodes));
+        deltas.insert(Part::Nodes, Piece::Nodes(nodes));
     }
-    pieces
+    deltas
 }
 
-/// The answers for authorities that check hosts, by token.
+/// The ACME HTTP-01 challenge responses, by token.
 fn answers(state: &State) -> BTreeMap<&str, &ChallengeAnswer> {
     let orders = state.certificates().filter_map(|certificate| certificate.order.as_ref());
     orders.flat_map(|order| &order.answers).map(|answer| (answer.token.as_str(), answer)).collect()
 }
 
 /// The addresses that gateways have gained or lost.
-fn gateway_spots(before: &State, after: &State) -> Vec<(NetworkId, Ipv4Addr)> {
-    let mut spots = Vec::new();
+fn changed_gateway_addresses(before: &State, after: &State) -> Vec<(NetworkId, Ipv4Addr)> {
+    let mut addresses = Vec::new();
     for change in before.gateway_map().diff(after.gateway_map()) {
         match change {
             DiffItem::Add((_, network), address) | DiffItem::Remove((_, network), address) => {
-                spots.push((*network, *address));
+                addresses.push((*network, *address));
             }
             DiffItem::Update { old: ((_, network), old), new: (_, new) } => {
-                spots.extend([(*network, *old), (*network, *new)]);
+                addresses.extend([(*network, *old), (*network, *new)]);
             }
         }
     }
-    spots
+    addresses
 }
 
 /// Whether a node, endpoint or task that could get new connections before may no longer get them. Nodes
 /// should learn of that without delay.
 pub fn takes_out(before: &State, after: &State) -> bool {
-    let is_heard = |node: &Arc<Node>| node.status == NodeStatus::Ready;
+    let is_ready = |node: &Arc<Node>| node.status == NodeStatus::Ready;
     let lost = before.node_map().diff(after.node_map()).any(|change| {
         let (old, new) = sides(change);
-        old.is_some_and(is_heard) && !new.is_some_and(is_heard)
+        old.is_some_and(is_ready) && !new.is_some_and(is_ready)
     });
     let gone = || {
         before.service_map().diff(after.service_map()).any(|change| {
@@ -341,14 +340,14 @@ impl Sections {
         }
     }
 
-    fn note(&mut self, part: Part, spot: NetworkAddress, was: Option<TaskEntry>, is: Option<TaskEntry>) {
+    fn note(&mut self, part: Part, key: NetworkAddress, was: Option<TaskEntry>, is: Option<TaskEntry>) {
         match (was, is) {
             _ if was == is => {}
-            (_, None) => self.of(part).rows_gone.push(spot),
+            (_, None) => self.of(part).rows_gone.push(key),
             (Some(was), Some(is)) if was == (TaskEntry { standing: was.standing, ..is }) => {
-                self.of(part).turned.push((spot, is.standing));
+                self.of(part).turned.push((key, is.standing));
             }
-            (_, Some(is)) => self.of(part).rows.push((spot, is)),
+            (_, Some(is)) => self.of(part).rows.push((key, is)),
         }
     }
 }
@@ -427,7 +426,7 @@ fn is_ailing(task: &Task) -> bool {
 }
 
 /// The properties of a task that appear in its row, or decide whether it has one.
-fn shows(task: &Task) -> impl PartialEq {
+fn row_fields(task: &Task) -> impl PartialEq {
     (
         task.node,
         standing(task),
@@ -439,7 +438,7 @@ fn shows(task: &Task) -> impl PartialEq {
     )
 }
 
-fn place(node: &Node) -> NodeEntry {
+fn node_entry(node: &Node) -> NodeEntry {
     let without_http = !node.answers_http();
     NodeEntry {
         id: node.id,

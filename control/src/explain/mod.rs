@@ -1,8 +1,8 @@
 //! Explains the state of tasks, services and nodes: what a task waits for, why it is on its node, what has
 //! happened to it, what an update waits for, what keeps a drained node from being empty.
 //!
-//! Nothing is guessed. Refusals come from the scheduler's own filters. Reasons for waiting come from a trial
-//! turn of the leader's control loop, which records each decision to wait.
+//! Nothing is guessed. Rejection reasons come from the scheduler's own filters. Reasons for waiting come from a dry
+//! run of the leader's control loop, which records each decision to wait.
 
 mod node;
 mod service;
@@ -25,11 +25,11 @@ pub struct Explanation {
     pub id: String,
     /// The object's name.
     pub name: String,
-    /// Its state, as a sentence without a subject: `waits for a node`.
+    /// Its state, as a sentence without a subject: `is waiting for a node`.
     pub summary: String,
     /// Further facts, each with a heading.
     pub facts: Vec<(&'static str, String)>,
-    /// The open waits of the object, and those that it causes.
+    /// The object's own waits, and those that it causes.
     pub waits: Vec<Wait>,
     /// The reasons why nodes cannot take the task, each with the number of nodes.
     pub refusals: Vec<(String, u32)>,
@@ -50,7 +50,7 @@ pub struct Wait {
     pub what: String,
     /// When the wait began, if known.
     pub since: Option<Timestamp>,
-    /// When it ends, or when the next attempt is made at the latest; `None` if that is not a matter of time.
+    /// When the wait ends, or the latest time of the next attempt; `None` if it does not depend on time.
     pub next: Option<Timestamp>,
 }
 
@@ -72,28 +72,27 @@ pub struct Past {
 }
 
 /// Maximum number of waits listed; a last line gives the number of the others.
-const LINES_MAX: usize = 20;
+const WAITS_MAX: usize = 20;
 
-/// The explanation of an object's state; `None` if it does not exist. `heard` contains the heartbeats that
-/// the leader has received.
+/// Explains an object's state; `None` if it does not exist. `heartbeats` are those that the leader has received.
 pub fn explain(state: &State, heartbeats: &Heartbeats, now: Timestamp, about: About) -> Option<Explanation> {
-    let asked = Asked { state, heartbeats, now, holds: control_loop::holds(state, heartbeats, now) };
+    let explainer = Explainer { state, heartbeats, now, holds: control_loop::holds(state, heartbeats, now) };
     match about {
-        About::Task(task) => state.task(task).map(|task| asked.task(task)),
-        About::Service(service) => state.service(service).map(|service| asked.service(service)),
-        About::Node(node) => state.node(node).map(|node| asked.node(node)),
+        About::Task(task) => state.task(task).map(|task| explainer.task(task)),
+        About::Service(service) => state.service(service).map(|service| explainer.service(service)),
+        About::Node(node) => state.node(node).map(|node| explainer.node(node)),
     }
 }
 
-struct Asked<'a> {
+struct Explainer<'a> {
     state: &'a State,
     heartbeats: &'a Heartbeats,
     now: Timestamp,
     holds: Vec<Hold>,
 }
 
-impl Asked<'_> {
-    /// The decisions to wait that the next turn would make about an object.
+impl Explainer<'_> {
+    /// The decisions to wait that the next reconcile pass would make about an object.
     fn holds(&self, subject: HoldSubject) -> impl Iterator<Item = &Hold> {
         self.holds.iter().filter(move |hold| hold.subject == subject)
     }
@@ -102,16 +101,16 @@ impl Asked<'_> {
         self.state.node(node).map_or_else(|| format!("{node} (removed)"), |node| node.hostname.clone())
     }
 
-    /// Why silent nodes do not count as lost yet, if so many are silent that the leader's own network is a
-    /// likelier cause.
+    /// Why unresponsive nodes are not marked down yet: so many are unresponsive that a failure of the leader's own
+    /// network is more likely.
     fn brake(&self) -> Option<String> {
         let brake = liveness::brake(self.state, self.heartbeats, self.now)?;
         let (silent, nodes) = (brake.silent, brake.nodes);
         Some(match brake.until {
-            None => format!("{silent} of {nodes} nodes are silent at once, so replacement is held back"),
+            None => format!("{silent} of {nodes} nodes stopped responding at the same time, so rescheduling is paused"),
             Some(_) => {
                 format!(
-                    "many nodes were silent at once and come back, so {silent} of {nodes} are given a moment"
+                    "nodes are recovering from a widespread outage, so the remaining {silent} of {nodes} get extra time"
                 )
             }
         })
@@ -120,22 +119,22 @@ impl Asked<'_> {
 
 fn words(why: HoldReason) -> &'static str {
     match why {
-        HoldReason::Restart => "the delay before the next attempt",
-        HoldReason::Rest => "the update delay after this slot",
-        HoldReason::Watched => "the monitor time of new tasks",
-        HoldReason::HealthyTime => "the new task to have run for the healthy time",
-        HoldReason::Turn => "its turn: other slots of the service come first",
-        HoldReason::Deadline => "progress: the update has failed if no new task comes to run",
-        HoldReason::Silence => "a sign of life, before its tasks are replaced",
+        HoldReason::Restart => "the restart delay",
+        HoldReason::UpdateDelay => "the update delay after this slot",
+        HoldReason::MonitorPeriod => "the monitor period of the new tasks",
+        HoldReason::HealthyTime => "the new task to stay up for the configured healthy time",
+        HoldReason::Turn => "other slots of the service to be replaced first",
+        HoldReason::Deadline => "progress: the update fails if no new task starts",
+        HoldReason::HeartbeatTimeout => "a heartbeat, or its tasks will be rescheduled",
     }
 }
 
 /// Limits the list to a readable length.
-fn cut(mut waits: Vec<Wait>) -> Vec<Wait> {
-    let more = waits.len().saturating_sub(LINES_MAX);
+fn truncate_waits(mut waits: Vec<Wait>) -> Vec<Wait> {
+    let more = waits.len().saturating_sub(WAITS_MAX);
     if more > 1 {
-        waits.truncate(LINES_MAX);
-        waits.push(Wait { who: format!("{more} more"), what: "likewise".into(), since: None, next: None });
+        waits.truncate(WAITS_MAX);
+        waits.push(Wait { who: format!("{more} more"), what: "conditions not listed here".into(), since: None, next: None });
     }
     waits
 }

@@ -1,7 +1,7 @@
-//! Explains a node's state: whether it responds, what runs on it, what keeps tasks away, and what keeps it
-//! from being empty.
+//! Explains a node's state: whether it responds, what runs on it, why tasks are not scheduled on it, and what
+//! blocks its drain.
 
-use super::{Asked, Explanation, Past, Wait, cut, words};
+use super::{Explainer, Explanation, Past, Wait, truncate_waits, words};
 use crate::conditions;
 use crate::model::{Availability, Effect, Node, NodeStatus, Task};
 use crate::plan::HoldSubject;
@@ -10,54 +10,54 @@ use crate::scheduler::{Bytes, Cpus};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-impl Asked<'_> {
+impl Explainer<'_> {
     pub(super) fn node(&self, node: &Arc<Node>) -> Explanation {
         let (name, id) = (node.hostname.clone(), node.id.to_string());
         let live: Vec<&Arc<Task>> = self.state.tasks_on(node.id).filter(|task| task.is_live()).collect();
-        let mut told = Explanation { id, name, summary: how(node, live.len()), ..Explanation::default() };
+        let mut explanation = Explanation { id, name, summary: summarize(node, live.len()), ..Explanation::default() };
         if node.status == NodeStatus::Down && !node.description.shutting_down {
-            told.summary = self.loss(&live);
+            explanation.summary = self.loss(&live);
         }
         let status = format!("{:?}", node.status).to_lowercase();
         let message = if node.message.is_empty() { String::new() } else { format!(": {}", node.message) };
-        told.facts.push(("Status", format!("{status}{message}")));
-        told.facts.push(("Availability", format!("{:?}", node.availability).to_lowercase()));
+        explanation.facts.push(("Status", format!("{status}{message}")));
+        explanation.facts.push(("Availability", format!("{:?}", node.availability).to_lowercase()));
         if let Some(last) = self.heartbeats.last(node.id) {
-            told.facts.push(("Heard", format!("{:.1} s ago", self.now.since(last).as_secs_f32())));
+            explanation.facts.push(("Heard", format!("{:.1} s ago", self.now.since(last).as_secs_f32())));
         }
-        told.facts.push(("Reserved", reserved(node, &live)));
+        explanation.facts.push(("Reserved", reserved(node, &live)));
         let mut services: BTreeMap<&str, u32> = BTreeMap::new();
         for task in live.iter().filter(|task| task.is_wanted()) {
             *services.entry(&task.service_name).or_default() += 1;
         }
         let runs: Vec<String> = services.iter().map(|(name, count)| format!("{name} ×{count}")).collect();
-        told.facts.push(("Tasks", if runs.is_empty() { "none".into() } else { runs.join(", ") }));
+        explanation.facts.push(("Tasks", if runs.is_empty() { "none".into() } else { runs.join(", ") }));
         for condition in conditions::current(self.state, node) {
             let problem = problems::of_condition(Some(self.state), Subject::Cluster, condition);
-            told.facts.push(("Problem", problem.words));
+            explanation.facts.push(("Problem", problem.words));
         }
-        told.facts
+        explanation.facts
             .extend(live.iter().find_map(|task| self.decision(task)).map(|advice| ("What to do", advice)));
         for reason in closed(node) {
-            told.refusals.push((reason, 1));
+            explanation.refusals.push((reason, 1));
         }
-        told.waits = cut(self.waits_of_node(node, &live));
-        told.past = vec![
+        explanation.waits = truncate_waits(self.waits_of_node(node, &live));
+        explanation.past = vec![
             past(node, node.meta.created_at, 0, "joined".into(), ""),
             past(node, node.status_since, 0, status, &node.message),
         ];
-        told
+        explanation
     }
 
-    /// The fate of the tasks of a node that is down.
+    /// Summarizes what happens to the tasks of a node that is down.
     fn loss(&self, live: &[&Arc<Task>]) -> String {
         let (own, others): (Vec<&Arc<Task>>, Vec<_>) =
             live.iter().partition(|task| task.slot.node().is_some());
         let waiting = others.iter().filter(|task| self.decision(task).is_some()).count();
         let parts = [
             (waiting, "waiting for it"),
-            (others.len() - waiting, "replaced, or about to be"),
-            (own.len(), "global and not replaced"),
+            (others.len() - waiting, "rescheduled or about to be"),
+            (own.len(), "global and not rescheduled"),
         ];
         let parts = parts.into_iter().filter(|(count, _)| *count > 0).map(|(count, what)| match count {
             1 => format!("; 1 task is {what}"),
@@ -72,7 +72,7 @@ impl Asked<'_> {
         if node.status == NodeStatus::Suspect {
             let until = self.holds(HoldSubject::Node(node.id)).find_map(|hold| hold.until);
             let why = self.brake().map_or(String::new(), |brake| format!("; {brake}"));
-            let what = format!("a sign of life, before its tasks are replaced{why}");
+            let what = format!("a heartbeat, or its tasks will be rescheduled{why}");
             waits.push(Wait { who: who.clone(), what, since: Some(node.status_since), next: until });
         }
         if node.availability != Availability::Drain && !node.status.is_lost() {
@@ -93,7 +93,7 @@ impl Asked<'_> {
             if let Some(successor) = successor {
                 let mut of = self.waits_of(successor);
                 of.iter_mut()
-                    .for_each(|wait| wait.what = format!("its successor, which waits for {}", wait.what));
+                    .for_each(|wait| wait.what = format!("its replacement, which is waiting for {}", wait.what));
                 found.extend(of);
             }
             if found.is_empty() {
@@ -111,29 +111,29 @@ impl Asked<'_> {
     }
 }
 
-fn how(node: &Node, live: usize) -> String {
+fn summarize(node: &Node, live: usize) -> String {
     let tasks = if live == 1 { "1 task".into() } else { format!("{live} tasks") };
     let are = if live == 1 { "is" } else { "are" };
     match (node.status, node.availability) {
         (NodeStatus::Ready, _) if node.description.shutting_down => {
-            format!("is shutting down; {tasks} {are} still there")
+            format!("is shutting down; {tasks} {are} still on it")
         }
         (NodeStatus::Down, _) if node.description.shutting_down => "has shut down".into(),
         (NodeStatus::Ready, Availability::Active) if node.has_disk_pressure() => {
-            format!("is under disk pressure; it keeps its {tasks} and receives no new ones")
+            format!("is under disk pressure; it keeps its {tasks} but accepts no new ones")
         }
-        (NodeStatus::Ready, Availability::Active) => format!("is ready and takes work; it has {tasks}"),
-        (NodeStatus::Ready, Availability::Pause) => format!("keeps its {tasks} and takes no other"),
+        (NodeStatus::Ready, Availability::Active) => format!("is ready and accepting tasks; it has {tasks}"),
+        (NodeStatus::Ready, Availability::Pause) => format!("is paused; it keeps its {tasks} but accepts no new ones"),
         (NodeStatus::Ready, Availability::Drain) if live == 0 => "is drained and empty".into(),
-        (NodeStatus::Ready, Availability::Drain) => format!("is being drained; {tasks} {are} still there"),
-        (NodeStatus::Unknown, _) => "has joined, and was not heard from yet".into(),
-        (NodeStatus::Suspect, _) => format!("is silent; nothing new is sent to its {tasks}"),
+        (NodeStatus::Ready, Availability::Drain) => format!("is being drained; {tasks} {are} still on it"),
+        (NodeStatus::Unknown, _) => "has joined but has not sent a heartbeat yet".into(),
+        (NodeStatus::Suspect, _) => format!("is not responding; no new connections are sent to its {tasks}"),
         (NodeStatus::Down, _) => "is down".into(),
         (NodeStatus::Left, _) => "has left the cluster".into(),
     }
 }
 
-/// The reasons that keep all or most tasks away from the node.
+/// The reasons why all or most tasks cannot be scheduled on the node.
 fn closed(node: &Node) -> Vec<String> {
     let mut reasons = Vec::new();
     if node.status != NodeStatus::Ready {

@@ -1,6 +1,6 @@
 //! Explains a service's state: the progress of its update, and what its slots wait for.
 
-use super::{Asked, Explanation, Past, Wait, cut, words};
+use super::{Explainer, Explanation, Past, Wait, truncate_waits, words};
 use crate::convergence;
 use crate::model::{Service, UpdateStatus};
 use crate::nowhere;
@@ -9,48 +9,48 @@ use crate::plan::{HoldReason, HoldSubject};
 use crate::rollout;
 use std::sync::Arc;
 
-impl Asked<'_> {
+impl Explainer<'_> {
     pub(super) fn service(&self, service: &Arc<Service>) -> Explanation {
         let (name, id) = (service.spec.name.clone(), service.id.to_string());
-        let mut told = Explanation { id, name, ..Explanation::default() };
+        let mut explanation = Explanation { id, name, ..Explanation::default() };
         if let Some(progress) = convergence::progress(self.state, service.id) {
             let (running, replicas, current) = (progress.running, progress.replicas, progress.current);
-            told.summary = match convergence::held(self.state, service) {
+            explanation.summary = match convergence::held(self.state, service) {
                 Some(held) if service.held => held,
-                Some(held) => format!("runs {running}/{replicas}, and its update {held}"),
+                Some(held) => format!("is running {running}/{replicas} tasks, and its update {held}"),
                 None if progress.is_settled() && running == 0 && progress.completed > 0 => {
                     "has completed".into()
                 }
-                None if progress.is_settled() => format!("runs as asked for, {running}/{replicas}"),
+                None if progress.is_settled() => format!("is running {running}/{replicas} tasks and is up to date"),
                 None if current < running => {
-                    format!("runs {running}/{replicas}, of which {current} are as asked for now")
+                    format!("is running {running}/{replicas} tasks, {current} of them up to date")
                 }
-                None => format!("runs {running}/{replicas}"),
+                None => format!("is running {running}/{replicas} tasks"),
             };
             if let Some(trouble) = progress.trouble {
-                told.facts.push(("Trouble", format!("{}: {}", trouble.name, trouble.words)));
+                explanation.facts.push(("Trouble", format!("{}: {}", trouble.name, trouble.words)));
             }
         }
-        let held_in_vain = rollout::blocked(self.state, service, self.now);
-        for why in held_in_vain.into_iter().chain(nowhere::reasons(self.state, service.id)) {
-            told.facts.push(("Trouble", why));
+        let blocked = rollout::blocked(self.state, service, self.now);
+        for why in blocked.into_iter().chain(nowhere::reasons(self.state, service.id)) {
+            explanation.facts.push(("Trouble", why));
         }
         let mut tasks = self.state.tasks_of(service.id);
         if let Some(warning) = tasks.find_map(|task| Some(format!("{} {}", task.name(), task.warning()?))) {
-            told.facts.push(("Trouble", warning));
+            explanation.facts.push(("Trouble", warning));
         }
         let author = if service.author.is_empty() { "somebody" } else { &service.author };
-        told.facts.push(("Revision", format!("{} by {author}", service.revision)));
+        explanation.facts.push(("Revision", format!("{} by {author}", service.revision)));
         if let Some(status) = &service.update_status {
-            told.facts.push(("Update", update(status)));
+            explanation.facts.push(("Update", update(status)));
         }
         let decision = self.state.tasks_of(service.id).find_map(|task| self.decision(task));
-        told.facts.extend(decision.map(|advice| ("What to do", advice)));
+        explanation.facts.extend(decision.map(|advice| ("What to do", advice)));
         let replaced = self.state.tasks_of(service.id).filter(|task| self.is_replaced(task));
-        told.facts.extend(self.replaced(replaced));
-        told.waits = cut(self.waits_of_service(service));
-        told.past = self.past_of_service(service);
-        told
+        explanation.facts.extend(self.replaced(replaced));
+        explanation.waits = truncate_waits(self.waits_of_service(service));
+        explanation.past = self.past_of_service(service);
+        explanation
     }
 
     fn waits_of_service(&self, service: &Arc<Service>) -> Vec<Wait> {
@@ -70,7 +70,7 @@ impl Asked<'_> {
             waits.push(Wait { who: "the update".into(), what, since: Some(since), next: None });
         }
         for hold in self.holds(HoldSubject::Service(service.id)) {
-            let who = if hold.why == HoldReason::Deadline { "the update (limit)" } else { "the update" };
+            let who = if hold.why == HoldReason::Deadline { "the update (deadline)" } else { "the update" };
             let since = status.map(|status| status.since);
             waits.push(Wait { who: who.into(), what: words(hold.why).into(), since, next: hold.until });
         }
@@ -96,7 +96,7 @@ impl Asked<'_> {
                 }));
             }
             waits.extend(found);
-            // Tasks that are being replaced, and what still keeps them.
+            // Tasks that are being replaced, and why they have not stopped yet.
             for task in
                 tasks.iter().filter(|task| task.is_live() && !self.is_replaced(task) && !task.is_wanted())
             {

@@ -1,6 +1,6 @@
 //! Explains a task's state.
 
-use super::{Asked, Explanation, Past, Wait, words};
+use super::{Explainer, Explanation, Past, Wait, words};
 use crate::model::{Actor, Desired, NodeStatus, Observed, OnNodeLoss, Service, Step, Task, UpdateOrder};
 use crate::orchestrator::is_given_up;
 use crate::plan::{HoldReason, HoldSubject};
@@ -10,40 +10,40 @@ use crate::{scheduler, volume_use};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-impl Asked<'_> {
+impl Explainer<'_> {
     pub(super) fn task(&self, task: &Arc<Task>) -> Explanation {
-        let mut told = Explanation {
+        let mut explanation = Explanation {
             id: task.id.to_string(),
             name: task.name(),
-            summary: self.how(task),
+            summary: self.summarize(task),
             waits: self.waits_of(task),
             past: self.past(task),
             ..Explanation::default()
         };
-        told.facts.push(("Service", task.service_name.clone()));
+        explanation.facts.push(("Service", task.service_name.clone()));
         if let Some(node) = task.node {
-            told.facts.push(("Node", self.hostname(node)));
+            explanation.facts.push(("Node", self.hostname(node)));
         }
-        told.facts.push(("Wanted", task.desired.to_string()));
+        explanation.facts.push(("Wanted", task.desired.to_string()));
         if let Some(next) = self
             .others(task)
             .filter(|other| other.meta.number > task.meta.number)
             .min_by_key(|t| t.meta.number)
         {
-            told.facts.push(("Followed by", format!("{} ({})", next.id, next.observed)));
+            explanation.facts.push(("Followed by", format!("{} ({})", next.id, next.observed)));
         }
-        told.facts.extend(self.decision(task).map(|advice| ("What to do", advice)));
+        explanation.facts.extend(self.decision(task).map(|advice| ("What to do", advice)));
         if waits_for_a_node(task) {
             let refusals = scheduler::refusals(self.state, self.now, task);
             if let Some(refusals) = refusals {
-                told.refusals = refusals.reasons();
-                told.nearest = refusals.nearest().to_owned();
+                explanation.refusals = refusals.reasons();
+                explanation.nearest = refusals.nearest().to_owned();
             }
         }
         if let Some(node) = task.node.filter(|_| task.is_live()) {
-            told.choice = Some(scheduler::choice(self.state, self.now, task, node));
+            explanation.choice = Some(scheduler::choice(self.state, self.now, task, node));
         }
-        told
+        explanation
     }
 
     /// The other tasks of a task's slot.
@@ -76,7 +76,7 @@ impl Asked<'_> {
             .then(|| ("Replaced", format!("{tasks} on {names}, to be cleaned up when the node returns")))
     }
 
-    /// The choices for a task that keeps its slot on a lost node.
+    /// The user's options for a task that keeps its slot on a lost node.
     pub(super) fn decision(&self, task: &Task) -> Option<String> {
         let waits = task.is_live() && task.is_wanted() && self.state.node_loss(task) == OnNodeLoss::Wait;
         let node = &self.state.home(task).filter(|_| waits && self.state.keeps_place(task))?.hostname;
@@ -94,26 +94,26 @@ impl Asked<'_> {
         if names.is_empty() { task.spec.volumes().collect::<Vec<_>>().join(", ") } else { names.join(", ") }
     }
 
-    fn how(&self, task: &Task) -> String {
+    fn summarize(&self, task: &Task) -> String {
         let node = task.node.map(|node| self.hostname(node)).unwrap_or_default();
         if !task.is_live() {
-            let words = task.status_text();
+            let status_text = task.status_text();
             let state = task.observed.to_string();
-            return if words == state {
-                format!("has ended: {state}")
+            return if status_text == state {
+                format!("is no longer running ({state})")
             } else {
-                format!("has ended, {state}: {words}")
+                format!("is no longer running ({state}): {status_text}")
             };
         }
         let lost = self.state.is_lost(task);
         match task.observed {
-            _ if self.is_replaced(task) => format!("was lost with {node}, and has been replaced"),
-            _ if lost => format!("is {} on {node} as far as anybody knows: that node is lost", task.observed),
-            Observed::New => "waits for its addresses".into(),
-            Observed::Pending => "waits for a node".into(),
-            Observed::Running if task.is_wanted() => format!("runs on {node}"),
+            _ if self.is_replaced(task) => format!("was lost with node {node} and has been replaced"),
+            _ if lost => format!("was last reported {} on {node}, which is down", task.observed),
+            Observed::New => "is waiting for IP addresses".into(),
+            Observed::Pending => "is waiting for a node".into(),
+            Observed::Running if task.is_wanted() => format!("is running on {node}"),
             observed if !task.is_wanted() => format!("is being stopped on {node}; it is still {observed}"),
-            Observed::Ready if task.desired == Desired::Ready => format!("is ready on {node}, and held back"),
+            Observed::Ready if task.desired == Desired::Ready => format!("is ready on {node} and waiting to start"),
             observed => format!("is {observed} on {node}"),
         }
     }
@@ -139,10 +139,10 @@ impl Asked<'_> {
             let held = self.holds(HoldSubject::Node(node.id)).find_map(|hold| hold.until);
             let why = self.brake().map_or(String::new(), |brake| format!("; {brake}"));
             let what = match node.status {
-                NodeStatus::Suspect => format!("a sign of life from {}{why}", node.hostname),
+                NodeStatus::Suspect => format!("a heartbeat from {}{why}", node.hostname),
                 _ if self.decision(task).is_none() => format!("{} to come back", node.hostname),
                 _ => match self.volumes(task).as_str() {
-                    "" => format!("{} to come back; it is not replaced", node.hostname),
+                    "" => format!("{} to come back; the task is not rescheduled", node.hostname),
                     volumes => format!("{} to come back, which has its volume {volumes}", node.hostname),
                 },
             };
@@ -150,20 +150,20 @@ impl Asked<'_> {
         }
         if !task.is_wanted() {
             let grace = task.spec.containers.first().map_or(0, |container| container.stop_grace.as_secs());
-            let asked = wished_at(task).unwrap_or(since);
-            waits.push(wait(format!("its end, for {grace} s at most before it is killed"), asked, None));
+            let requested_at = desired_state_changed_at(task).unwrap_or(since);
+            waits.push(wait(format!("its container to exit (killed after {grace} s)"), requested_at, None));
             return waits;
         }
         match task.observed {
             Observed::New | Observed::Pending => {
                 let what = match task.note.as_str() {
                     "" => "a node".to_owned(),
-                    note if task.observed == Observed::New => format!("its addresses: {note}"),
+                    note if task.observed == Observed::New => format!("IP addresses: {note}"),
                     note => note.strip_prefix("no ").map_or(note.to_owned(), |rest| format!("a {rest}")),
                 };
                 waits.push(wait(what, since, None));
             }
-            Observed::Assigned => waits.push(wait("its node to take it".into(), since, None)),
+            Observed::Assigned => waits.push(wait("its node to accept it".into(), since, None)),
             Observed::Accepted | Observed::Preparing => {
                 let what = match task.status.message.as_str() {
                     "" => "its image and file systems".to_owned(),
@@ -173,34 +173,34 @@ impl Asked<'_> {
             }
             Observed::Starting => {
                 let what = match task.status.message.as_str() {
-                    "" => "its container to run, and to be healthy where that is checked".to_owned(),
+                    "" => "its container to start and pass its health check, if it has one".to_owned(),
                     message => message.trim_start_matches(WAITING_FOR).to_owned(),
                 };
                 waits.push(wait(what, since, None));
             }
             Observed::Running if task.status.error.starts_with(UNTUNED) => {
-                waits.push(wait(format!("other limits or files: it {}", task.status.error), since, None));
+                waits.push(wait(format!("updated limits or files: it {}", task.status.error), since, None));
             }
             _ => {}
         }
         if task.desired == Desired::Ready {
-            waits.extend(self.held_back(task));
+            waits.extend(self.start_delay(task));
         }
         for hold in self.holds(HoldSubject::Slot(task.service, task.slot)) {
             // The task's own restart delay is already listed.
             if task.desired != Desired::Ready || hold.until != Some(task.start_at) {
                 let update =
                     self.state.service(task.service).and_then(|service| service.update_status.as_ref());
-                let asked =
+                let requested_at =
                     update.filter(|_| hold.why == HoldReason::Turn).map_or(since, |status| status.since);
-                waits.push(wait(words(hold.why).into(), asked, hold.until));
+                waits.push(wait(status_text(hold.why).into(), requested_at, hold.until));
             }
         }
         waits
     }
 
     /// The reason why a prepared task does not start yet.
-    fn held_back(&self, task: &Arc<Task>) -> Option<Wait> {
+    fn start_delay(&self, task: &Arc<Task>) -> Option<Wait> {
         let wait = |what, next| Wait { who: task.name(), what, since: Some(task.meta.created_at), next };
         if task.start_at > self.now {
             let failures = match task.failures {
@@ -219,11 +219,11 @@ impl Asked<'_> {
                 && !self.state.is_lost(other)
         })?;
         let node = holder.node.map(|node| self.hostname(node)).unwrap_or_default();
-        let what = if overlaps && holder.is_wanted() { "give way" } else { "end" };
+        let what = if overlaps && holder.is_wanted() { "be replaced" } else { "stop" };
         Some(wait(format!("task {} on {node} to {what}", holder.id), None))
     }
 
-    /// The waits of a slot whose last task has ended.
+    /// The waits of a slot whose last task has exited.
     fn after(&self, task: &Arc<Task>) -> Vec<Wait> {
         let mut slot: Vec<_> = self.others(task).cloned().collect();
         if slot.iter().any(|other| other.meta.number > task.meta.number) {
@@ -234,11 +234,11 @@ impl Asked<'_> {
         slot.sort_by_key(|task| task.meta.number);
         let service = self.state.service(task.service);
         if service.is_some_and(|service| is_given_up(service, &slot)) {
-            let what = "nobody: its restart policy allows no other attempt until the service changes";
+            let what = "a service update: its restart policy allows no more attempts";
             return vec![wait(what.into(), None)];
         }
         let holds = self.holds(HoldSubject::Slot(task.service, task.slot));
-        holds.map(|hold| wait(words(hold.why).into(), hold.until)).collect()
+        holds.map(|hold| wait(status_text(hold.why).into(), hold.until)).collect()
     }
 
     fn past(&self, task: &Task) -> Vec<Past> {
@@ -260,8 +260,8 @@ impl Asked<'_> {
                 format!("assigned to {node}")
             }
             Step::Observed(observed) => observed.to_string(),
-            Step::Desired(Desired::Running) => "let go".into(),
-            Step::Desired(desired) => format!("wanted {desired}"),
+            Step::Desired(Desired::Running) => "start requested".into(),
+            Step::Desired(desired) => format!("desired state set to {desired}"),
         };
         let by = match (step.by, task.node) {
             (Actor::Node, Some(node)) => self.hostname(node),
@@ -277,6 +277,6 @@ fn waits_for_a_node(task: &Task) -> bool {
 }
 
 /// When the desired state of a task was last changed.
-fn wished_at(task: &Task) -> Option<Timestamp> {
+fn desired_state_changed_at(task: &Task) -> Option<Timestamp> {
     task.history.iter().rev().find(|step| matches!(step.to, Step::Desired(_))).map(|step| step.at)
 }

@@ -95,7 +95,7 @@ fn a_task_waits_for_its_addresses_where_a_network_has_none_left() {
     let task =
         testbed.state.tasks().find(|task| task.observed == Observed::New).expect("not all have one").id;
     let waits = told(&testbed, task).waits;
-    assert_eq!(waits[0].what, "its addresses: network small has no free address left in 10.9.0.0/29");
+    assert_eq!(waits[0].what, "IP addresses: network small has no free address left in 10.9.0.0/29");
 }
 
 #[test]
@@ -111,7 +111,7 @@ fn the_brake_is_named() {
         explain(&testbed.state, &testbed.heartbeats, testbed.now, About::Node(nodes[1])).expect("a member");
     let wait = &silent.waits[0];
     assert!(
-        wait.what.contains("5 of 7 nodes are silent at once") || wait.what.contains("5 of 6"),
+        wait.what.contains("5 of 7 nodes stopped responding") || wait.what.contains("5 of 6"),
         "{wait:?}"
     );
     assert!(wait.next.is_some_and(|next| next > testbed.now.after(Duration::from_secs(20))), "{wait:?}");

@@ -23,15 +23,15 @@ pub(crate) fn start(builder: &mut PlanBuilder) -> Vec<ServiceId> {
     started
 }
 
-/// The conditions for which a gated service still waits, in words: `db to be healthy`.
+/// Describes the conditions for which a gated service still waits: `db to be healthy`.
 pub(crate) fn awaited(state: &State, service: &Service) -> Vec<String> {
-    let words = |(name, condition): (&str, Condition)| match condition {
+    let describe = |(name, condition): (&str, Condition)| match condition {
         _ if state.service_named(name).is_none() => format!("{name}, which was removed"),
         Condition::Started => format!("{name} to start"),
         Condition::Healthy => format!("{name} to be healthy"),
         Condition::Completed => format!("{name} to complete"),
     };
-    unmet(state, service).map(words).collect()
+    unmet(state, service).map(describe).collect()
 }
 
 /// The services for which a gated service waits, directly or through others that are gated, each with its condition.
@@ -49,14 +49,14 @@ pub(crate) fn blockers<'a>(state: &'a State, service: &'a Service) -> Vec<(&'a S
     found
 }
 
-/// Whether a dependency has returned to an earlier spec since `waiting` was deployed. Whatever it runs now is not what
+/// Whether a dependency has been rolled back since `waiting` was deployed. Whatever it runs now is not what
 /// the deployment waits for.
 pub(crate) fn is_undone(dependency: &Service, waiting: &Service) -> bool {
     dependency.rollout.index > waiting.rollout.index
         && dependency.update_status.as_ref().is_some_and(|status| status.state.is_rollback())
 }
 
-/// Whether a gated service would proceed if each task for whose end it waits had ended successfully.
+/// Whether a gated service would proceed if each task that it waits for completed successfully.
 pub(crate) fn waits_only_for_jobs(state: &State, service: &Service) -> bool {
     let has_begun = |name| state.service_named(name).is_some_and(|it| is_met(state, it, Condition::Started));
     unmet(state, service).all(|(name, condition)| condition == Condition::Completed && has_begun(name))
@@ -114,7 +114,7 @@ fn has_failed(state: &State, dependency: &Service, waiting: &Service) -> bool {
                 .any(|task| task.spec_version == dependency.spec_version && is_failure(task))
 }
 
-/// Whether the latest spec of a service has come as far as another one wants it.
+/// Whether the latest spec of a service satisfies a dependency condition.
 fn is_met(state: &State, service: &Service, condition: Condition) -> bool {
     let may_be_undone = service.spec.update.failure_action == FailureAction::Rollback
         && service.update_status.as_ref().is_some_and(|status| status.state.is_moving());
@@ -122,20 +122,20 @@ fn is_met(state: &State, service: &Service, condition: Condition) -> bool {
         return false;
     }
     let slots = slots(state, service.id);
-    let (there, left): (Vec<_>, Vec<_>) =
-        slots.iter().partition(|(_, tasks)| has_come_so_far(state, service, tasks, condition));
+    let (satisfied, left): (Vec<_>, Vec<_>) =
+        slots.iter().partition(|(_, tasks)| slot_satisfies(state, service, tasks, condition));
     match service.spec.mode.replicas() {
         Some(0) => true,
         // A job has begun with its first task.
-        _ if service.spec.mode.is_job() && condition != Condition::Completed => !there.is_empty(),
-        Some(wanted) => there.len() >= wanted as usize,
+        _ if service.spec.mode.is_job() && condition != Condition::Completed => !satisfied.is_empty(),
+        Some(wanted) => satisfied.len() >= wanted as usize,
         // Nodes that may have no task now are not waited for.
-        None => !there.is_empty() && !left.iter().any(|(slot, _)| global::is_open(state, service, **slot)),
+        None => !satisfied.is_empty() && !left.iter().any(|(slot, _)| global::is_open(state, service, **slot)),
     }
 }
 
-/// Whether a slot is as `condition` asks. One that has completed and stays empty has also started.
-fn has_come_so_far(state: &State, service: &Service, tasks: &[Arc<Task>], condition: Condition) -> bool {
+/// Whether a slot satisfies `condition`. One that has completed and stays empty has also started.
+fn slot_satisfies(state: &State, service: &Service, tasks: &[Arc<Task>], condition: Condition) -> bool {
     let is_job = service.spec.mode.is_job();
     let is_done = || {
         tasks

@@ -2,7 +2,7 @@
 
 use super::job;
 use super::slots::slots;
-use super::turn_budget::TURN_MAX;
+use super::turn_budget::SLOTS_PER_PASS_MAX;
 use crate::model::matching;
 use crate::model::{Availability, Desired, Effect, Mode, Node, NodeStatus, Service, Slot, TaskSpec};
 use crate::plan::{PlanBuilder, Start};
@@ -31,7 +31,7 @@ pub(super) fn scale(builder: &mut PlanBuilder, service: &Service) {
     }
     let open = builder.state().nodes().filter(|node| may_begin(node, &service.spec.task));
     let new = open.map(|node| Slot::Node(node.id)).filter(|slot| !slots.contains_key(slot));
-    let new: Vec<Slot> = new.take(TURN_MAX).collect();
+    let new: Vec<Slot> = new.take(SLOTS_PER_PASS_MAX).collect();
     let occupied = builder.state().occupied(service.id);
     for slot in new {
         builder.create_task(service.id, slot, Start { at: builder.now, ..Start::default() }, &occupied);
@@ -44,7 +44,7 @@ pub(crate) fn is_open(state: &State, service: &Service, slot: Slot) -> bool {
     state.node(node).is_some_and(|node| may_begin(node, &service.spec.task))
 }
 
-/// Whether a node may get new tasks of this spec. The scheduler checks whether there is room.
+/// Whether a node may get new tasks of this spec. The scheduler checks its free capacity.
 fn may_begin(node: &Node, spec: &TaskSpec) -> bool {
     let placement = &spec.placement;
     let tainted =

@@ -1,7 +1,7 @@
 //! Jobs: tasks that run to completion, once for each version of the task spec.
 
 use super::slots::{Slots, is_given_up, slots};
-use super::turn_budget::TURN_MAX;
+use super::turn_budget::SLOTS_PER_PASS_MAX;
 use super::{global, update};
 use crate::model::{Desired, Mode, Observed, Service, Slot, Task};
 use crate::plan::{PlanBuilder, Start};
@@ -51,9 +51,9 @@ fn open(builder: &mut PlanBuilder, service: &Service) {
         builder.want(task.id, Desired::Remove);
     }
     let at_work = at_work(builder.state(), service, &slots);
-    let room = (concurrency as usize).saturating_sub(at_work).min(TURN_MAX);
+    let budget = (concurrency as usize).saturating_sub(at_work).min(SLOTS_PER_PASS_MAX);
     let free = (1..=completions).map(Slot::Replica).filter(|slot| !slots.contains_key(slot));
-    let free: Vec<Slot> = free.take(room).collect();
+    let free: Vec<Slot> = free.take(budget).collect();
     let occupied = builder.state().occupied(service.id);
     for slot in free {
         builder.create_task(service.id, slot, Start { at: builder.now, ..Start::default() }, &occupied);

@@ -37,7 +37,7 @@ impl State {
 pub(super) fn explain(builder: &mut PlanBuilder, id: ServiceId) {
     let mut placed = builder.leaving(id);
     if let Some(service) = builder.state().service(id).cloned() {
-        placed.extend(builder.restless(&service).values().flatten().cloned());
+        placed.extend(builder.unsettled(&service).values().flatten().cloned());
     }
     let says = |task: &Task| !task.note.is_empty() || builder.state().keeps_place(task);
     placed.retain(|task| task.is_live() && task.node.is_some() && says(task));

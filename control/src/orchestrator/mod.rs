@@ -20,7 +20,7 @@ pub(crate) use job::{completed, is_done};
 pub(crate) use slot_cache::SlotCache;
 pub(crate) use slots::{has_finished, has_quit_early, is_given_up, slots};
 pub(crate) use stall::waiting;
-pub(crate) use turn_budget::{TURN_MAX, TurnBudget, lacks};
+pub(crate) use turn_budget::{SLOTS_PER_PASS_MAX, TurnBudget, lacks};
 pub(crate) use update::{AUTHOR, is_settled_on, runs_spec_of, seconds, unblock};
 
 use crate::ids::ServiceId;
@@ -34,7 +34,7 @@ pub(crate) fn reconcile(builder: &mut PlanBuilder, id: ServiceId) {
         if service.held {
             return;
         }
-        let goes_on = match service.spec.mode {
+        let continues = match service.spec.mode {
             Mode::Replicated { replicas } => {
                 replicated::scale(builder, &service, replicas);
                 true
@@ -45,7 +45,7 @@ pub(crate) fn reconcile(builder: &mut PlanBuilder, id: ServiceId) {
             }
             Mode::ReplicatedJob { .. } | Mode::GlobalJob { .. } => job::run(builder, &service),
         };
-        if !goes_on {
+        if !continues {
             break;
         }
         slots::keep_one(builder, &service);

@@ -61,11 +61,11 @@ pub(super) fn decide(service: &Service, tasks: &[Arc<Task>], now: Timestamp) -> 
 
 /// Whether a task ended without being told to, as its node reported.
 fn ended_by_itself(task: &Task) -> bool {
-    let told = matches!(
+    let is_reported = matches!(
         task.observed,
         Observed::Completed | Observed::Failed | Observed::Rejected | Observed::Shutdown
     );
-    told && task.is_wanted()
+    is_reported && task.is_wanted()
 }
 
 fn was_healthy(policy: &RestartPolicy, task: &Task) -> bool {

@@ -1,5 +1,4 @@
-//! Caches the slots of services from one turn of the leader to the next, so that a turn only examines what
-//! has changed.
+//! Caches the slots of services between reconcile passes, so that a pass only examines what has changed.
 
 use super::slots::Slots;
 use crate::diff::sides;
@@ -16,7 +15,7 @@ use std::sync::Arc;
 
 /// In a service with fewer slots than this, all are examined, which is faster than selecting some. Tests and
 /// simulations always select.
-const FEW: usize = if cfg!(debug_assertions) { 1 } else { 64 };
+const FILTER_SLOTS_MIN: usize = if cfg!(debug_assertions) { 1 } else { 64 };
 
 /// The cached slots of services, updated from the changes since the last access.
 ///
@@ -31,23 +30,23 @@ pub(crate) struct SlotCache {
 
 impl PlanBuilder {
     pub(crate) fn slots(&mut self, service: ServiceId) -> Arc<Slots> {
-        let (known, state) = self.remembered::<SlotCache>();
-        known.slots(state, service)
+        let (cache, state) = self.cached_state::<SlotCache>();
+        cache.slots(state, service)
     }
 
     /// The open slots of a service that may need changes; all of them during an update.
-    pub(crate) fn restless(&mut self, service: &Arc<Service>) -> Arc<Slots> {
+    pub(crate) fn unsettled(&mut self, service: &Arc<Service>) -> Arc<Slots> {
         if service.update_status.as_ref().is_some_and(|status| status.state.is_moving()) {
             return self.slots(service.id);
         }
         let now = self.now;
-        let (known, state) = self.remembered::<SlotCache>();
-        known.restless(state, service, now)
+        let (cache, state) = self.cached_state::<SlotCache>();
+        cache.unsettled(state, service, now)
     }
 
     pub(crate) fn leaving(&mut self, service: ServiceId) -> Vec<Arc<Task>> {
-        let (known, state) = self.remembered::<SlotCache>();
-        known.leaving(state, service)
+        let (cache, state) = self.cached_state::<SlotCache>();
+        cache.leaving(state, service)
     }
 }
 
@@ -69,7 +68,7 @@ struct SettledSlots {
     /// When this was last checked. If the clock has been set back since, the result is discarded.
     at: Timestamp,
     /// The other slots, without changes since the last check.
-    restless: Arc<Slots>,
+    unsettled: Arc<Slots>,
     /// Slots that have changed since the last check.
     affected: BTreeSet<Slot>,
     nodes: OrdMap<NodeId, Arc<Node>>,
@@ -89,10 +88,10 @@ impl SlotCache {
     }
 
     /// The open slots of a service that may need changes at `now`, provided that it is not being updated.
-    pub(crate) fn restless(&mut self, state: &State, service: &Arc<Service>, now: Timestamp) -> Arc<Slots> {
+    pub(crate) fn unsettled(&mut self, state: &State, service: &Arc<Service>, now: Timestamp) -> Arc<Slots> {
         let thorough = self.thorough;
         let seen = self.seen(state, service.id);
-        if thorough || seen.slots.len() < FEW || service.rebalance.is_some() {
+        if thorough || seen.slots.len() < FILTER_SLOTS_MIN || service.rebalance.is_some() {
             seen.rest = None;
             return seen.slots.clone();
         }
@@ -104,21 +103,21 @@ impl SlotCache {
             service: service.clone(),
             history,
             at: now,
-            restless: Arc::default(),
+            unsettled: Arc::default(),
             affected: seen.slots.keys().copied().collect(),
             nodes: OrdMap::new(),
             closed: Vec::new(),
         });
         rest.at = now;
         // A slot with a single task only becomes settled through a change, not with time.
-        let comes_to_rest = |tasks: &Vec<Arc<Task>>| tasks.len() > 1 && rests(service, history, tasks, now);
-        if !rest.affected.is_empty() || rest.restless.values().any(comes_to_rest) {
-            let restless = Arc::make_mut(&mut rest.restless);
-            restless.retain(|_, tasks| !comes_to_rest(tasks));
+        let comes_to_rest = |tasks: &Vec<Arc<Task>>| tasks.len() > 1 && is_settled(service, history, tasks, now);
+        if !rest.affected.is_empty() || rest.unsettled.values().any(comes_to_rest) {
+            let unsettled = Arc::make_mut(&mut rest.unsettled);
+            unsettled.retain(|_, tasks| !comes_to_rest(tasks));
             for slot in std::mem::take(&mut rest.affected) {
-                match seen.slots.get(&slot).filter(|tasks| !rests(service, history, tasks, now)) {
-                    Some(tasks) => drop(restless.insert(slot, tasks.clone())),
-                    None => drop(restless.remove(&slot)),
+                match seen.slots.get(&slot).filter(|tasks| !is_settled(service, history, tasks, now)) {
+                    Some(tasks) => drop(unsettled.insert(slot, tasks.clone())),
+                    None => drop(unsettled.remove(&slot)),
                 }
             }
         }
@@ -128,10 +127,10 @@ impl SlotCache {
         }
         let there = rest.closed.iter().flat_map(|node| state.tasks_on(*node));
         let expelled = there.filter(|task| task.service == service.id).map(|task| task.slot);
-        let expelled = expelled.filter(|slot| !rest.restless.contains_key(slot));
+        let expelled = expelled.filter(|slot| !rest.unsettled.contains_key(slot));
         let expelled: Slots =
             expelled.filter_map(|slot| Some((slot, seen.slots.get(&slot)?.clone()))).collect();
-        let mut found = rest.restless.clone();
+        let mut found = rest.unsettled.clone();
         if !expelled.is_empty() {
             Arc::make_mut(&mut found).extend(expelled);
         }
@@ -181,8 +180,8 @@ impl CachedService {
                 }
                 Some(new) => {
                     let tasks = slots.entry(new.slot).or_default();
-                    let place = tasks.partition_point(|task| task.meta.number < new.meta.number);
-                    tasks.insert(place, new.clone());
+                    let position = tasks.partition_point(|task| task.meta.number < new.meta.number);
+                    tasks.insert(position, new.clone());
                 }
                 None => {}
             }
@@ -196,7 +195,7 @@ impl CachedService {
 
 /// Whether a slot can be left out until it, its service, the cluster's settings or its node changes: one task
 /// runs in it with the current spec and has run for long enough, and any ended tasks may be kept.
-fn rests(service: &Service, history: usize, tasks: &[Arc<Task>], now: Timestamp) -> bool {
+fn is_settled(service: &Service, history: usize, tasks: &[Arc<Task>], now: Timestamp) -> bool {
     let mut live = tasks.iter().filter(|task| task.is_live());
     let (Some(task), None) = (live.next(), live.next()) else { return false };
     let proved = |at: Timestamp| at.after(service.pace().rest()) <= now;

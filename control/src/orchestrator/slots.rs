@@ -32,7 +32,7 @@ pub(crate) fn slots(state: &State, service: ServiceId) -> Slots {
 /// comes back before the replacement runs, the first task is kept. There are also two while a new task is
 /// being prepared beside the one that it replaces.
 pub(super) fn keep_one(builder: &mut PlanBuilder, service: &Arc<Service>) {
-    for tasks in builder.restless(service).values().filter(|tasks| tasks.len() > 1) {
+    for tasks in builder.unsettled(service).values().filter(|tasks| tasks.len() > 1) {
         let wanted = || tasks.iter().filter(|task| task.is_live() && task.is_wanted());
         let (absent, present): (Vec<_>, Vec<_>) = wanted().cloned().partition(|t| builder.state().is_lost(t));
         let runs = |task: &Arc<Task>| task.observed == Observed::Running;
@@ -52,8 +52,8 @@ pub(super) fn keep_one(builder: &mut PlanBuilder, service: &Arc<Service>) {
     }
 }
 
-/// The youngest running task, since clients may already be connected to it; without one, the task that has
-/// got furthest.
+/// The newest running task, since clients may already be connected to it; without one, the task that has
+/// progressed furthest.
 fn best(tasks: &[Arc<Task>]) -> Option<&Arc<Task>> {
     let running = tasks.iter().filter(|task| task.observed == Observed::Running);
     let furthest = || tasks.iter().max_by_key(|task| (task.observed, std::cmp::Reverse(task.meta.number)));
@@ -92,7 +92,7 @@ fn overlap(builder: &mut PlanBuilder, service: &Service, present: &[Arc<Task>]) 
 /// Dismisses tasks whose nodes may no longer run them, and gives each empty slot a new task if one is due.
 pub(super) fn refill(builder: &mut PlanBuilder, service: &Arc<Service>) {
     let mut occupied = None;
-    for (slot, tasks) in &*builder.restless(service) {
+    for (slot, tasks) in &*builder.unsettled(service) {
         let slot = *slot;
         let mut filled = false;
         for task in tasks.iter().filter(|task| task.is_live() && task.is_wanted()) {
@@ -128,7 +128,7 @@ pub(super) fn refill(builder: &mut PlanBuilder, service: &Arc<Service>) {
     }
 }
 
-/// Whether a slot stays empty for good under its restart policy. `tasks` are oldest first.
+/// Whether a slot stays empty permanently under its restart policy. `tasks` are oldest first.
 pub(crate) fn is_given_up(service: &Service, tasks: &[Arc<Task>]) -> bool {
     let ended = tasks.iter().all(|task| !task.is_live());
     let done = service.spec.mode.is_job() && job::is_done(tasks);
@@ -147,8 +147,8 @@ pub(crate) fn has_finished(state: &State, service: &Service, tasks: &[Arc<Task>]
         )
 }
 
-/// Whether a task has exited with 0 at once, although it was to take the place of one that kept running. Unless another
-/// service waits for that end, it is a broken server, for example one that has put itself into the background.
+/// Whether a task exited with 0 immediately, although it replaced a long-running one. Unless another service waits
+/// for it to complete, it is a broken server, for example one that has daemonized itself.
 pub(crate) fn has_quit_early(state: &State, service: &Service, task: &Task) -> bool {
     let ran = |task: &Task| task.status.running_at.map(|since| task.status.at.since(since));
     let is_early =
@@ -171,7 +171,7 @@ pub(crate) fn has_quit_early(state: &State, service: &Service, task: &Task) -> b
 /// task.
 pub(super) fn release(builder: &mut PlanBuilder, id: ServiceId) {
     let Some(service) = builder.state().service(id).cloned() else { return };
-    let mut held: Vec<_> = builder.restless(&service).values().flatten().cloned().collect();
+    let mut held: Vec<_> = builder.unsettled(&service).values().flatten().cloned().collect();
     held.retain(|task| task.desired == Desired::Ready && task.is_live() && !builder.state().is_lost(task));
     held.sort_by_key(|task| task.id);
     if held.is_empty() {
@@ -197,7 +197,7 @@ pub(super) fn release(builder: &mut PlanBuilder, id: ServiceId) {
 }
 
 /// Whether the task's node is still permitted after changes of labels or taints, and at its shutdown. Drained
-/// nodes are permitted here: their tasks move at the pace of the service's updates.
+/// nodes are permitted here: their tasks move according to the service's update config.
 fn may_stay(state: &State, task: &Task) -> bool {
     let Some(node) = state.home(task) else { return true };
     let is_permitted =

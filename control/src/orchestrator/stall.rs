@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The waiting slots that would find no node with the last good spec either, so that the update is not the
-/// cause. Room held by a task that is being stopped counts as available.
+/// cause. Resources held by a task that is being stopped count as available.
 pub(super) fn stalled(builder: &mut PlanBuilder, service: &Service, slots: &Slots) -> BTreeSet<Slot> {
     let state = builder.state();
     let waiting = slots.iter().filter_map(|(slot, tasks)| {
@@ -31,36 +31,36 @@ pub(super) fn stalled(builder: &mut PlanBuilder, service: &Service, slots: &Slot
     let Some(good) = service.last_good().filter(|_| !waiting.is_empty()) else { return BTreeSet::new() };
     let ports = good.spec.endpoint.ports.iter().filter(|port| port.mode == PortMode::Host);
     let ports: Vec<_> = ports.filter_map(|port| Some((port.published?, port.protocol))).collect();
-    let mut node_set = NodeSet::remembered(builder);
+    let mut node_set = NodeSet::cached_state(builder);
     let state = builder.state();
-    // Slots that may use the same nodes share one answer. Slots bound to a node or to local data do not.
-    let mut known: BTreeMap<Option<Slot>, bool> = BTreeMap::new();
+    // Slots that may use the same nodes share one result. Slots bound to a node or to local data do not.
+    let mut cache: BTreeMap<Option<Slot>, bool> = BTreeMap::new();
     let differ = service.spec.mode.is_global()
         || good.spec.task.volumes().next().is_some()
         || !state.volume_map().is_empty();
-    let has_no_place = |(slot, task): (Slot, Arc<Task>)| {
+    let unschedulable = |(slot, task): (Slot, Arc<Task>)| {
         let former = Task { spec: good.spec.task.clone(), spec_version: 0, ..Task::clone(&task) };
-        let fits = known
+        let fits = cache
             .entry(differ.then_some(slot))
             .or_insert_with(|| node_set.has_place(state, &former, ports.clone()));
         (!*fits).then_some(slot)
     };
-    waiting.into_iter().filter_map(has_no_place).collect()
+    waiting.into_iter().filter_map(unschedulable).collect()
 }
 
-/// Whether the scheduler found no place for the task.
+/// Whether the scheduler found no node for the task.
 fn waits(task: &Task) -> bool {
     task.observed == Observed::Pending && task.node.is_none() && task.is_wanted() && !task.note.is_empty()
 }
 
 /// Services with slots that wait for a node, if they are being updated or were updated before.
 pub(crate) fn waiting(state: &State) -> BTreeSet<ServiceId> {
-    let goes_on = |id: &ServiceId| {
+    let is_active = |id: &ServiceId| {
         let service = state.service(*id).filter(|service| !service.spec.mode.is_job());
         service.and_then(|service| service.update_status.as_ref()).is_some_and(|s| !s.state.is_paused())
     };
     let mut services: BTreeSet<ServiceId> =
         state.unplaced().filter(|task| waits(task)).map(|task| task.service).collect();
-    services.retain(goes_on);
+    services.retain(is_active);
     services
 }

@@ -1,6 +1,5 @@
-//! Distributes the slots that may be opened or closed in one turn among the services. A plan is one entry of
-//! the log, whose size should be bounded, and clients' requests wait for the turn to end. The next turn
-//! continues.
+//! Distributes the slots that may be opened or closed in one reconcile pass among the services. A plan is one log
+//! entry, whose size should be bounded, and client requests wait for the pass to finish. The next pass continues.
 
 use crate::ids::ServiceId;
 use crate::model::{Mode, Service};
@@ -8,20 +7,20 @@ use crate::plan::PlanBuilder;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Maximum number of slots opened or closed in one turn.
-pub(crate) const TURN_MAX: usize = 500;
-/// A service that lacks no more slots than this is completed in one turn, whatever others lack.
-const FEW: usize = 20;
-/// Divisor of the slots left to other services in such a turn: a user may be waiting for it to end.
-const BESIDE_FEW: usize = 8;
+/// Maximum number of slots opened or closed in one pass.
+pub(crate) const SLOTS_PER_PASS_MAX: usize = 500;
+/// A service within this many slots of its replica count is scaled in one pass, whatever others need.
+const SMALL_SCALE_MAX: usize = 20;
+/// Divisor of the budget left to other services in such a pass: a user may be waiting for it to finish.
+const LARGE_SCALE_DIVISOR: usize = 8;
 
-/// The number of slots that each service may open or close in this turn. Services that are not listed are
-/// only limited by [`TURN_MAX`].
+/// The number of slots that each service may open or close in this pass. Services that are not listed are
+/// only limited by [`SLOTS_PER_PASS_MAX`].
 #[derive(Debug, Default)]
 pub(crate) struct TurnBudget(BTreeMap<ServiceId, usize>);
 
 impl TurnBudget {
-    /// Distributes `slots` slots. The service that lacks the fewest comes first; of equal ones, the older.
+    /// Distributes `slots` slots. The service that needs the fewest comes first; ties go to the older one.
     pub(crate) fn of(builder: &mut PlanBuilder, services: &[Arc<Service>], slots: usize) -> Self {
         let lacking = services.iter().filter_map(|service| {
             let lacks = lacks(builder, service);
@@ -29,11 +28,11 @@ impl TurnBudget {
         });
         let mut lacking: Vec<_> = lacking.collect();
         lacking.sort_unstable();
-        let some_lack_few = lacking.first().is_some_and(|(lacks, ..)| *lacks <= FEW);
-        let mut left = if some_lack_few { slots / BESIDE_FEW } else { slots };
+        let some_lack_few = lacking.first().is_some_and(|(lacks, ..)| *lacks <= SMALL_SCALE_MAX);
+        let mut left = if some_lack_few { slots / LARGE_SCALE_DIVISOR } else { slots };
         let budget = lacking.into_iter().map(|(lacks, _, id)| {
-            let share = if lacks <= FEW { lacks } else { lacks.min(left) };
-            if lacks > FEW {
+            let share = if lacks <= SMALL_SCALE_MAX { lacks } else { lacks.min(left) };
+            if lacks > SMALL_SCALE_MAX {
                 left -= share;
             }
             (id, share)
@@ -43,7 +42,7 @@ impl TurnBudget {
 
     /// Number of slots that a service may open or close.
     pub(super) fn share(&self, service: ServiceId) -> usize {
-        self.0.get(&service).copied().unwrap_or(TURN_MAX)
+        self.0.get(&service).copied().unwrap_or(SLOTS_PER_PASS_MAX)
     }
 }
 

@@ -30,7 +30,7 @@ pub const AUTHOR: &str = "rswarm";
 pub(super) fn roll(builder: &mut PlanBuilder, id: ServiceId) -> bool {
     let Some(service) = builder.state().service(id).cloned() else { return false };
     retune(builder, &service);
-    let all = builder.restless(&service);
+    let all = builder.unsettled(&service);
     let stalled = stalled(builder, &service, &all);
     let status = service.update_status.clone().filter(|status| status.state.is_moving());
     if let Some(status) = &status
@@ -41,8 +41,7 @@ pub(super) fn roll(builder: &mut PlanBuilder, id: ServiceId) -> bool {
     }
     let busy: Vec<Slot> =
         all.iter().filter(|(_, t)| is_busy(builder, &service, t)).map(|(slot, _)| *slot).collect();
-    // Slots without a place also count against the tasks that leave a drained node, which might find no place
-    // either.
+    // Unschedulable slots also count against the tasks that leave a drained node, which might be unschedulable too.
     let waiting = busy.iter().filter(|slot| stalled.contains(slot)).count();
     let busy = busy.len() - waiting;
     let mut leaving: Vec<Leaving> =
@@ -57,7 +56,7 @@ pub(super) fn roll(builder: &mut PlanBuilder, id: ServiceId) -> bool {
         return !leaving.is_empty();
     }
     leaving.retain(|slot| !slot.has_successor);
-    if status_moves(&service) && is_unproven(builder, &service, &all) {
+    if is_updating(&service) && is_in_monitor_period(builder, &service, &all) {
         leaving.retain(|slot| slot.drained);
     }
     // Slots without a running task, or with an unhealthy one, come first.
@@ -68,17 +67,17 @@ pub(super) fn roll(builder: &mut PlanBuilder, id: ServiceId) -> bool {
         0 => usize::MAX,
         width => width as usize,
     };
-    let mut room = width.saturating_sub(busy);
+    let mut budget = width.saturating_sub(busy);
     for slot in leaving {
         // A slot whose tasks never ran is replaced regardless of the limit, since that interrupts nothing.
         let counts = slot.tasks.iter().any(|task| task.status.running_at.is_some());
-        let room_left = if slot.drained { room.saturating_sub(waiting) } else { room };
-        if room_left > 0 || !counts {
+        let budget_left = if slot.drained { budget.saturating_sub(waiting) } else { budget };
+        if budget_left > 0 || !counts {
             let holds_up = replace(builder, &service, &slot, &all[&slot.slot]);
             // After a release that never became healthy, the next one is tried in that slot before it reaches others.
             let has_run = all[&slot.slot].iter().any(|task| task.status.running_at.is_some());
             let is_trial = has_run && slot.tasks.iter().any(|task| task.observed == Observed::Starting);
-            room = room.saturating_sub(usize::from(holds_up && (counts || is_trial)));
+            budget = budget.saturating_sub(usize::from(holds_up && (counts || is_trial)));
         } else {
             builder.hold_back(HoldSubject::Slot(id, slot.slot), HoldReason::Turn);
         }
@@ -86,11 +85,11 @@ pub(super) fn roll(builder: &mut PlanBuilder, id: ServiceId) -> bool {
     false
 }
 
-/// Gives running tasks new limits, and new versions of files for which they need not restart, if nothing else in
-/// their spec has changed. All are changed at once, as no task has to restart. A task is replaced as usual if its
-/// node lacks the room.
+/// Updates running tasks in place with new limits, and new versions of files that need no restart, if nothing else in
+/// their spec has changed. All are updated at once, as no task has to restart. A task is replaced as usual if its
+/// node lacks the capacity.
 fn retune(builder: &mut PlanBuilder, service: &Arc<Service>) {
-    if builder.state().level() < level::PROFILES || !outdated_go(service) {
+    if builder.state().level() < level::PROFILES || !replaces_outdated(service) {
         return;
     }
     // A node may still be writing the files of a task that does not run yet, so such a task is replaced.
@@ -105,17 +104,17 @@ fn retune(builder: &mut PlanBuilder, service: &Arc<Service>) {
             && task.spec != service.spec.task
             && task.spec.can_become(&service.spec.task)
     };
-    let tasks = builder.restless(service);
+    let tasks = builder.unsettled(service);
     for task in tasks.values().flatten().filter(|task| fits(task)) {
         let state = builder.state();
-        if !state.is_lost(task) && !is_drained(state, task) && has_room(state, service, task) {
+        if !state.is_lost(task) && !is_drained(state, task) && has_capacity(state, service, task) {
             builder.propose(Change::Retune { task: task.id, spec_version: service.spec_version });
         }
     }
 }
 
-/// Whether a task's node has room for the service's new reservations, besides those of its other tasks.
-fn has_room(state: &State, service: &Service, task: &Task) -> bool {
+/// Whether a task's node has capacity for the service's new reservations, besides those of its other tasks.
+fn has_capacity(state: &State, service: &Service, task: &Task) -> bool {
     let Some(node) = state.home(task) else { return false };
     let (wanted, had) = (service.spec.task.resources.reservations, task.spec.resources.reservations);
     let others = state.tasks_on(node.id).filter(|other| other.is_live() && other.id != task.id);
@@ -134,13 +133,13 @@ fn has_room(state: &State, service: &Service, task: &Task) -> bool {
         && fits(memory, had.memory_bytes, wanted.memory_bytes, capacity.memory_bytes)
 }
 
-fn status_moves(service: &Service) -> bool {
+fn is_updating(service: &Service) -> bool {
     service.update_status.as_ref().is_some_and(|status| status.state.is_moving())
 }
 
 /// Whether tasks with an earlier spec are to be replaced. This also holds after an update, for tasks that
 /// could not be replaced because their node was paused or lost.
-fn outdated_go(service: &Service) -> bool {
+fn replaces_outdated(service: &Service) -> bool {
     service.update_status.as_ref().is_none_or(|status| !status.state.is_paused())
 }
 
@@ -157,11 +156,11 @@ struct Leaving {
 
 impl Leaving {
     fn of(state: &State, service: &Service, slot: Slot, tasks: &[Arc<Task>]) -> Option<Self> {
-        let moving = outdated_go(service) && global::is_open(state, service, slot);
+        let moving = replaces_outdated(service) && global::is_open(state, service, slot);
         let present = tasks.iter().filter(|task| task.is_live() && task.is_wanted() && !state.is_lost(task));
         let (mut leaving, mut drained, mut has_successor) = (Vec::new(), false, false);
         for task in present {
-            let there = is_sent_away(state, service, task);
+            let there = must_leave_node(state, service, task);
             if there || moving && !is_current(state, service, task) {
                 drained |= there;
                 leaving.push(task.clone());
@@ -184,13 +183,13 @@ pub(super) fn is_drained(state: &State, task: &Task) -> bool {
 }
 
 /// Whether a task must leave its node: the node is drained, or another suits the task better.
-fn is_sent_away(state: &State, service: &Service, task: &Task) -> bool {
+fn must_leave_node(state: &State, service: &Service, task: &Task) -> bool {
     is_drained(state, task) || service.moved(task.id).is_some()
 }
 
 /// Whether a task will be replaced sooner or later, though not while an update is paused.
 pub(super) fn is_outgoing(state: &State, service: &Service, task: &Task) -> bool {
-    is_sent_away(state, service, task) || !is_current(state, service, task)
+    must_leave_node(state, service, task) || !is_current(state, service, task)
 }
 
 /// Whether a task runs the service's current spec. Differences in the placement rules that do not exclude the
@@ -281,7 +280,7 @@ fn is_busy(builder: &mut PlanBuilder, service: &Service, tasks: &[Arc<Task>]) ->
         task.is_live()
             && task.is_wanted()
             && !state.is_lost(task)
-            && !is_sent_away(state, service, task)
+            && !must_leave_node(state, service, task)
             && is_current(state, service, task)
     });
     let Some(new) = new else { return false };
@@ -293,7 +292,7 @@ fn is_busy(builder: &mut PlanBuilder, service: &Service, tasks: &[Arc<Task>]) ->
     let Some(running_at) = running_at else { return true };
     let due = running_at.after(service.pace().rest());
     if due > builder.now {
-        builder.hold(HoldSubject::Slot(service.id, new.slot), due, HoldReason::Rest);
+        builder.hold(HoldSubject::Slot(service.id, new.slot), due, HoldReason::UpdateDelay);
     }
     due > builder.now
 }
@@ -306,7 +305,7 @@ fn is_away(state: &State, service: &Service, all: &Slots) -> bool {
 
 /// Whether the current spec has run in any slot. A rollback keeps the tasks that the update had not reached: their version
 /// is an earlier one, and they run the spec.
-fn has_come_to_run(state: &State, service: &Service, all: &Slots) -> bool {
+fn has_ever_run(state: &State, service: &Service, all: &Slots) -> bool {
     let is_kept = |task: &Task| task.is_live() && task.is_wanted() && !state.is_lost(task);
     let current = |task: &&Arc<Task>| {
         task.spec_version == service.spec_version || is_kept(task) && is_current(state, service, task)
@@ -326,11 +325,11 @@ fn is_awaited(state: &State, all: &Slots, stalled: &BTreeSet<Slot>) -> bool {
     })
 }
 
-/// Whether the first tasks with a new spec are still being observed. Until one of them has lasted long
+/// Whether the first tasks with a new spec are still in their monitor period. Until one of them has run long
 /// enough, no other slot is replaced.
-fn is_unproven(builder: &mut PlanBuilder, service: &Service, all: &Slots) -> bool {
-    let pace = service.pace();
-    if pace.failure_action == FailureAction::Continue {
+fn is_in_monitor_period(builder: &mut PlanBuilder, service: &Service, all: &Slots) -> bool {
+    let update_config = service.pace();
+    if update_config.failure_action == FailureAction::Continue {
         return false;
     }
     let state = builder.state();
@@ -341,9 +340,9 @@ fn is_unproven(builder: &mut PlanBuilder, service: &Service, all: &Slots) -> boo
             && is_current(state, service, task)
     };
     let first = all.values().flatten().filter(runs).filter_map(|task| task.status.running_at).min();
-    match first.map(|first| first.after(pace.monitor)).filter(|due| *due > builder.now) {
+    match first.map(|first| first.after(update_config.monitor)).filter(|due| *due > builder.now) {
         Some(due) => {
-            builder.hold(HoldSubject::Service(service.id), due, HoldReason::Watched);
+            builder.hold(HoldSubject::Service(service.id), due, HoldReason::MonitorPeriod);
             true
         }
         None => false,
@@ -367,7 +366,7 @@ fn problem(
     stalled: &BTreeSet<Slot>,
 ) -> Option<Problem> {
     if let Some(failed) = too_many_failures(builder.state(), service, status, all) {
-        let (name, why) = (failed.name(), ending(failed));
+        let (name, why) = (failed.name(), exit_reason(failed));
         let why = format!("due to failure or early termination of task {name} ({}): {why}", failed.id);
         return Some(Problem { why, failed_task: Some(failed.id), timed_out: false });
     }
@@ -399,23 +398,23 @@ fn problem(
 
 /// When the update fails if no task starts before; `None` without a deadline.
 fn due(state: &State, service: &Service, status: &UpdateStatus, all: &Slots) -> Option<Timestamp> {
-    let pace = service.pace();
+    let update_config = service.pace();
     let firsts = || all.values().filter_map(|tasks| tasks.first());
-    if pace.progress_deadline.is_zero() || firsts().any(|task| data::moving(state, service, task).is_some()) {
+    if update_config.progress_deadline.is_zero() || firsts().any(|task| data::moving(state, service, task).is_some()) {
         return None;
     }
     let current = all.values().flatten().filter(|task| task.spec_version == service.spec_version);
     let ran = current.filter_map(|task| task.status.running_at);
     let present = all.values().flatten().filter(|task| task.is_live() && task.is_wanted());
     let moved = firsts().filter_map(|task| data::placed_at(state, service, task));
-    let last = ran.chain(present.filter_map(|task| there_since(state, task))).chain(moved).max();
-    let last = status.since.max(last.unwrap_or_default()).after(pace.rest().max(pace.monitor));
-    Some(last.after(pace.progress_deadline))
+    let last = ran.chain(present.filter_map(|task| node_available_since(state, task))).chain(moved).max();
+    let last = status.since.max(last.unwrap_or_default()).after(update_config.rest().max(update_config.monitor));
+    Some(last.after(update_config.progress_deadline))
 }
 
 /// Since when a task has had an available node: before that, it could neither start nor be replaced. A later
 /// attempt in the same slot does not restart the time.
-fn there_since(state: &State, task: &Task) -> Option<Timestamp> {
+fn node_available_since(state: &State, task: &Task) -> Option<Timestamp> {
     let node = state.home(task).filter(|node| !node.status.is_lost())?;
     let assigned = |step: &&Transition| step.to == Step::Observed(Observed::Assigned);
     let assigned = task.history.iter().find(assigned).filter(|_| task.failures == 0).map(|step| step.at);
@@ -429,7 +428,7 @@ pub(crate) fn seconds(time: Duration) -> String {
     }
 }
 
-fn ending(task: &Task) -> String {
+fn exit_reason(task: &Task) -> String {
     match (task.status.error.as_str(), task.status.exit_code) {
         ("", Some(code)) => format!("exited with code {code}"),
         ("", None) => task.observed.to_string(),
@@ -445,8 +444,8 @@ fn too_many_failures<'a>(
     status: &UpdateStatus,
     all: &'a Slots,
 ) -> Option<&'a Arc<Task>> {
-    let pace = service.pace();
-    if pace.failure_action == FailureAction::Continue {
+    let update_config = service.pace();
+    if update_config.failure_action == FailureAction::Continue {
         return None;
     }
     let made =
@@ -456,12 +455,12 @@ fn too_many_failures<'a>(
     let affected = |tasks: &&Vec<Arc<Task>>| {
         tasks.iter().any(|task| made(task) || task.is_live() && !is_current(state, service, task))
     };
-    let allowed = all.values().filter(affected).count() * usize::from(pace.max_failure_permille);
+    let allowed = all.values().filter(affected).count() * usize::from(update_config.max_failure_permille);
     let last = failures.iter().max_by_key(|task| (task.status.at, task.meta.number));
     last.filter(|_| failures.len() * 1000 > allowed).copied()
 }
 
-/// Whether a task ended by itself within the monitor time, or keeps running although it has never become healthy.
+/// Whether a task exited within the monitor period, or keeps running although it has never become healthy.
 fn failed_early(state: &State, service: &Service, task: &Task) -> bool {
     let monitor = service.pace().monitor;
     let early = task.status.running_at.is_none_or(|began| task.status.at.since(began) < monitor);
@@ -481,7 +480,7 @@ fn give_up(builder: &mut PlanBuilder, service: &Service, status: UpdateStatus, p
         && service.spec.update.failure_action == FailureAction::Rollback;
     let mut but = String::new();
     if back {
-        match go_back(builder.state(), service) {
+        match rollback_target(builder.state(), service) {
             Ok((spec, endpoint)) => {
                 let message = format!("update rolled back {why}");
                 let rollback = Some(Rollback { message, failed_task, automatic: true });
@@ -509,7 +508,7 @@ fn give_up(builder: &mut PlanBuilder, service: &Service, status: UpdateStatus, p
 }
 
 /// The spec and endpoint for a rollback, if it is still possible.
-fn go_back(
+fn rollback_target(
     state: &State,
     service: &Service,
 ) -> Result<(crate::model::ServiceSpec, crate::model::Endpoint), String> {
@@ -522,7 +521,7 @@ fn go_back(
     Ok((good.spec.clone(), endpoint))
 }
 
-/// Ends an update that has nothing left to replace, after observing the last new tasks for the monitor time.
+/// Completes an update that has nothing left to replace, after the monitor period of the last new tasks.
 /// Returns whether it has ended.
 fn end(
     builder: &mut PlanBuilder,
@@ -534,7 +533,7 @@ fn end(
     // A spec that has not run anywhere for lack of a node remains an update until its deadline, so that its
     // first tasks are observed if a node becomes available.
     let waits = !stalled.is_empty() || is_away(builder.state(), service, all);
-    if waits && !has_come_to_run(builder.state(), service, all) {
+    if waits && !has_ever_run(builder.state(), service, all) {
         match due(builder.state(), service, &status, all) {
             Some(due) if due <= builder.now => {}
             Some(due) => {
@@ -551,7 +550,7 @@ fn end(
         .filter_map(|task| task.status.running_at)
         .max();
     if let Some(due) = newest.map(|at| at.after(service.pace().monitor)).filter(|due| *due > builder.now) {
-        builder.hold(HoldSubject::Service(service.id), due, HoldReason::Watched);
+        builder.hold(HoldSubject::Service(service.id), due, HoldReason::MonitorPeriod);
         return false;
     }
     let (state, message) = match status.state {
@@ -573,9 +572,8 @@ fn put(builder: &mut PlanBuilder, service: &Service, status: UpdateStatus) {
     builder.propose(Change::SetUpdateStatus { service: service_id, spec_version, was, status });
 }
 
-/// Resolves deadlocks in start-first updates: if a new task finds no place because the old one holds it (a
-/// port of the node, or its last memory), the old task is stopped first. Returns the services for which this
-/// was done.
+/// Resolves deadlocks in start-first updates: if a new task is unschedulable because the old one holds what it needs
+/// (a host port, or the last free memory), the old task is stopped first. Returns the affected services.
 pub(crate) fn unblock(builder: &mut PlanBuilder) -> BTreeSet<ServiceId> {
     let mut unblocked = BTreeSet::new();
     let mut stuck = Vec::new();
@@ -604,15 +602,15 @@ pub(crate) fn unblock(builder: &mut PlanBuilder) -> BTreeSet<ServiceId> {
             builder.dismiss(&old);
             unblocked.insert(old.service);
         } else if for_others.is_none() {
-            // The room may also go to another slot of the service that has waited for longer because its node
-            // is off.
+            // The freed capacity may also go to another slot of the service that has waited longer because its node
+            // is offline.
             let gets_it = |task: &Arc<Task>| task.service == old.service && waits(&task);
             let mut waiting = builder.state().unplaced().filter(|task| gets_it(task));
             let is_placed = |task: &Arc<Task>| trial.state().task(task.id).is_some_and(|t| t.node.is_some());
             for_others = waiting.any(is_placed).then_some(old);
         }
     }
-    // At most one such task is stopped in a turn, since the room that it leaves changes the situation.
+    // At most one such task is stopped per pass, since the capacity that it frees changes the situation.
     if let Some(old) = for_others.filter(|_| unblocked.is_empty()) {
         builder.dismiss(&old);
         unblocked.insert(old.service);

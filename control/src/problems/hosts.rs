@@ -1,4 +1,4 @@
-//! Problems of the nodes' machines: the conditions that they report, and routes that overlap a network.
+//! Host problems: the conditions that nodes report, and host routes that overlap a network.
 
 use super::{Kind, Problem, Severity, Subject};
 use crate::model::{Network, Node, NodeCondition, NodeStatus, Subnet};
@@ -22,7 +22,7 @@ pub(super) fn problems(state: &State) -> Vec<Problem> {
     found
 }
 
-/// The problem that `status` lists for a condition. With the state, a peer is called by its hostname.
+/// Converts a condition to the problem that `status` lists. If `state` is given, a peer is named by its hostname.
 pub fn of_condition(state: Option<&State>, subject: Subject, condition: &NodeCondition) -> Problem {
     let kind = condition.kind();
     let severity = match kind {

@@ -1,7 +1,7 @@
-//! Lists the problems of a cluster as a function of its state: the service, node or certificate, since when,
-//! a description, and a command that shows more.
+//! Derives a cluster's problems from its state. Each has a subject (service, node or certificate), a start time,
+//! a description, and a command that shows details.
 //!
-//! The list serves people, scripts, a web page and metrics alike, each of which formats it for itself.
+//! The CLI, JSON output, web UI and metrics all use this list, and each formats it separately.
 
 mod certificates;
 mod hosts;
@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 /// Maximum number of listed problems; the worst come first, and the others are only counted.
 pub const LISTED_MAX: usize = 100;
 
-/// One problem. The order of the fields is the order of the list.
+/// One problem. The field order determines the sort order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Problem {
     /// The severity.
@@ -35,11 +35,11 @@ pub struct Problem {
     pub kind: Kind,
     /// The object that has the problem.
     pub subject: Subject,
-    /// Since when, if known.
+    /// When the problem began, if known.
     pub since: Option<Timestamp>,
-    /// The description, without a subject: `0 of 1 tasks run: …`.
+    /// The description, without a subject: `0 of 1 task running; …`.
     pub words: String,
-    /// The command that shows more.
+    /// The command that shows details.
     pub command: String,
 }
 
@@ -60,7 +60,7 @@ words! {
 pub enum Subject {
     /// The cluster as a whole.
     Cluster,
-    /// A node, by its host name.
+    /// A node, with its hostname.
     Node(String, NodeId),
     /// A service, by its name.
     Service(String, ServiceId),
@@ -138,7 +138,7 @@ pub fn problems(state: &State, now: Timestamp) -> Vec<Problem> {
     found
 }
 
-/// Number of running tasks that are wanted. Tasks on lost nodes do not count.
+/// Number of tasks that are running and should be. Tasks on lost nodes are excluded.
 pub fn running(state: &State) -> u32 {
     let runs = state
         .tasks()

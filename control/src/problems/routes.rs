@@ -1,4 +1,4 @@
-//! Routes on which visitors get an error.
+//! HTTP routes on which clients get an error.
 
 use super::{Kind, Problem, Severity, Subject};
 use crate::http;
@@ -7,16 +7,16 @@ use crate::state::State;
 use crate::time::Timestamp;
 use std::collections::BTreeMap;
 
-/// The problems of routes, given the usable certificates and the wall clock's time. Routes of a service that have the same
+/// The problems of routes, given the usable certificates and the wall-clock time. Routes of a service that share a
 /// problem are listed once.
 pub fn routes(state: &State, certificates: &[HostsCertificate], now: Timestamp) -> Vec<Problem> {
     let Some(settings) = state.cluster().map(|cluster| &cluster.settings) else { return Vec::new() };
     let all = http::all(state);
     let inspector = Inspector::new(state, settings, &all, certificates, now);
     let mut found = Vec::new();
-    let mut add = |service: &crate::model::Service, severity, kind, words| {
+    let mut add = |service: &crate::model::Service, severity, kind, text| {
         let subject = Subject::Service(service.spec.name.clone(), service.id);
-        found.push(Problem { severity, kind, subject, since: None, words, command: "rswarm http ls".into() });
+        found.push(Problem { severity, kind, subject, since: None, words: text, command: "rswarm http ls".into() });
     };
     for routed in &all {
         let mut rules: BTreeMap<RouteProblem, Vec<String>> = BTreeMap::new();
@@ -24,7 +24,7 @@ pub fn routes(state: &State, certificates: &[HostsCertificate], now: Timestamp) 
             let has_failed_order =
                 || inspector.route_certificate(route).and_then(|it| it.managed?.failure.as_ref()).is_some();
             match inspector.problem(routed.service, route) {
-                // These are problems of the service or of the order, and are listed there.
+                // These are already reported for the service or for the ACME order.
                 None | Some(RouteProblem::NoReadyTask(_)) => {}
                 Some(RouteProblem::Certificate(_)) if has_failed_order() => {}
                 Some(problem) => rules.entry(problem).or_default().push(route.rule.to_string()),
@@ -44,8 +44,8 @@ pub fn routes(state: &State, certificates: &[HostsCertificate], now: Timestamp) 
         }
     }
     for (name, warning) in cluster_warnings(state, settings, &[], false) {
-        let words = warning.strip_prefix(&format!("service {name}: ")).unwrap_or(&warning).to_owned();
-        state.service_named(&name).inspect(|service| add(service, Severity::Warning, Kind::Route, words));
+        let text = warning.strip_prefix(&format!("service {name}: ")).unwrap_or(&warning).to_owned();
+        state.service_named(&name).inspect(|service| add(service, Severity::Warning, Kind::Route, text));
     }
     found
 }

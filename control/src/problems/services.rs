@@ -1,6 +1,6 @@
 //! Problems of services: too few tasks, or tasks that keep failing, with the reasons.
 
-use super::slots::{Look, Trouble};
+use super::slots::{SlotInspector, SlotProblem};
 use super::{Kind, Problem, Severity, Subject};
 use crate::convergence;
 use crate::model::{Service, UpdateConfig};
@@ -11,95 +11,95 @@ use crate::time::Timestamp;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Time in which the managers should have given each slot a task.
-const OPENED: Duration = Duration::from_secs(60);
+/// Time within which the managers should have created a task for each slot.
+const TASK_CREATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) fn problems(state: &State, now: Timestamp) -> Vec<Problem> {
-    let look = Look::new(state, now);
-    state.services().flat_map(|service| of(&look, service)).collect()
+    let inspector = SlotInspector::new(state, now);
+    state.services().flat_map(|service| of(&inspector, service)).collect()
 }
 
-/// The problems of a service, one for each kind of trouble in its slots.
-fn of(look: &Look<'_>, service: &Service) -> Vec<Problem> {
-    let slots = slots(look.state, service.id);
-    let mut by_kind: BTreeMap<Kind, Vec<Trouble>> = BTreeMap::new();
+/// The problems of a service, one for each kind of problem among its slots.
+fn of(inspector: &SlotInspector<'_>, service: &Service) -> Vec<Problem> {
+    let slots = slots(inspector.state, service.id);
+    let mut by_kind: BTreeMap<Kind, Vec<SlotProblem>> = BTreeMap::new();
     let mut down = 0;
     for tasks in slots.values() {
-        if let Some(trouble) = look.trouble(service, tasks) {
-            down += usize::from(trouble.is_down);
-            by_kind.entry(trouble.kind).or_default().push(trouble);
+        if let Some(problem) = inspector.trouble(service, tasks) {
+            down += usize::from(problem.is_down);
+            by_kind.entry(problem.kind).or_default().push(problem);
         }
     }
-    let wanted = convergence::wanted(look.state, service) as usize;
+    let wanted = convergence::wanted(inspector.state, service) as usize;
     let is_job = service.spec.mode.is_job();
     let missing = wanted.saturating_sub(slots.len());
     let without_tasks = match service.held {
-        true => held(look, service, missing),
-        false => unopened(look, service, missing),
+        true => held(inspector, service, missing),
+        false => missing_tasks(inspector, service, missing),
     };
     down += usize::from(service.held);
-    if let Some(trouble) = without_tasks {
-        by_kind.entry(trouble.kind).or_default().push(trouble);
+    if let Some(problem) = without_tasks {
+        by_kind.entry(problem.kind).or_default().push(problem);
     }
-    if let Some(trouble) = expired(look.state, service) {
-        by_kind = BTreeMap::from([(trouble.kind, vec![trouble])]);
+    if let Some(problem) = expired(inspector.state, service) {
+        by_kind = BTreeMap::from([(problem.kind, vec![problem])]);
     }
-    let progress = convergence::progress(look.state, service.id);
+    let progress = convergence::progress(inspector.state, service.id);
     let running = progress.map_or(0, |progress| progress.running as usize);
     let severity = if running == 0 && down > 0 && !is_job { Severity::Outage } else { Severity::Degraded };
     let name = &service.spec.name;
-    let told = |(kind, troubles): (Kind, Vec<Trouble>)| {
-        let first = troubles.first()?;
-        let more = match troubles.len() - 1 {
+    let to_problem = |(kind, slot_problems): (Kind, Vec<SlotProblem>)| {
+        let first = slot_problems.first()?;
+        let more = match slot_problems.len() - 1 {
             0 => String::new(),
-            1 => "; 1 more likewise".into(),
-            more => format!("; {more} more likewise"),
+            1 => "; 1 more task has the same problem".into(),
+            more => format!("; {more} more tasks have the same problem"),
         };
         let count = match (is_job, wanted) {
             (true, _) => String::new(),
-            (false, 1) => format!("{running} of 1 task runs; "),
-            (false, wanted) => format!("{running} of {wanted} tasks run; "),
+            (false, 1) => format!("{running} of 1 task running; "),
+            (false, wanted) => format!("{running} of {wanted} tasks running; "),
         };
         Some(Problem {
             severity: if kind == Kind::Limit { Severity::Warning } else { severity },
             kind,
             subject: Subject::Service(name.clone(), service.id),
-            since: troubles.iter().filter_map(|trouble| trouble.since).min(),
+            since: slot_problems.iter().filter_map(|problem| problem.since).min(),
             words: format!("{count}{}{more}", first.words),
             command: format!("rswarm why {name}"),
         })
     };
-    by_kind.into_iter().filter_map(told).collect()
+    by_kind.into_iter().filter_map(to_problem).collect()
 }
 
-/// Slots that the managers have not opened in time.
-fn unopened(look: &Look<'_>, service: &Service, missing: usize) -> Option<Trouble> {
+/// Reports slots for which the managers have not created a task in time.
+fn missing_tasks(inspector: &SlotInspector<'_>, service: &Service, missing: usize) -> Option<SlotProblem> {
     let since = service.spec_since.max(service.version_since);
-    if missing == 0 || service.spec.mode.is_job() || since.after(OPENED) > look.now {
+    if missing == 0 || service.spec.mode.is_job() || since.after(TASK_CREATION_TIMEOUT) > inspector.now {
         return None;
     }
-    let words = format!("the managers have made no task yet for {missing} of them");
-    Some(Trouble { kind: Kind::Slow, since: Some(since), words, is_down: true })
+    let text = format!("{missing} not yet created by the managers");
+    Some(SlotProblem { kind: Kind::Slow, since: Some(since), words: text, is_down: true })
 }
 
-/// A service that waits for others in vain, or for longer than usual if it has no deadline.
-fn held(look: &Look<'_>, service: &Service, missing: usize) -> Option<Trouble> {
+/// Reports a service whose dependencies have failed or, if it has no deadline, take longer than the default one.
+fn held(inspector: &SlotInspector<'_>, service: &Service, missing: usize) -> Option<SlotProblem> {
     if missing == 0 {
         return None;
     }
-    let usual = service.spec_since.after(UpdateConfig::default().progress_deadline);
-    let is_long = rollout::deadline(service).is_none() && usual <= look.now;
-    let words = rollout::blocked(look.state, service, look.now)
-        .or_else(|| convergence::held(look.state, service).filter(|_| is_long))?;
-    Some(Trouble { kind: Kind::Slow, since: Some(service.spec_since), words, is_down: true })
+    let default_deadline = service.spec_since.after(UpdateConfig::default().progress_deadline);
+    let is_long = rollout::deadline(service).is_none() && default_deadline <= inspector.now;
+    let text = rollout::blocked(inspector.state, service, inspector.now)
+        .or_else(|| convergence::held(inspector.state, service).filter(|_| is_long))?;
+    Some(SlotProblem { kind: Kind::Slow, since: Some(service.spec_since), words: text, is_down: true })
 }
 
-fn expired(state: &State, service: &Service) -> Option<Trouble> {
+fn expired(state: &State, service: &Service) -> Option<SlotProblem> {
     let since = service.expired_at?;
     let (done, all) = (convergence::completed(state, service), convergence::total(state, service));
     if done >= all {
         return None;
     }
-    let words = format!("the job was stopped at its deadline, with {done} of {all} tasks done");
-    Some(Trouble { kind: Kind::GivenUp, since: Some(since), words, is_down: true })
+    let text = format!("the job was stopped at its deadline with {done} of {all} tasks completed");
+    Some(SlotProblem { kind: Kind::GivenUp, since: Some(since), words: text, is_down: true })
 }

@@ -18,23 +18,23 @@ fn a_certificate_is_reported_when_its_renewal_is_overdue_and_when_it_has_expired
         let since = problem.since.map(|at| now - at.0 / 1000)?;
         Some(format!("{} for {since} s: {}", problem.severity.word(), problem.words))
     };
-    let renews = ", and could not be renewed; the daemon's log says why";
+    let renews = " and could not be renewed; check the daemon log";
     for (subject, life, left, said) in [
         (node(), 90, 19 * DAY as i64, None),
         (
             node(),
             100,
             15 * DAY as i64,
-            Some(format!("warning for 0 s: its certificate ends in 15 days{renews}")),
+            Some(format!("warning for 0 s: its certificate expires in 15 days{renews}")),
         ),
-        (node(), 100, 3600, Some(format!("warning for 1292400 s: its certificate ends in 60 min{renews}"))),
-        (node(), 90, -60, Some(format!("outage for 60 s: its certificate has ended{renews}"))),
+        (node(), 100, 3600, Some(format!("warning for 1292400 s: its certificate expires in 60 min{renews}"))),
+        (node(), 90, -60, Some(format!("outage for 60 s: its certificate has expired{renews}"))),
         (Subject::Cluster, 7300, 91 * DAY as i64, None),
         (
             Subject::Cluster,
             7300,
             89 * DAY as i64,
-            Some("warning for 86400 s: the root certificate ends in 89 days".into()),
+            Some("warning for 86400 s: the root certificate expires in 89 days".into()),
         ),
     ] {
         assert_eq!(told(subject, life, left), said);
@@ -58,11 +58,11 @@ fn a_certificate_of_users_is_reported_before_it_ends_unless_another_follows_it()
         found.map(|problem| format!("{}: {}", problem.severity.word(), problem.words)).collect()
     };
     let said = |severity: &str, state: &str| {
-        format!("{severity}: the certificate of a.test, b.test {state}: renew it, and update the secret own")
+        format!("{severity}: the certificate for a.test, b.test {state}: renew it and update secret own")
     };
     assert_eq!(told(&all, 184), [""; 0]);
-    assert_eq!(told(&all, 190), [said("warning", "ends in 10 days")]);
-    assert_eq!(told(&all, 200), [said("degraded", "has ended")]);
+    assert_eq!(told(&all, 190), [said("warning", "expires in 10 days")]);
+    assert_eq!(told(&all, 200), [said("degraded", "has expired")]);
     all.push(certificate("new", &["a.test"], 180..300, false));
     assert_eq!(told(&all, 200).len(), 1, "b.test has no other");
     all.push(certificate("rest", &["b.test"], 180..300, true));
@@ -113,7 +113,7 @@ fn a_new_task_is_no_problem_and_a_slow_one_is() {
     testbed.pass(Duration::from_secs(59));
     assert_eq!(told(&testbed), [""; 0]);
     testbed.pass(Duration::from_secs(1));
-    assert_eq!(told(&testbed), ["0 of 1 task runs; web.1 is still preparing: pulling demo: 40%"]);
+    assert_eq!(told(&testbed), ["0 of 1 task running; web.1 is still preparing: pulling demo: 40%"]);
 }
 
 #[test]
@@ -133,7 +133,7 @@ fn after_a_restore_silent_nodes_are_not_blamed_on_the_network() {
         let mut found = problems(&testbed.state, testbed.now).into_iter();
         found.find(|problem| problem.kind == Kind::ManySilent).expect("four of five are silent").words
     };
-    assert!(told(&testbed).contains("more likely the network"), "{}", told(&testbed));
+    assert!(told(&testbed).contains("suggests a network failure"), "{}", told(&testbed));
     testbed.alter(nodes[1], |node| node.role = Role::Manager);
-    assert!(told(&testbed).contains("since the cluster was started anew"), "{}", told(&testbed));
+    assert!(told(&testbed).contains("since the cluster was re-created"), "{}", told(&testbed));
 }

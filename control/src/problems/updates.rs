@@ -1,4 +1,4 @@
-//! Updates that were paused or rolled back, or that wait for their dependencies in vain.
+//! Updates that were paused or rolled back, or that are blocked by their dependencies.
 
 use super::{Kind, Problem, Severity, Subject};
 use crate::model::{Service, UpdateState};
@@ -8,20 +8,20 @@ use crate::{convergence, rollout};
 use std::time::Duration;
 
 /// Time for which a completed automatic rollback is reported.
-const REMEMBERED: Duration = Duration::from_secs(24 * 3600);
+const ROLLBACK_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
 pub(super) fn problem(state: &State, service: &Service, now: Timestamp) -> Option<Problem> {
     let blocked = service.pending.as_ref().and_then(|_| rollout::blocked(state, service, now));
     let blocked =
         blocked.map(|why| (Kind::UpdatePaused, service.rollout.at, format!("update not started: {why}")));
-    let (kind, since, words) = blocked.or_else(|| of_update(state, service, now))?;
+    let (kind, since, text) = blocked.or_else(|| of_update(state, service, now))?;
     let name = &service.spec.name;
     Some(Problem {
         severity: Severity::Warning,
         kind,
         subject: Subject::Service(name.clone(), service.id),
         since: Some(since),
-        words,
+        words: text,
         command: format!("rswarm why {name}"),
     })
 }
@@ -33,7 +33,7 @@ fn of_update(state: &State, service: &Service, now: Timestamp) -> Option<(Kind, 
         progress.is_some_and(|progress| progress.is_settled() && progress.completed > 0)
     };
     let (kind, since) = match status.state {
-        // A later attempt has done the work.
+        // A later attempt has completed the work.
         UpdateState::Paused if has_completed() => return None,
         UpdateState::Paused | UpdateState::RollbackPaused => {
             (Kind::UpdatePaused, status.completed_at.unwrap_or(service.meta.updated_at))
@@ -41,7 +41,7 @@ fn of_update(state: &State, service: &Service, now: Timestamp) -> Option<(Kind, 
         UpdateState::RollbackStarted if status.automatic => (Kind::RolledBack, status.started_at),
         UpdateState::RollbackCompleted if status.automatic => {
             let done = status.completed_at.unwrap_or(service.meta.updated_at);
-            (Kind::RolledBack, Some(done).filter(|done| now < done.after(REMEMBERED))?)
+            (Kind::RolledBack, Some(done).filter(|done| now < done.after(ROLLBACK_RETENTION))?)
         }
         UpdateState::Updating
         | UpdateState::Completed

@@ -23,24 +23,24 @@ fn of_volume(state: &State, listed: &Listed) -> Vec<Problem> {
     let (what, name) = (volume.describe(), &volume.name);
     let host = |node| state.node(node).map(|node| node.hostname.as_str());
     let mut found = Vec::new();
-    let mut add = |severity, since, words| {
+    let mut add = |severity, since, text| {
         found.push(Problem {
             severity,
             kind: Kind::Volume,
             subject: Subject::Cluster,
             since,
-            words,
+            words: text,
             command: LIST.into(),
         });
     };
     if !volume.notice.is_empty() {
-        let words = format!("{what} {}; `rswarm volume dismiss {name}` accepts that", volume.notice);
-        add(Severity::Degraded, None, words);
+        let text = format!("{what} {}; run `rswarm volume dismiss {name}` to acknowledge this", volume.notice);
+        add(Severity::Degraded, None, text);
     }
     if !volume.failure.is_empty() {
-        let words =
-            format!("{what} was not moved: {}; `rswarm volume dismiss {name}` clears this", volume.failure);
-        add(Severity::Warning, Some(volume.failed_at), words);
+        let text =
+            format!("{what} was not moved: {}; run `rswarm volume dismiss {name}` to clear this", volume.failure);
+        add(Severity::Warning, Some(volume.failed_at), text);
     }
     let forgotten = listed.copies.iter().filter(|(node, copy)| listed.is_forgotten(*node, copy));
     let forgotten: BTreeSet<&str> = forgotten.filter_map(|(node, _)| host(*node)).collect();
@@ -48,12 +48,12 @@ fn of_volume(state: &State, listed: &Listed) -> Vec<Problem> {
     {
         add(Severity::Degraded, None, volume.absence(state));
     } else if !forgotten.is_empty() && volume.state != VolumeState::Conflicted {
-        let words = format!(
+        let text = format!(
             "{what} has a stale copy on {}; `rswarm volume rm --stale-copies {name}` deletes it with its snapshots, \
              `rswarm volume dismiss {name}` keeps it, and `rswarm volume adopt {name} --node NODE` makes it current",
             list(forgotten)
         );
-        add(Severity::Warning, None, words);
+        add(Severity::Warning, None, text);
     }
     let users = || listed.services.iter().filter_map(|name| state.service_named(name));
     let is_intended = |service: &Service| {
@@ -72,18 +72,18 @@ fn of_volume(state: &State, listed: &Listed) -> Vec<Problem> {
         && nodes.len() > 1
         && !users().any(|service| is_intended(service))
     {
-        let words = format!(
+        let text = format!(
             "{} see different files in {what}, on {}; `rswarm volume adopt {name} --node NODE` restarts them on one \
              copy, and `scope=node` on the mount keeps them apart",
             list(&listed.services),
             list(nodes)
         );
-        add(Severity::Warning, None, words);
+        add(Severity::Warning, None, text);
     }
     found
 }
 
-/// A service from before level 7 that may fail over to a node without the files of its host path.
+/// A service created before feature level 7 that may fail over to a node without the files of its host path.
 fn unpinned(state: &State, service: &Service) -> Option<Problem> {
     let spec = &service.spec;
     let is_exempt = spec.mode.is_global() || is_standalone(service) || spec.task.on_node_loss.is_some();
@@ -96,11 +96,11 @@ fn unpinned(state: &State, service: &Service) -> Option<Problem> {
     let undeclared = spec.task.mounts().filter(|mount| mount.scope() == VolumeScope::Auto);
     let path = undeclared.filter_map(Mount::data_path).find(is_local)?;
     state.nodes().filter(allows).nth(1)?;
-    let words = format!(
+    let text = format!(
         "may restart on a node without the files in {path}; add `scope=node` to the mount to keep it on its node, or \
          `scope=shared` if all nodes share that path"
     );
     let (subject, command) =
         (Subject::Service(spec.name.clone(), service.id), format!("rswarm service inspect {}", spec.name));
-    Some(Problem { severity: Severity::Warning, kind: Kind::Volume, subject, since: None, words, command })
+    Some(Problem { severity: Severity::Warning, kind: Kind::Volume, subject, since: None, words: text, command })
 }

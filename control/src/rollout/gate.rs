@@ -46,7 +46,7 @@ pub(crate) fn activate(builder: &mut PlanBuilder) -> Vec<ServiceId> {
     activated
 }
 
-/// Why a service waits in vain, if it does.
+/// Why a service's wait for its dependencies has failed, if it has.
 pub(crate) fn blocked(state: &State, service: &Service, now: Timestamp) -> Option<String> {
     let rejection = service.pending.as_ref().map(|it| it.rejection.clone()).filter(|it| !it.is_empty());
     let (Blocked::Failed(why) | Blocked::Overdue(why)) =

@@ -1,5 +1,5 @@
-//! Rollouts: how far the change that a command has submitted has come, and how it has ended. Waiting commands and the
-//! history of releases both use [`status`], so they agree.
+//! Rollouts: the progress and outcome of a submitted change. Waiting commands and the release history both use
+//! [`status`], so they agree.
 
 mod gate;
 mod outcomes;
@@ -81,7 +81,7 @@ pub enum Stage {
     RollingBack,
     /// The service runs its earlier spec again.
     RolledBack,
-    /// Another change has taken its place.
+    /// A later change has superseded it.
     Superseded,
 }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 /// A node that suits a task better than its own.
 pub(crate) struct Better {
     pub(crate) node: NodeId,
-    /// The reason, in words.
+    /// The reason, for display.
     pub(crate) why: String,
 }
 
@@ -27,27 +27,27 @@ impl NodeSet {
         }
         let (spec, spec_version) = (service.spec.task.clone(), service.spec_version);
         let probe = Task { spec, spec_version, ..task.clone() };
-        let place = self.place_of(home.id)?;
-        self.lift(state, task, place);
-        let better = self.compared(state, &probe, place);
-        self.put(state, task, place, &task.claims);
+        let index = self.index_of(home.id)?;
+        self.lift(state, task, index);
+        let better = self.compared(state, &probe, index);
+        self.put(state, task, index, &task.claims);
         better
     }
 
     /// Moves a task from its own node to another.
     pub(crate) fn shift(&mut self, state: &State, task: &Task, to: NodeId) {
-        let from = task.node.and_then(|node| self.place_of(node));
-        let (Some(from), Some(to)) = (from, self.place_of(to)) else { return };
+        let from = task.node.and_then(|node| self.index_of(node));
+        let (Some(from), Some(to)) = (from, self.index_of(to)) else { return };
         self.succeed(state, task, from, to);
     }
 
     fn compared(&mut self, state: &State, probe: &Task, here: u32) -> Option<Better> {
         let (group, capacities, left) = self.group(state, probe);
         let there = group.best(left).filter(|there| *there != here)?;
-        let [mine, other] = [here, there].map(|place| &capacities[place as usize]);
-        let best = group.stand(other, there)?;
+        let [mine, other] = [here, there].map(|index| &capacities[index as usize]);
+        let best = group.score_of(other, there)?;
         let (node, name) = (other.node.id, &other.node.hostname);
-        let Some(stand) = group.stand(mine, here) else {
+        let Some(score) = group.score_of(mine, here) else {
             let refusal = group.refusal(mine, here)?;
             // Any other reason arose after the task was placed, and does not justify moving it.
             return match refusal {
@@ -58,10 +58,10 @@ impl NodeSet {
                 _ => None,
             };
         };
-        let is_better = (best.faulty, best.weight, &best.crowd, best.tail)
-            < (stand.faulty, stand.weight, &stand.crowd, stand.tail);
+        let is_better = (best.faulty, best.weight, &best.spread_counts, best.tail)
+            < (score.faulty, score.weight, &score.spread_counts, score.tail);
         let decides = || {
-            let criteria = choice::criteria(probe, group.filling(), &best, &stand);
+            let criteria = choice::criteria(probe, group.filling(), &best, &score);
             criteria.into_iter().find(|criterion| criterion.decides)
         };
         is_better.then(|| Better {

@@ -108,10 +108,10 @@ fn by_name(
 ) -> Option<BoundNodes> {
     sources.first()?;
     // The service's current policy, since a waiting task is not replaced when it changes.
-    let asked = state.service(task.service).map_or(&task.spec, |service| &service.spec.task);
-    let waits = asked.node_loss() == OnNodeLoss::Wait;
+    let spec = state.service(task.service).map_or(&task.spec, |service| &service.spec.task);
+    let waits = spec.node_loss() == OnNodeLoss::Wait;
     let on = |node: &Node, volume: &str| {
-        BoundNodes::only([node.id], format!("volume {volume} is on {}", node.hostname), cure(task))
+        BoundNodes::only([node.id], format!("volume {volume} is on {}", node.hostname), fix_hint(task))
     };
     let Some(last) = last(state, task, sources) else {
         // The copy that was the only current one before other nodes got theirs.
@@ -182,9 +182,9 @@ fn found(state: &State, task: &Task, sources: &[&str], waits: bool) -> Option<Bo
             continue;
         }
         let id = node.id.to_string();
-        let words = Placeholders::of(task, &id, &node.hostname);
+        let placeholders = Placeholders::of(task, &id, &node.hostname);
         let there = claims(&task.spec).filter(|(source, _)| sources.contains(source));
-        let there = there.map(|(source, claim)| (claim, words.fill(source)));
+        let there = there.map(|(source, claim)| (claim, placeholders.fill(source)));
         let there: Vec<(Claim, String)> = there.filter(|(_, name)| names.contains(name)).collect();
         let Some(claim) = there.iter().map(|(claim, _)| *claim).max() else { continue };
         let mut of_most = there.into_iter().filter(|(its, _)| *its == claim).map(|(_, name)| name);
@@ -206,7 +206,7 @@ fn found(state: &State, task: &Task, sources: &[&str], waits: bool) -> Option<Bo
     let names: Vec<&str> =
         nodes.iter().filter_map(|node| Some(state.node(*node)?.hostname.as_str())).collect();
     let reason = Some(format!("volume {volume} is on {}", names.join(", ")));
-    (!nodes.is_empty()).then(|| BoundNodes { nodes, reason, fix: cure(task), is_only })
+    (!nodes.is_empty()).then(|| BoundNodes { nodes, reason, fix: fix_hint(task), is_only })
 }
 
 /// The local volumes of a task, with their names as the user wrote them.
@@ -234,8 +234,8 @@ impl BoundNodes {
     }
 }
 
-/// The advice on how to start a task without the files for which it waits.
-fn cure(task: &Task) -> String {
+/// Advice on how to start a task without the files for which it waits.
+fn fix_hint(task: &Task) -> String {
     let by_hand = task.spec.containers.iter().any(|container| container.profile.standalone);
     match by_hand {
         true => String::new(),

@@ -1,5 +1,4 @@
-//! Caches the nodes' free capacity from one turn of the leader to the next, and updates only the nodes that
-//! have changed.
+//! Caches the nodes' free capacity between reconcile passes, and updates only the nodes that have changed.
 
 use super::node_capacity::{HostPorts, NodeCapacity, all_host_ports, has_failed};
 use crate::diff::sides;
@@ -34,7 +33,7 @@ impl CapacityCache {
         }
         self.at = now;
         // Failures expire with time, even if nothing else changes.
-        let blamed = self.capacities.values().filter(|capacity| capacity.is_blamed());
+        let blamed = self.capacities.values().filter(|capacity| capacity.has_recent_failures());
         let mut stale: BTreeSet<NodeId> = blamed.map(|capacity| capacity.node.id).collect();
         for change in self.nodes.diff(state.node_map()) {
             let (old, new) = sides(change);
@@ -71,7 +70,7 @@ impl CapacityCache {
                 .nodes()
                 .map(|node| NodeCapacity::new(state, node, now, None, &self.ports))
                 .collect::<Vec<_>>(),
-            "what a leader remembers of nodes is so"
+            "the cached node capacities must match freshly computed ones"
         );
         capacities
     }

@@ -26,7 +26,7 @@ pub struct Choice {
 /// A criterion by which nodes are compared.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Criterion {
-    /// The criterion, in words.
+    /// The criterion, for display.
     pub what: String,
     /// Its value on the task's node.
     pub here: String,
@@ -39,8 +39,8 @@ pub struct Criterion {
 /// The rank of a task's node if the task were placed now.
 pub(crate) fn choice(state: &State, now: Timestamp, task: &Task, node: NodeId) -> Choice {
     let mut node_set = NodeSet::new(state, now, Some(task.id));
-    let Ranking { able, unable, filling } = node_set.stands(state, task);
-    let position = able.iter().position(|(stand, _)| stand.node == node);
+    let Ranking { able, unable, filling } = node_set.rank_nodes(state, task);
+    let position = able.iter().position(|(score, _)| score.node == node);
     let mut choice = Choice {
         rank: position.map_or(0, |position| position as u32 + 1),
         of: able.len() as u32,
@@ -49,7 +49,7 @@ pub(crate) fn choice(state: &State, now: Timestamp, task: &Task, node: NodeId) -
     if let Some((refusal, _)) = unable.iter().find(|(_, at)| *at == node) {
         choice.refused = filter::refused(refusal, 1);
     }
-    let other = able.iter().find(|(stand, _)| stand.node != node);
+    let other = able.iter().find(|(score, _)| score.node != node);
     choice.other = other.map(|(_, node)| node.hostname.clone());
     if let (Some(position), Some((there, _))) = (position, other) {
         choice.criteria = criteria(task, filling, &able[position].0, there);
@@ -76,7 +76,7 @@ pub(super) fn criteria(task: &Task, filling: Filling, here: &Score, there: &Scor
         Preference::Spread(key) => Some(key),
         Preference::Weighted { .. } => None,
     });
-    for ((key, mine), theirs) in levels.zip(&here.crowd).zip(&there.crowd) {
+    for ((key, mine), theirs) in levels.zip(&here.spread_counts).zip(&there.spread_counts) {
         let what = format!("tasks of {} with its {key}", task.service_name);
         add(what, true, mine.to_string(), theirs.to_string(), mine != theirs);
     }

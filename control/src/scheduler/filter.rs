@@ -35,9 +35,9 @@ pub(crate) enum Refusal {
 }
 
 /// Maximum number of available devices listed when another is missing.
-const DEVICES_TOLD: usize = 8;
+const LISTED_DEVICES_MAX: usize = 8;
 
-/// Reasons that lie in the node itself and cannot change during a turn. Disk pressure does not keep a task from the
+/// Reasons inherent to the node, which cannot change during a pass. Disk pressure does not keep a task from the
 /// node to which it `is_bound`, because it could not run anywhere else.
 pub(super) fn closed(capacity: &NodeCapacity, spec: &TaskSpec, is_bound: bool) -> Option<Refusal> {
     let node = &capacity.node;
@@ -102,12 +102,12 @@ pub(super) fn full(
 /// The distance of a refusal: the later the filter the nearer, then the smaller the missing share.
 type Distance = (std::cmp::Reverse<u8>, u64);
 
-/// The missing resource in words, and the distance; `None` for a node that is not available.
+/// Describes the missing resource, with the distance; `None` for a node that is not available.
 fn miss(refusal: &Refusal, capacity: &NodeCapacity, spec: &TaskSpec) -> Option<(Distance, String)> {
     let (host, description) = (&capacity.node.hostname, &capacity.node.description);
     let wanted = spec.resources.reservations;
-    let share = |lacks: u64, asked: u64| lacks.saturating_mul(1_000_000) / asked.max(1);
-    let (stage, share, words) = match refusal {
+    let share = |missing: u64, requested: u64| missing.saturating_mul(1_000_000) / requested.max(1);
+    let (stage, share, text) = match refusal {
         Refusal::Unseen
         | Refusal::Paused
         | Refusal::Drained
@@ -117,22 +117,22 @@ fn miss(refusal: &Refusal, capacity: &NodeCapacity, spec: &TaskSpec) -> Option<(
             return None;
         }
         Refusal::Outdated(level) => {
-            let words = format!(
+            let text = format!(
                 "{host} runs rswarm {} of level {}, and this needs {level}",
                 description.engine_version,
                 level::of(description)
             );
-            (0, 0, words)
+            (0, 0, text)
         }
         Refusal::Constraint(_) => {
             let constraints = &spec.placement.constraints;
             let unmet = constraints.iter().find(|c| !matching::holds(c, &capacity.node))?;
             let value = matching::value(&unmet.key, &capacity.node);
-            let words = match value.as_ref() {
+            let text = match value.as_ref() {
                 "" => format!("{host} has no {}", unmet.key),
                 value => format!("{host} has {}={value}", unmet.key),
             };
-            (1, 0, words)
+            (1, 0, text)
         }
         Refusal::Platform => (2, 0, format!("{host} is {}/{}", description.os, description.arch)),
         Refusal::Taint(taint) => (3, 0, format!("{host} is tainted {taint}")),
@@ -140,35 +140,35 @@ fn miss(refusal: &Refusal, capacity: &NodeCapacity, spec: &TaskSpec) -> Option<(
             let kind = cdi_name(name).map_or("", |(kind, _)| kind);
             let same = |other: &&String| cdi_name(other).is_some_and(|(its, _)| its == kind);
             let others: Vec<&str> =
-                description.devices.iter().filter(same).take(DEVICES_TOLD).map(String::as_str).collect();
-            let words = match others.is_empty() {
+                description.devices.iter().filter(same).take(LISTED_DEVICES_MAX).map(String::as_str).collect();
+            let text = match others.is_empty() {
                 true => format!("{host} has no {kind}"),
                 false => format!("{host} has {}", others.join(", ")),
             };
-            (4, 0, words)
+            (4, 0, text)
         }
         Refusal::DiskPressure => (4, 0, format!("the disk of {host} is nearly full")),
         Refusal::Affinity(_) => (4, 0, String::new()),
         Refusal::MaxPerNode(_) => (5, 0, String::new()),
         Refusal::Cpus => {
-            let lacks = wanted.nano_cpus - capacity.free.nano_cpus;
-            (6, share(lacks, wanted.nano_cpus), format!("{host} lacks {} CPUs", Cpus(lacks)))
+            let missing = wanted.nano_cpus - capacity.free.nano_cpus;
+            (6, share(missing, wanted.nano_cpus), format!("{host} lacks {} CPUs", Cpus(missing)))
         }
         Refusal::Memory => {
-            let lacks = wanted.memory_bytes - capacity.free.memory_bytes;
-            (7, share(lacks, wanted.memory_bytes), format!("{host} lacks {}", Bytes(lacks)))
+            let missing = wanted.memory_bytes - capacity.free.memory_bytes;
+            (7, share(missing, wanted.memory_bytes), format!("{host} lacks {}", Bytes(missing)))
         }
         Refusal::Generic(kind) => {
-            let asked = spec.resources.generic.get(kind).copied().unwrap_or(0);
-            let lacks = asked - capacity.generic.get(kind).map_or(0, crate::model::Stock::len).min(asked);
-            (8, share(lacks, asked), format!("{host} lacks {lacks} {kind}"))
+            let requested = spec.resources.generic.get(kind).copied().unwrap_or(0);
+            let missing = requested - capacity.generic.get(kind).map_or(0, crate::model::Stock::len).min(requested);
+            (8, share(missing, requested), format!("{host} lacks {missing} {kind}"))
         }
         Refusal::HostPort(port) => (9, 0, format!("{host} has port {port} in use")),
     };
-    Some(((std::cmp::Reverse(stage), share), words))
+    Some(((std::cmp::Reverse(stage), share), text))
 }
 
-/// Billionths of a processor, printed as processors.
+/// Nano-CPUs, printed as CPUs.
 pub(crate) struct Cpus(pub(crate) u64);
 
 impl fmt::Display for Cpus {
@@ -202,36 +202,36 @@ impl fmt::Display for Bytes {
 pub(crate) struct Refusals {
     counts: BTreeMap<Refusal, u32>,
     nearest: Option<(Distance, String)>,
-    /// Advice for the user, in words; empty if the reasons speak for themselves.
-    pub(super) cure: String,
+    /// Advice for the user; empty if the reasons are self-explanatory.
+    pub(super) fix_hint: String,
 }
 
 impl Refusals {
     pub(super) fn add(&mut self, refusal: Refusal, capacity: &NodeCapacity, spec: &TaskSpec) {
-        if let Some((distance, words)) = miss(&refusal, capacity, spec)
+        if let Some((distance, text)) = miss(&refusal, capacity, spec)
             && self.nearest.as_ref().is_none_or(|(nearest, _)| distance < *nearest)
         {
-            self.nearest = Some((distance, words));
+            self.nearest = Some((distance, text));
         }
         *self.counts.entry(refusal).or_default() += 1;
     }
 
-    /// Each reason in words, with the number of nodes, in the order of the filters.
+    /// Each reason as a message, with the number of nodes, in the order of the filters.
     pub(crate) fn reasons(&self) -> Vec<(String, u32)> {
         self.counts.iter().map(|(refusal, count)| (refused(refusal, *count), *count)).collect()
     }
 
-    /// The node that came closest, in words; empty if there is none worth mentioning.
+    /// Describes the node that came closest; empty if there is none worth mentioning.
     pub(crate) fn nearest(&self) -> &str {
-        self.nearest.as_ref().map_or("", |(_, words)| words)
+        self.nearest.as_ref().map_or("", |(_, text)| text)
     }
 
-    /// Each reason in words, in the order of the filters, then the node that came closest, and the advice.
+    /// Each reason as a message, in the order of the filters, then the node that came closest, and the advice.
     pub(crate) fn words(&self) -> Vec<String> {
-        let mut words: Vec<String> = self.reasons().into_iter().map(|(words, _)| words).collect();
-        let more = [self.nearest(), &self.cure].into_iter().filter(|words| !words.is_empty());
-        words.extend(more.map(str::to_owned));
-        words
+        let mut text: Vec<String> = self.reasons().into_iter().map(|(text, _)| text).collect();
+        let more = [self.nearest(), &self.fix_hint].into_iter().filter(|text| !text.is_empty());
+        text.extend(more.map(str::to_owned));
+        text
     }
 }
 
@@ -248,7 +248,7 @@ pub(super) fn refused(refusal: &Refusal, count: u32) -> String {
         Refusal::Taint(taint) => format!("taint {taint} is not tolerated on {count} {nodes}"),
         Refusal::Device(name) => format!("there is no device {name} on {count} {nodes}"),
         Refusal::DiskPressure => format!("disk pressure on {count} {nodes}"),
-        Refusal::Affinity(words) => format!("{words} on {count} {nodes}"),
+        Refusal::Affinity(rule) => format!("{rule} on {count} {nodes}"),
         Refusal::MaxPerNode(max) => format!("max replicas per node ({max}) reached on {count} {nodes}"),
         Refusal::Cpus => format!("insufficient CPUs on {count} {nodes}"),
         Refusal::Memory => format!("insufficient memory on {count} {nodes}"),
@@ -259,8 +259,8 @@ pub(super) fn refused(refusal: &Refusal, count: u32) -> String {
     }
 }
 
-/// Words for metrics, each with a part of the sentences that [`refused`] writes. The later the filter, the nearer was a
-/// place, so its reason counts.
+/// Metric label values, each with a substring of the messages that [`refused`] writes. Later filters take precedence,
+/// because such a node came closer to fitting.
 const LACKS: &[(&str, &str)] = &[
     (", not on ", "volume"),
     ("waiting for its data: ", "volume"),
@@ -281,7 +281,7 @@ const LACKS: &[(&str, &str)] = &[
     (" not ready", "node"),
 ];
 
-/// The thing that a task lacks, in one word for metrics, from the note that says why it waits.
+/// The metric label value for what a pending task lacks, derived from its scheduler note.
 pub fn lack(note: &str) -> &'static str {
     LACKS.iter().find(|(part, _)| note.contains(part)).map_or("other", |(_, word)| *word)
 }
@@ -290,7 +290,7 @@ impl fmt::Display for Refusals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.words().as_slice() {
             [] => f.write_str("no suitable node (the cluster has no nodes)"),
-            words => write!(f, "no suitable node ({})", words.join("; ")),
+            text => write!(f, "no suitable node ({})", text.join("; ")),
         }
     }
 }
@@ -321,8 +321,8 @@ mod tests {
             (Refusal::Volume("the volume data is on n1".into()), "volume"),
         ] {
             for count in [1, 2] {
-                let words = refused(&refusal, count);
-                assert_eq!(lack(&words), word, "{words}");
+                let text = refused(&refusal, count);
+                assert_eq!(lack(&text), word, "{text}");
             }
         }
         let several = "no suitable node (1 node is drained; insufficient memory on 2 nodes; n2 lacks 12 MiB)";

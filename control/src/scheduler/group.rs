@@ -10,7 +10,7 @@
 use super::bound_nodes;
 use super::filter::{self, Refusal};
 use super::node_capacity::{HostPorts, NodeCapacity, host_ports};
-use super::node_set::{NodeSet, Touch};
+use super::node_set::{NodeSet, TaskChange};
 use crate::ids::{NodeId, ServiceId};
 use crate::model::matching;
 use crate::model::{AffinityRule, ConstraintKey, Effect, Filling, Preference, Task, TaskSpec};
@@ -20,14 +20,14 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 
 /// Penalty of a node that should only be used as a last resort: more than all weights together.
-const AVOIDED: i64 = 1_000_000;
+const LAST_RESORT_PENALTY: i64 = 1_000_000;
 
 /// The part of a node's score that depends on the node alone; lower is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Own {
+struct NodeScore {
     /// Whether the service keeps failing on the node.
     faulty: bool,
-    /// The sum of the weights in favour of the node.
+    /// The sum of the weights in favor of the node.
     soft: Reverse<i64>,
     /// The order in which equal nodes are filled: see [`tail`].
     tail: [u64; 3],
@@ -40,7 +40,7 @@ pub(super) struct Score {
     pub(super) faulty: bool,
     pub(super) weight: Reverse<i64>,
     /// Tasks of the service on the node's branch, for each level of spreading.
-    pub(super) crowd: Vec<u32>,
+    pub(super) spread_counts: Vec<u32>,
     pub(super) tail: [u64; 3],
     pub(super) node: NodeId,
 }
@@ -48,7 +48,7 @@ pub(super) struct Score {
 /// A node in its leaf's heap. It is out of date if its stamp differs from the node's.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Entry {
-    own: Own,
+    own: NodeScore,
     place: u32,
     stamp: u32,
 }
@@ -62,7 +62,7 @@ struct Leaf {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Demand {
+enum AffinityKind {
     Near,
     Far,
     Prefer(i64),
@@ -74,7 +74,7 @@ struct Term {
     target: Option<ServiceId>,
     /// The group's column that defines "near"; `None` means the same node.
     over: Option<usize>,
-    demand: Demand,
+    demand: AffinityKind,
     /// The description for users, worded to fit before "on 3 nodes".
     words: String,
     /// Tasks of the target in each domain.
@@ -106,7 +106,7 @@ pub(super) struct Group {
     seen: usize,
 }
 
-/// The part of a node's score that cannot change during a turn.
+/// The part of a node's score that cannot change during a reconcile pass.
 #[derive(Clone, Copy)]
 struct Fixed {
     open: bool,
@@ -120,7 +120,7 @@ impl Group {
         let mut columns = Vec::new();
         let mut column = |node_set: &mut NodeSet, key: &ConstraintKey| {
             let column = node_set.column(key);
-            columns.iter().position(|known| *known == column).unwrap_or_else(|| {
+            columns.iter().position(|existing| *existing == column).unwrap_or_else(|| {
                 columns.push(column);
                 columns.len() - 1
             })
@@ -148,8 +148,8 @@ impl Group {
             stamps: vec![0; node_set.capacities.len()],
             seen: node_set.affected.len(),
         };
-        group.grow_leaves(node_set, &levels);
-        group.take_stock(node_set, state);
+        group.build_leaves(node_set, &levels);
+        group.count_existing(node_set, state);
         group.fixed = node_set.capacities.iter().map(|capacity| group.fixed(capacity)).collect();
         group.fill_heaps(node_set);
         group
@@ -160,22 +160,22 @@ impl Group {
     }
 
     /// Divides the nodes into leaves, and assigns each leaf to a branch on every level.
-    fn grow_leaves(&mut self, node_set: &NodeSet, levels: &[usize]) {
+    fn build_leaves(&mut self, node_set: &NodeSet, levels: &[usize]) {
         let mut leaves: BTreeMap<Vec<u32>, u32> = BTreeMap::new();
         let mut branches: Vec<BTreeMap<Vec<u32>, u32>> = vec![BTreeMap::new(); levels.len()];
-        for place in 0..node_set.capacities.len() {
+        for index in 0..node_set.capacities.len() {
             let domains: Vec<u32> =
-                self.columns.iter().map(|column| node_set.columns()[*column].of[place]).collect();
+                self.columns.iter().map(|column| node_set.columns()[*column].of[index]).collect();
             if let Some(leaf) = leaves.get(&domains) {
                 self.leaf_of.push(*leaf);
                 continue;
             }
             let mut path = Vec::new();
             let mut on = Vec::new();
-            for (level, known) in levels.iter().zip(&mut branches) {
+            for (level, existing) in levels.iter().zip(&mut branches) {
                 path.push(domains[*level]);
-                let next = known.len() as u32;
-                on.push(*known.entry(path.clone()).or_insert(next));
+                let next = existing.len() as u32;
+                on.push(*existing.entry(path.clone()).or_insert(next));
             }
             let leaf = leaves.len() as u32;
             self.leaf_of.push(leaf);
@@ -190,19 +190,19 @@ impl Group {
     }
 
     /// Counts the existing tasks.
-    fn take_stock(&mut self, node_set: &NodeSet, state: &State) {
+    fn count_existing(&mut self, node_set: &NodeSet, state: &State) {
         let mut targets: Vec<ServiceId> = self.terms.iter().filter_map(|term| term.target).collect();
         targets.push(self.service);
         targets.sort_unstable();
         targets.dedup();
         for target in targets {
-            for (place, count) in node_set.places_of(state, target) {
-                self.note(place, target, i32::try_from(count).unwrap_or(i32::MAX));
+            for (index, count) in node_set.task_counts_of(state, target) {
+                self.note(index, target, i32::try_from(count).unwrap_or(i32::MAX));
             }
         }
-        for (place, capacity) in node_set.capacities.iter().enumerate() {
+        for (index, capacity) in node_set.capacities.iter().enumerate() {
             let Some(leaving) = capacity.leaving.get(&self.service) else { continue };
-            let leaf = &self.leaves[self.leaf_of[place] as usize];
+            let leaf = &self.leaves[self.leaf_of[index] as usize];
             for (counts, branch) in self.counts.iter_mut().zip(&leaf.branches) {
                 let count = &mut counts[*branch as usize];
                 *count = count.saturating_sub(*leaving);
@@ -210,8 +210,8 @@ impl Group {
         }
     }
 
-    fn note(&mut self, place: u32, service: ServiceId, count: i32) {
-        let leaf = &self.leaves[self.leaf_of[place as usize] as usize];
+    fn note(&mut self, index: u32, service: ServiceId, count: i32) {
+        let leaf = &self.leaves[self.leaf_of[index as usize] as usize];
         if service == self.service {
             for (counts, branch) in self.counts.iter_mut().zip(&leaf.branches) {
                 let count_there = &mut counts[*branch as usize];
@@ -243,19 +243,19 @@ impl Group {
             }
             Preference::Weighted { .. } | Preference::Spread(_) => 0,
         });
-        let avoided = avoided + usize::from(capacity.unheard);
-        let soft = weights.sum::<i64>() - avoided as i64 * AVOIDED;
+        let avoided = avoided + usize::from(capacity.no_heartbeat);
+        let soft = weights.sum::<i64>() - avoided as i64 * LAST_RESORT_PENALTY;
         Fixed { open, faulty: capacity.is_faulty(self.service, self.spec_version), soft }
     }
 
     fn fill_heaps(&mut self, node_set: &NodeSet) {
         let mut entries: Vec<Vec<Reverse<Entry>>> = self.leaves.iter().map(|_| Vec::new()).collect();
-        for (place, capacity) in (0u32..).zip(&node_set.capacities) {
-            let stamp = &mut self.stamps[place as usize];
+        for (index, capacity) in (0u32..).zip(&node_set.capacities) {
+            let stamp = &mut self.stamps[index as usize];
             *stamp += 1;
             let stamp = *stamp;
-            if let Some(own) = self.own(capacity, place) {
-                entries[self.leaf_of[place as usize] as usize].push(Reverse(Entry { own, place, stamp }));
+            if let Some(own) = self.own(capacity, index) {
+                entries[self.leaf_of[index as usize] as usize].push(Reverse(Entry { own, place: index, stamp }));
             }
         }
         for (leaf, entries) in self.leaves.iter_mut().zip(entries) {
@@ -265,29 +265,29 @@ impl Group {
 
     /// Counts the placements since the last update, and updates the scores of the affected nodes.
     pub(super) fn catch_up(&mut self, node_set: &NodeSet) {
-        let news = &node_set.affected[self.seen..];
+        let changes = &node_set.affected[self.seen..];
         self.seen = node_set.affected.len();
         // The first task of a service that should be near itself excludes all nodes that are not near it.
         let began = self.begins_anywhere();
-        for (place, service, touch) in news {
-            self.note(*place, *service, if *touch == Touch::Given { 1 } else { -1 });
+        for (index, service, touch) in changes {
+            self.note(*index, *service, if *touch == TaskChange::Given { 1 } else { -1 });
         }
-        if news.len() > node_set.capacities.len() || began != self.begins_anywhere() {
+        if changes.len() > node_set.capacities.len() || began != self.begins_anywhere() {
             return self.fill_heaps(node_set);
         }
-        for (place, ..) in news {
-            self.stamps[*place as usize] += 1;
-            let stamp = self.stamps[*place as usize];
-            if let Some(own) = self.own(&node_set.capacities[*place as usize], *place) {
-                let leaf = &mut self.leaves[self.leaf_of[*place as usize] as usize];
-                leaf.heap.push(Reverse(Entry { own, place: *place, stamp }));
+        for (index, ..) in changes {
+            self.stamps[*index as usize] += 1;
+            let stamp = self.stamps[*index as usize];
+            if let Some(own) = self.own(&node_set.capacities[*index as usize], *index) {
+                let leaf = &mut self.leaves[self.leaf_of[*index as usize] as usize];
+                leaf.heap.push(Reverse(Entry { own, place: *index, stamp }));
             }
         }
     }
 
     /// Whether the service should be near itself and has no tasks yet.
     fn begins_anywhere(&self) -> bool {
-        self.terms.iter().any(|term| term.demand == Demand::Near && self.is_first(term))
+        self.terms.iter().any(|term| term.demand == AffinityKind::Near && self.is_first(term))
     }
 
     fn is_first(&self, term: &Term) -> bool {
@@ -295,8 +295,8 @@ impl Group {
     }
 
     /// The node's own part of the score; `None` if it cannot take a task.
-    fn own(&self, capacity: &NodeCapacity, place: u32) -> Option<Own> {
-        let fixed = self.fixed[place as usize];
+    fn own(&self, capacity: &NodeCapacity, index: u32) -> Option<NodeScore> {
+        let fixed = self.fixed[index as usize];
         let same = capacity.of(self.service);
         if !fixed.open || filter::full(capacity, &self.spec, same, &self.ports).is_some() {
             return None;
@@ -305,21 +305,21 @@ impl Group {
         for term in self.terms.iter().filter(|term| term.over.is_none()) {
             let near = term.target.is_some_and(|target| capacity.of(target) > 0);
             match term.demand {
-                Demand::Prefer(weight) => soft += if near { weight } else { 0 },
+                AffinityKind::Prefer(weight) => soft += if near { weight } else { 0 },
                 demand if self.meets(term, demand, near) => {}
-                Demand::Near | Demand::Far => return None,
+                AffinityKind::Near | AffinityKind::Far => return None,
             }
         }
         let tail = tail(self.filling, capacity, &self.spec, capacity.staying(self.service));
-        Some(Own { faulty: fixed.faulty, soft: Reverse(soft), tail, node: capacity.node.id })
+        Some(NodeScore { faulty: fixed.faulty, soft: Reverse(soft), tail, node: capacity.node.id })
     }
 
     /// Whether a rule is met, given whether its target is `near`.
-    fn meets(&self, term: &Term, demand: Demand, near: bool) -> bool {
+    fn meets(&self, term: &Term, demand: AffinityKind, near: bool) -> bool {
         match demand {
-            Demand::Near => near || self.is_first(term),
-            Demand::Far => !near,
-            Demand::Prefer(_) => true,
+            AffinityKind::Near => near || self.is_first(term),
+            AffinityKind::Far => !near,
+            AffinityKind::Prefer(_) => true,
         }
     }
 
@@ -330,9 +330,9 @@ impl Group {
             let Some(over) = term.over else { continue };
             let near = term.near[leaf.domains[over] as usize] > 0;
             match term.demand {
-                Demand::Prefer(weight) => soft += if near { weight } else { 0 },
+                AffinityKind::Prefer(weight) => soft += if near { weight } else { 0 },
                 demand if self.meets(term, demand, near) => {}
-                Demand::Near | Demand::Far => return Err(term),
+                AffinityKind::Near | AffinityKind::Far => return Err(term),
             }
         }
         Ok(soft)
@@ -340,7 +340,7 @@ impl Group {
 
     /// The best node that can take a task, except those to be `avoided`.
     pub(super) fn best(&mut self, avoided: &BTreeSet<u32>) -> Option<u32> {
-        let mut best: Option<(Own, u32, usize)> = None;
+        let mut best: Option<(NodeScore, u32, usize)> = None;
         for number in 0..self.leaves.len() {
             let Ok(soft) = self.common(&self.leaves[number]) else { continue };
             let stamps = &self.stamps;
@@ -355,39 +355,39 @@ impl Group {
             }
             let top = heap.peek().map(|Reverse(top)| (top.own, top.place));
             heap.extend(passed);
-            let Some((own, place)) = top else { continue };
-            let own = Own { soft: Reverse(own.soft.0 + soft), ..own };
+            let Some((own, index)) = top else { continue };
+            let own = NodeScore { soft: Reverse(own.soft.0 + soft), ..own };
             let better = best.as_ref().is_none_or(|(other, _, leaf)| {
                 self.compare((&own, number), (other, *leaf)) == Ordering::Less
             });
             if better {
-                best = Some((own, place, number));
+                best = Some((own, index, number));
             }
         }
-        best.map(|(_, place, _)| place)
+        best.map(|(_, index, _)| index)
     }
 
     /// Compares two nodes, each given with its leaf. This is the whole policy, in order: nodes on which the
     /// service does not keep failing, then the highest weights, then the branches with the fewest of its
-    /// tasks, then the order of filling.
-    fn compare(&self, (one, its): (&Own, usize), (other, others): (&Own, usize)) -> Ordering {
-        let crowd = |leaf: usize| {
+    /// tasks, then the placement strategy.
+    fn compare(&self, (one, its): (&NodeScore, usize), (other, others): (&NodeScore, usize)) -> Ordering {
+        let spread_counts = |leaf: usize| {
             let branches = self.leaves[leaf].branches.iter();
             self.counts.iter().zip(branches).map(|(counts, branch)| counts[*branch as usize])
         };
         (one.faulty, one.soft)
             .cmp(&(other.faulty, other.soft))
-            .then_with(|| crowd(its).cmp(crowd(others)))
+            .then_with(|| spread_counts(its).cmp(spread_counts(others)))
             .then_with(|| (one.tail, one.node).cmp(&(other.tail, other.node)))
     }
 
     /// A node's score; `None` if it cannot take a task.
-    pub(super) fn stand(&self, capacity: &NodeCapacity, place: u32) -> Option<Score> {
-        let leaf = &self.leaves[self.leaf_of[place as usize] as usize];
+    pub(super) fn score_of(&self, capacity: &NodeCapacity, index: u32) -> Option<Score> {
+        let leaf = &self.leaves[self.leaf_of[index as usize] as usize];
         let common = self.common(leaf).ok()?;
-        let Own { faulty, soft, tail, node } = self.own(capacity, place)?;
-        let crowd = self.counts.iter().zip(&leaf.branches).map(|(counts, branch)| counts[*branch as usize]);
-        Some(Score { faulty, weight: Reverse(soft.0 + common), crowd: crowd.collect(), tail, node })
+        let NodeScore { faulty, soft, tail, node } = self.own(capacity, index)?;
+        let spread_counts = self.counts.iter().zip(&leaf.branches).map(|(counts, branch)| counts[*branch as usize]);
+        Some(Score { faulty, weight: Reverse(soft.0 + common), spread_counts: spread_counts.collect(), tail, node })
     }
 
     pub(super) fn filling(&self) -> Filling {
@@ -395,12 +395,12 @@ impl Group {
     }
 
     /// Why a node cannot take a task; `None` if it can.
-    pub(super) fn refusal(&self, capacity: &NodeCapacity, place: u32) -> Option<Refusal> {
+    pub(super) fn refusal(&self, capacity: &NodeCapacity, index: u32) -> Option<Refusal> {
         if let Some(closed) = self.closed(capacity) {
             return Some(closed);
         }
         let affinity = |term: &Term| Refusal::Affinity(term.words.clone());
-        if let Err(term) = self.common(&self.leaves[self.leaf_of[place as usize] as usize]) {
+        if let Err(term) = self.common(&self.leaves[self.leaf_of[index as usize] as usize]) {
             return Some(affinity(term));
         }
         let unmet = self.terms.iter().filter(|term| term.over.is_none()).find(|term| {
@@ -414,7 +414,7 @@ impl Group {
     }
 }
 
-/// The order in which otherwise equal nodes are filled; lower is better.
+/// The tie-breaker of the placement strategy (spread or bin pack); lower is better.
 fn tail(filling: Filling, capacity: &NodeCapacity, spec: &TaskSpec, (same, total): (u32, u32)) -> [u64; 3] {
     let (same, total) = (u64::from(same), u64::from(total));
     match filling {
@@ -431,19 +431,19 @@ fn terms(
     column: &mut impl FnMut(&mut NodeSet, &ConstraintKey) -> usize,
 ) -> Vec<Term> {
     let mut terms = Vec::new();
-    let term = |target, over, demand, words| Term { target, over, demand, words, near: Vec::new(), total: 0 };
+    let term = |target, over, demand, text| Term { target, over, demand, words: text, near: Vec::new(), total: 0 };
     for rule in &task.spec.placement.affinities {
         let target = state.service_named(&rule.service).map(|service| service.id);
         let over = rule.over.as_ref().map(|key| column(node_set, key));
         let place = rule.over.as_ref().map_or(String::new(), |key| format!(" in the same {key}"));
         let name = &rule.service;
-        let (demand, words) = match (rule.rule, rule.weight) {
-            (AffinityRule::Together, None) => (Demand::Near, format!("no task of {name}{place}")),
-            (AffinityRule::Apart, None) => (Demand::Far, format!("a task of {name}{place}")),
-            (AffinityRule::Together, Some(weight)) => (Demand::Prefer(i64::from(weight)), String::new()),
-            (AffinityRule::Apart, Some(weight)) => (Demand::Prefer(-i64::from(weight)), String::new()),
+        let (demand, text) = match (rule.rule, rule.weight) {
+            (AffinityRule::Together, None) => (AffinityKind::Near, format!("no task of {name}{place}")),
+            (AffinityRule::Apart, None) => (AffinityKind::Far, format!("a task of {name}{place}")),
+            (AffinityRule::Together, Some(weight)) => (AffinityKind::Prefer(i64::from(weight)), String::new()),
+            (AffinityRule::Apart, Some(weight)) => (AffinityKind::Prefer(-i64::from(weight)), String::new()),
         };
-        terms.push(term(target, over, demand, words));
+        terms.push(term(target, over, demand, text));
     }
     for (other, over) in node_set.keep_apart(&task.service_name) {
         if other == task.service {
@@ -451,7 +451,7 @@ fn terms(
         }
         let name = state.service(other).map_or(String::new(), |service| service.spec.name.clone());
         let over = over.as_ref().map(|key| column(node_set, key));
-        terms.push(term(Some(other), over, Demand::Far, format!("{name}, which keeps apart from it,")));
+        terms.push(term(Some(other), over, AffinityKind::Far, format!("{name}, which keeps apart from it,")));
     }
     terms
 }

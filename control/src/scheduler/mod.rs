@@ -46,9 +46,9 @@ pub(crate) fn schedule(builder: &mut PlanBuilder) {
         return builder.wake_at(until);
     }
     pending.sort_by_key(|task| task.meta.number);
-    let mut node_set = NodeSet::remembered(builder);
-    if let Reach::Without(unheard) = &builder.reach {
-        node_set.avoid(unheard);
+    let mut node_set = NodeSet::cached_state(builder);
+    if let Reach::Without(no_heartbeat) = &builder.reach {
+        node_set.avoid(no_heartbeat);
     }
     let mut assign = |builder: &mut PlanBuilder, task: &Task| {
         let found = node_set.place(builder.state(), task);
@@ -62,7 +62,7 @@ pub(crate) fn schedule(builder: &mut PlanBuilder) {
     // Tasks just placed may be the ones near which others should be.
     loop {
         let before = waiting.len();
-        waiting.retain(|task| !is_drawn(task) || !assign(builder, task));
+        waiting.retain(|task| !has_affinity(task) || !assign(builder, task));
         if waiting.len() == before {
             break;
         }
@@ -82,7 +82,7 @@ pub(crate) fn schedule(builder: &mut PlanBuilder) {
 }
 
 /// Whether a task must be near the tasks of some service.
-fn is_drawn(task: &Task) -> bool {
+fn has_affinity(task: &Task) -> bool {
     task.spec.placement.affinities.iter().any(|affinity| affinity.rule == AffinityRule::Together)
 }
 

@@ -23,18 +23,18 @@ pub(super) fn assignments(state: &State, now: Timestamp) -> Vec<Change> {
         let able = state.nodes().filter(|node| can(state, node, task));
         let Some(node) = able.min_by_key(|node| score(state, node, task, now)) else { return false };
         let change = Change::Assign { task: task.id, node: node.id, claims: claims(state, node, task) };
-        turn.apply(&change).expect("a free place");
+        turn.apply(&change).expect("the chosen node has free capacity");
         changes.push(change);
         true
     };
     pending.retain(|task| !place(task));
-    // Tasks that must be near others are tried again as long as any of them finds a place.
-    let is_drawn = |task: &Task| {
+    // Tasks that must be near others are tried again as long as any of them gets a node.
+    let has_affinity = |task: &Task| {
         task.spec.placement.affinities.iter().any(|affinity| affinity.rule == AffinityRule::Together)
     };
     while {
         let before = pending.len();
-        pending.retain(|task| !is_drawn(task) || !place(task));
+        pending.retain(|task| !has_affinity(task) || !place(task));
         pending.len() < before
     } {}
     changes

@@ -48,8 +48,8 @@ pub(super) struct NodeCapacity {
     pub(super) host_ports: BTreeSet<(u16, Protocol)>,
     /// Number of these tasks, by service, that are about to be replaced: see [`outlook`](super::outlook).
     pub(super) leaving: BTreeMap<ServiceId, u32>,
-    /// Whether the leader has not heard from the node yet, although it has from others.
-    pub(super) unheard: bool,
+    /// Whether the leader has had no heartbeat from the node yet, although it has from others.
+    pub(super) no_heartbeat: bool,
     failures: BTreeMap<(ServiceId, u64), u32>,
 }
 
@@ -85,7 +85,7 @@ impl NodeCapacity {
             failures: BTreeMap::new(),
             host_ports: BTreeSet::new(),
             leaving: BTreeMap::new(),
-            unheard: false,
+            no_heartbeat: false,
         }
     }
 
@@ -102,7 +102,7 @@ impl NodeCapacity {
     }
 
     /// Whether a task has failed here recently. Failures expire with time.
-    pub(super) fn is_blamed(&self) -> bool {
+    pub(super) fn has_recent_failures(&self) -> bool {
         !self.failures.is_empty()
     }
 
@@ -111,7 +111,7 @@ impl NodeCapacity {
         let reserved = spec.resources.reservations;
         self.used.nano_cpus = self.used.nano_cpus.saturating_add(reserved.nano_cpus);
         self.used.memory_bytes = self.used.memory_bytes.saturating_add(reserved.memory_bytes);
-        self.reckon();
+        self.update_free();
         for (kind, count) in &spec.resources.generic {
             match self.generic.get_mut(kind) {
                 Some(Stock::Count(left)) => *left = left.saturating_sub(*count),
@@ -129,7 +129,7 @@ impl NodeCapacity {
         let reserved = spec.resources.reservations;
         self.used.nano_cpus = self.used.nano_cpus.saturating_sub(reserved.nano_cpus);
         self.used.memory_bytes = self.used.memory_bytes.saturating_sub(reserved.memory_bytes);
-        self.reckon();
+        self.update_free();
         for (kind, count) in &spec.resources.generic {
             match (self.generic.get_mut(kind), self.node.description.generic.get(kind)) {
                 (Some(Stock::Count(left)), Some(Stock::Count(all))) => {
@@ -147,7 +147,7 @@ impl NodeCapacity {
         }
     }
 
-    fn reckon(&mut self) {
+    fn update_free(&mut self) {
         let capacity = self.node.description.capacity;
         self.free.nano_cpus = capacity.nano_cpus.saturating_sub(self.used.nano_cpus);
         self.free.memory_bytes = capacity.memory_bytes.saturating_sub(self.used.memory_bytes);
@@ -196,8 +196,7 @@ impl NodeCapacity {
         self.failures.get(&(service, spec_version)).is_some_and(|failures| *failures >= FAULTY_FAILURES)
     }
 
-    /// The reserved share of the node with a task of this spec added, in millionths: the sum for processors
-    /// and memory.
+    /// The reserved share of the node with a task of this spec added, in millionths: the sum for CPU and memory.
     pub(super) fn fullness(&self, spec: &TaskSpec) -> u64 {
         let (capacity, wanted) = (self.node.description.capacity, spec.resources.reservations);
         let share = |capacity: u64, free: u64, wanted: u64| {

@@ -24,7 +24,7 @@ pub(crate) struct NodeSet {
     pub(super) capacities: Vec<NodeCapacity>,
     pub(super) filling: Filling,
     /// The nodes that got a task or lost one, with the task's service, in order.
-    pub(super) affected: Vec<(u32, ServiceId, Touch)>,
+    pub(super) affected: Vec<(u32, ServiceId, TaskChange)>,
     columns: Vec<Column>,
     places: BTreeMap<NodeId, u32>,
     /// Slots whose tasks are being moved to another node.
@@ -38,7 +38,7 @@ pub(crate) struct NodeSet {
 
 /// A change of a node's tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Touch {
+pub(super) enum TaskChange {
     Given,
     Taken,
 }
@@ -71,9 +71,9 @@ impl NodeSet {
     }
 
     /// The current nodes, using the leader's cache.
-    pub(crate) fn remembered(builder: &mut PlanBuilder) -> Self {
+    pub(crate) fn cached_state(builder: &mut PlanBuilder) -> Self {
         let now = builder.now;
-        let (capacities, state) = builder.remembered::<CapacityCache>();
+        let (capacities, state) = builder.cached_state::<CapacityCache>();
         Self::of(state, capacities.of(state, now))
     }
 
@@ -81,7 +81,7 @@ impl NodeSet {
     fn of(state: &State, mut capacities: Vec<NodeCapacity>) -> Self {
         note_leaving(state, &mut capacities);
         let places: BTreeMap<NodeId, u32> =
-            (0u32..).zip(&capacities).map(|(place, capacity)| (capacity.node.id, place)).collect();
+            (0u32..).zip(&capacities).map(|(index, capacity)| (capacity.node.id, index)).collect();
         let mut keep_apart: BTreeMap<String, Vec<_>> = BTreeMap::new();
         for service in state.services() {
             let rules = service.spec.task.placement.affinities.iter();
@@ -117,11 +117,11 @@ impl NodeSet {
         let group = self.groups.last_mut()?;
         let home = bound_nodes::of(state, task);
         let at_home = home.iter().flat_map(|home| &home.nodes).filter_map(|node| {
-            let place = *self.places.get(node)?;
-            Some((group.stand(&self.capacities[place as usize], place)?, place))
+            let index = *self.places.get(node)?;
+            Some((group.score_of(&self.capacities[index as usize], index)?, index))
         });
-        let place = match at_home.min() {
-            Some((_, place)) => place,
+        let index = match at_home.min() {
+            Some((_, index)) => index,
             None if home.is_some_and(|home| home.is_only) => return None,
             None => {
                 let moves = self.movers.contains(&(task.service, task.slot));
@@ -129,39 +129,39 @@ impl NodeSet {
                 elsewhere.or_else(|| group.best(&BTreeSet::new()))?
             }
         };
-        let capacity = &mut self.capacities[place as usize];
+        let capacity = &mut self.capacities[index as usize];
         let claims = capacity.claims(&group.spec);
         capacity.occupy(&group.spec, &group.ports, &claims);
         capacity.count(task.service);
-        self.affected.push((place, task.service, Touch::Given));
+        self.affected.push((index, task.service, TaskChange::Given));
         Some((capacity.node.id, claims))
     }
 
-    pub(super) fn place_of(&self, node: NodeId) -> Option<u32> {
+    pub(super) fn index_of(&self, node: NodeId) -> Option<u32> {
         self.places.get(&node).copied()
     }
 
-    pub(super) fn lift(&mut self, state: &State, task: &Task, place: u32) {
+    pub(super) fn lift(&mut self, state: &State, task: &Task, index: u32) {
         let ports = host_ports(state.service(task.service).map(AsRef::as_ref));
-        let capacity = &mut self.capacities[place as usize];
+        let capacity = &mut self.capacities[index as usize];
         capacity.vacate(&task.spec, &ports, &task.claims);
         capacity.discount(task.service);
-        self.affected.push((place, task.service, Touch::Taken));
+        self.affected.push((index, task.service, TaskChange::Taken));
     }
 
-    pub(super) fn put(&mut self, state: &State, task: &Task, place: u32, claims: &Claims) {
+    pub(super) fn put(&mut self, state: &State, task: &Task, index: u32, claims: &Claims) {
         let ports = host_ports(state.service(task.service).map(AsRef::as_ref));
-        let capacity = &mut self.capacities[place as usize];
+        let capacity = &mut self.capacities[index as usize];
         capacity.occupy(&task.spec, &ports, claims);
         capacity.count(task.service);
-        self.affected.push((place, task.service, Touch::Given));
+        self.affected.push((index, task.service, TaskChange::Given));
     }
 
     /// Moves a task's slot to another node, as the scheduler will: the task no longer counts on its node, but
     /// keeps its resources until it has ended.
     pub(super) fn succeed(&mut self, state: &State, task: &Task, from: u32, to: u32) {
         self.capacities[from as usize].discount(task.service);
-        self.affected.push((from, task.service, Touch::Taken));
+        self.affected.push((from, task.service, TaskChange::Taken));
         self.left.insert(from);
         let claims = self.capacities[to as usize].claims(&task.spec);
         self.put(state, task, to, &claims);
@@ -174,7 +174,7 @@ impl NodeSet {
         task: &Task,
     ) -> (&mut Group, &[NodeCapacity], &BTreeSet<u32>) {
         self.prepare(state, task);
-        let group = self.groups.last_mut().expect("it was just prepared");
+        let group = self.groups.last_mut().expect("the group was just prepared");
         (group, &self.capacities, &self.left)
     }
 
@@ -185,11 +185,11 @@ impl NodeSet {
         let mut refusals = Refusals::default();
         let asked = |capacity: &&NodeCapacity| task.slot.node().is_none_or(|node| node == capacity.node.id);
         let home = bound_nodes::of(state, task);
-        for (place, capacity) in (0u32..).zip(&self.capacities).filter(|(_, capacity)| asked(capacity)) {
-            let refusal = elsewhere(home.as_ref(), capacity).or_else(|| group.refusal(capacity, place))?;
+        for (index, capacity) in (0u32..).zip(&self.capacities).filter(|(_, capacity)| asked(capacity)) {
+            let refusal = elsewhere(home.as_ref(), capacity).or_else(|| group.refusal(capacity, index))?;
             refusals.add(refusal, capacity, &group.spec);
         }
-        refusals.cure = home.filter(|home| home.is_only).map_or(String::new(), |home| home.fix);
+        refusals.fix_hint = home.filter(|home| home.is_only).map_or(String::new(), |home| home.fix);
         Some(refusals)
     }
 
@@ -203,22 +203,22 @@ impl NodeSet {
     }
 
     /// The nodes ranked for a task, best first, and why the others cannot take it.
-    pub(super) fn stands(&mut self, state: &State, task: &Task) -> Ranking {
+    pub(super) fn rank_nodes(&mut self, state: &State, task: &Task) -> Ranking {
         self.prepare(state, task);
-        let mut stands = Ranking::default();
-        let Some(group) = self.groups.last() else { return stands };
+        let mut rank_nodes = Ranking::default();
+        let Some(group) = self.groups.last() else { return rank_nodes };
         let home = bound_nodes::of(state, task);
-        for (place, capacity) in (0u32..).zip(&self.capacities) {
-            let refusal = elsewhere(home.as_ref(), capacity).or_else(|| group.refusal(capacity, place));
-            match (group.stand(capacity, place).filter(|_| refusal.is_none()), refusal) {
-                (Some(stand), _) => stands.able.push((stand, capacity.node.clone())),
-                (None, Some(refusal)) => stands.unable.push((refusal, capacity.node.id)),
+        for (index, capacity) in (0u32..).zip(&self.capacities) {
+            let refusal = elsewhere(home.as_ref(), capacity).or_else(|| group.refusal(capacity, index));
+            match (group.score_of(capacity, index).filter(|_| refusal.is_none()), refusal) {
+                (Some(score), _) => rank_nodes.able.push((score, capacity.node.clone())),
+                (None, Some(refusal)) => rank_nodes.unable.push((refusal, capacity.node.id)),
                 (None, None) => {}
             }
         }
-        stands.able.sort_by(|(one, _), (other, _)| one.cmp(other));
-        stands.filling = group.filling();
-        stands
+        rank_nodes.able.sort_by(|(one, _), (other, _)| one.cmp(other));
+        rank_nodes.filling = group.filling();
+        rank_nodes
     }
 
     /// Moves the group of a task to the end of the list, and updates it.
@@ -263,16 +263,16 @@ impl NodeSet {
 
     /// The positions of nodes with tasks of a service that are not being stopped, and the number of tasks on
     /// each.
-    pub(super) fn places_of(&self, state: &State, service: ServiceId) -> Vec<(u32, u32)> {
+    pub(super) fn task_counts_of(&self, state: &State, service: ServiceId) -> Vec<(u32, u32)> {
         if state.task_map(service).len() > self.capacities.len() {
             let counted =
-                (0u32..).zip(&self.capacities).map(|(place, capacity)| (place, capacity.of(service)));
+                (0u32..).zip(&self.capacities).map(|(index, capacity)| (index, capacity.of(service)));
             return counted.filter(|(_, count)| *count > 0).collect();
         }
         let nodes: BTreeSet<NodeId> =
             state.tasks_of(service).filter(|task| task.is_live()).filter_map(|task| task.node).collect();
         let places = nodes.iter().filter_map(|node| self.places.get(node).copied());
-        let counted = places.map(|place| (place, self.capacities[place as usize].of(service)));
+        let counted = places.map(|index| (index, self.capacities[index as usize].of(service)));
         counted.filter(|(_, count)| *count > 0).collect()
     }
 }

@@ -41,7 +41,7 @@ fn overlaps(state: &State, service: ServiceId) -> bool {
 impl NodeSet {
     pub(super) fn avoid(&mut self, nodes: &BTreeSet<NodeId>) {
         for capacity in self.capacities.iter_mut().filter(|capacity| nodes.contains(&capacity.node.id)) {
-            capacity.unheard = true;
+            capacity.no_heartbeat = true;
         }
     }
 }

@@ -43,16 +43,16 @@ impl Shutdown {
             held.iter().filter(|(_, task)| runs(task)).map(|(id, _)| *id).collect();
         let stoppable = self.plan.stoppable(&running);
         for (id, task) in held {
-            let is_stopping = matches!(task.asked, PendingRequest::Stop | PendingRequest::StopSoon);
+            let is_stopping = matches!(task.pending, PendingRequest::Stop | PendingRequest::StopSoon);
             let must_wait = running.contains(id) && !stoppable.contains(id);
             if task.observed.is_terminal() || is_stopping || must_wait {
                 continue;
             }
-            let (asked, delay) = match runs(task) {
+            let (pending, delay) = match runs(task) {
                 true => (PendingRequest::StopSoon, self.drain_timeout),
                 false => (PendingRequest::Stop, Duration::ZERO),
             };
-            (task.asked, task.evicted, task.grace) = (asked, true, self.plan.grace(*id));
+            (task.pending, task.evicted, task.grace) = (pending, true, self.plan.grace(*id));
             (task.ready, task.message) = (Some(false), "its node is shutting down".into());
             effects.push(Action::Evict { task: *id, grace: task.grace, delay });
             effects.push(Action::Report(task.report(*id, node)));

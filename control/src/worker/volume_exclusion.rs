@@ -58,16 +58,16 @@ pub(super) fn must_wait(
     }
     let own = SlotSpec::of(task);
     let in_the_way = |id: &TaskId, other: &LocalTask| {
-        let Some(place) = &other.place else { return true };
+        let Some(slot_spec) = &other.slot_spec else { return true };
         let is_stopping =
-            !assigned.get(id).is_some_and(AssignedTask::is_wanted) || other.asked == PendingRequest::Stop;
-        let is_same_slot = (&place.service_name, place.slot) == (&own.service_name, own.slot);
+            !assigned.get(id).is_some_and(AssignedTask::is_wanted) || other.pending == PendingRequest::Stop;
+        let is_same_slot = (&slot_spec.service_name, slot_spec.slot) == (&own.service_name, own.slot);
         // Its anonymous volumes did not exist yet when it was assigned.
-        let shares_volume = !place.volumes.is_disjoint(&own.volumes)
+        let shares_volume = !slot_spec.volumes.is_disjoint(&own.volumes)
             || is_same_slot
                 && !task.storage.anonymous_prefix.is_empty()
                 && own.volumes.iter().any(|it| it.starts_with(&task.storage.anonymous_prefix));
-        shares_volume && (is_stopping || is_same_slot) || is_stopping && !place.paths.is_disjoint(&own.paths)
+        shares_volume && (is_stopping || is_same_slot) || is_stopping && !slot_spec.paths.is_disjoint(&own.paths)
     };
     let runs = |other: &LocalTask| matches!(other.observed, Observed::Starting | Observed::Running);
     let writes = !own.volumes.is_empty() || !own.paths.is_empty();
@@ -83,7 +83,7 @@ pub(super) fn next(
     effects: &mut Effects<'_>,
 ) {
     let is_ready =
-        |held: &LocalTask| held.observed == Observed::Ready && held.asked == PendingRequest::Nothing;
+        |held: &LocalTask| held.observed == Observed::Ready && held.pending == PendingRequest::Nothing;
     let ready: Vec<TaskId> = held.iter().filter(|(_, held)| is_ready(held)).map(|(task, _)| *task).collect();
     for task in ready {
         step(node, lease, assigned, held, task, effects);

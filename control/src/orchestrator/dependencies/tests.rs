@@ -148,7 +148,7 @@ fn a_service_that_waits_in_vain_counts_as_failed_and_starts_as_soon_as_it_can() 
 
     pass(&mut testbed, 1);
     let late = "dependency failed to start: after 10 min the service still waits for db to be healthy";
-    assert_eq!(told(&testbed), (Some(late.into()), format!("0 of 1 task runs; {late}")));
+    assert_eq!(told(&testbed), (Some(late.into()), format!("0 of 1 task running; {late}")));
     testbed.report(testbed.tasks(db)[0].id, Observed::Running);
     testbed.tick();
     assert_eq!(testbed.tasks(web).len(), 1);
