@@ -5,11 +5,11 @@ use super::validate::invalid;
 use crate::model::{ServiceSpec, UpdateOrder};
 use crate::state::State;
 
-/// Checks what follows from the spec alone: only one task at a time can have an address.
+/// Checks the spec on its own: a static address can belong to only one task at a time.
 pub(super) fn validate(spec: &ServiceSpec) -> Result<(), Refused> {
     let Some(address) = spec.task.addresses.values().next() else { return Ok(()) };
     if spec.mode.replicas().is_none_or(|replicas| replicas > 1) {
-        return invalid(format!("address {address}: a service with a static address has at most one task"));
+        return invalid(format!("address {address}: a service with a static address can have at most one task"));
     }
     if [&spec.update, &spec.rollback].iter().any(|config| config.order == UpdateOrder::StartFirst) {
         return invalid(format!(
@@ -19,11 +19,11 @@ pub(super) fn validate(spec: &ServiceSpec) -> Result<(), Refused> {
     Ok(())
 }
 
-/// Checks that each address is one that its network can give, and that no other service asks for it.
+/// Checks that each address is assignable in its network, and that no other service requests it.
 pub(super) fn check(state: &State, spec: &ServiceSpec) -> Result<(), Refused> {
     for (id, address) in &spec.task.addresses {
         let Some(network) = state.network(*id).filter(|_| spec.task.networks.contains(id)) else {
-            return invalid(format!("address {address}: the service does not join its network"));
+            return invalid(format!("address {address}: the service is not attached to that network"));
         };
         let (subnet, name) = (network.subnet, &network.name);
         let reserved = [Some(subnet.base()), subnet.nth(subnet.size() - 1), Some(network.gateway)];

@@ -1,4 +1,4 @@
-//! Decides which socket a container gets where it mounts that of Docker.
+//! Decides which API socket a container gets when it mounts the Docker socket.
 
 use super::Refused;
 use super::validate::invalid;
@@ -9,17 +9,17 @@ use std::sync::Arc;
 
 /// Fills in the sockets of a service's containers. `before` is the spec that this one replaces.
 ///
-/// A service that mounted the socket of its nodes' Docker before there were others keeps it, since it may need just that
-/// one.
+/// A service that mounted its node's Docker socket before the other kinds existed keeps it, because it may depend on
+/// that one.
 pub(super) fn complete(
     state: &State,
     spec: &mut ServiceSpec,
     before: Option<&ServiceSpec>,
 ) -> Result<(), Refused> {
-    let is_usual = state.level() >= level::API_SOCKETS && !before.is_some_and(has_node_socket);
-    let usual = if is_usual { ApiSocket::Viewer } else { ApiSocket::Node };
+    let has_api_sockets = state.level() >= level::API_SOCKETS && !before.is_some_and(has_node_socket);
+    let default = if has_api_sockets { ApiSocket::Viewer } else { ApiSocket::Node };
     let is_upgraded = state.level() >= level::DOCKER_CLIENTS;
-    let sockets = spec.task.containers.iter().map(|container| socket(spec, container, usual, is_upgraded));
+    let sockets = spec.task.containers.iter().map(|container| socket(spec, container, default, is_upgraded));
     let sockets: Vec<(ApiSocket, bool)> = sockets.collect::<Result<_, _>>()?;
     let current = spec.task.containers.iter().map(|it| (it.profile.api, it.profile.replaces_any_socket));
     if current.ne(sockets.iter().copied()) {
@@ -30,7 +30,7 @@ pub(super) fn complete(
     Ok(())
 }
 
-/// Whether a service has the socket of its nodes' Docker without having asked for it by name.
+/// Whether a service uses its node's Docker socket without having requested it by label.
 fn has_node_socket(spec: &ServiceSpec) -> bool {
     let has = |container: &ContainerSpec| {
         container.profile.api == ApiSocket::Node
@@ -70,7 +70,7 @@ fn socket(
     };
     if let (Some(name), None, true) = (label, role, has_docker || has_rswarm) {
         return invalid(format!(
-            "label {API_LABEL}: `{}` is no role; there are {}",
+            "label {API_LABEL}: unknown role `{}`; valid roles: {}",
             name.escape_debug().take(80).collect::<String>(),
             ApiSocket::ALL.map(ApiSocket::name).join(", ")
         ));
@@ -79,7 +79,7 @@ fn socket(
         _ if !has_docker && !replaces_any => ApiSocket::default(),
         ApiSocket::Node if has_docker && replaces_any => {
             return invalid(
-                "a container that uses the Docker of its node cannot have restricted access to rswarm's socket\nhelp: \
+                "a container that uses its node's Docker cannot have restricted access to rswarm's socket\nhelp: \
                  use two services, or mount rswarm's socket writable to give it full access",
             );
         }
@@ -172,8 +172,8 @@ mod tests {
         let mut testbed = Testbed::new();
         testbed.upgrade();
         let spec = asking("/run/docker.sock", false, Some("root"));
-        let words = testbed.words(&Request::CreateService { spec, networks: Vec::new() });
-        assert_eq!(words, "Invalid: label rswarm.api: `root` is no role; there are viewer, admin, node");
+        let message = testbed.words(&Request::CreateService { spec, networks: Vec::new() });
+        assert_eq!(message, "Invalid: label rswarm.api: unknown role `root`; valid roles: viewer, admin, node");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Requests about the cluster as a whole, and its beginning.
+//! Cluster-wide requests and cluster initialization.
 
 use super::node::{self, Join};
 use super::{Admitted, Answer, NetworkSpec, Refused, network, no_cluster, out_of_sequence, validate};
@@ -16,13 +16,13 @@ use std::time::Duration;
 /// Maximum number of address pools.
 const POOLS_MAX: usize = 64;
 
-/// The most blocks of trusted proxies. Each request is compared with all of them.
+/// Maximum number of trusted proxy CIDR blocks. Each request is compared with all of them.
 const TRUSTED_MAX: usize = 256;
 
 /// The input from which a cluster is created. All secrets and `id_seed` are random.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Init {
-    /// The cluster's name, for people.
+    /// The cluster's display name.
     pub name: String,
     /// The seed of all ids.
     pub id_seed: u64,
@@ -34,34 +34,34 @@ pub struct Init {
     pub tokens: JoinTokens,
     /// The cluster's settings, usually the defaults.
     pub settings: Settings,
-    /// The founder's host name.
+    /// The bootstrap node's hostname.
     pub hostname: String,
-    /// Where other nodes reach the founder, `ip:port`.
+    /// The bootstrap node's advertise address, `ip:port`.
     pub addr: String,
-    /// Whether the founder accepts tasks.
+    /// Whether the bootstrap node accepts tasks.
     pub availability: Availability,
-    /// The founder's description of itself.
+    /// The bootstrap node's description.
     pub description: Description,
 }
 
-/// The ids of a cluster with this seed and of its founder, known before the cluster exists because its
-/// certificates need them. The founder's seat in the Raft group is [`RaftId::FIRST`](crate::RaftId::FIRST).
+/// The ids of a cluster with this seed and of its bootstrap node. They are computed before the cluster exists because
+/// its certificates need them. The bootstrap node's Raft member ID is [`RaftId::FIRST`](crate::RaftId::FIRST).
 pub fn first_ids(id_seed: u64) -> (ClusterId, NodeId) {
     (ClusterId::mint(id_seed, 0), NodeId::mint(id_seed, 1))
 }
 
-/// The changes that create a cluster, its founder and its default network.
+/// The changes that create a cluster, its bootstrap node and its default network.
 ///
 /// # Errors
 /// If the state is not empty, or a setting or address is invalid.
 pub fn init(state: &State, init: &Init, now: Timestamp) -> Admitted {
     if state.cluster().is_some() {
         return Err(Refused::FailedPrecondition(
-            "this machine is part of a cluster already; run `rswarm leave --force` first".into(),
+            "this machine is already part of a cluster; run `rswarm leave --force` first".into(),
         ));
     }
     check_settings(&init.settings)?;
-    let (id, founder) = first_ids(init.id_seed);
+    let (id, bootstrap_node) = first_ids(init.id_seed);
     let default_network = NetworkId::mint(init.id_seed, 2);
     let meta = Meta { number: 0, version: 0, created_at: now, updated_at: now };
     let cluster = Cluster {
@@ -85,9 +85,9 @@ pub fn init(state: &State, init: &Init, now: Timestamp) -> Admitted {
         availability: init.availability,
         description: init.description.clone(),
     };
-    let node = node::build(founder, 1, Role::Manager, &join, now)?;
-    let subnet = first_subnet(init)?;
-    let mtu = network::first_mtu(&init.description);
+    let node = node::build(bootstrap_node, 1, Role::Manager, &join, now)?;
+    let subnet = default_network_subnet(init)?;
+    let mtu = network::default_network_mtu(&init.description);
     let spec = NetworkSpec { attachable: true, mtu, ..NetworkSpec::new(DEFAULT_NETWORK) };
     let network = network::build(default_network, 2, &spec, subnet, allocator::VNI_MIN, now)?;
     let changes = vec![
@@ -95,11 +95,11 @@ pub fn init(state: &State, init: &Init, now: Timestamp) -> Admitted {
         Change::CreateNode(Box::new(node)),
         Change::CreateNetwork(Box::new(network)),
     ];
-    Ok((changes, Answer::Node(founder)))
+    Ok((changes, Answer::Node(bootstrap_node)))
 }
 
-/// The subnet of the default network, which avoids the founder's address and routes.
-fn first_subnet(init: &Init) -> Result<Subnet, Refused> {
+/// The subnet of the default network, which avoids the bootstrap node's address and routes.
+fn default_network_subnet(init: &Init) -> Result<Subnet, Refused> {
     let taken = Vec::from_iter(allocator::host(&init.addr));
     let occupied = Occupied { taken, routes: init.description.routes.clone() };
     if init.settings.address_pools != address_pools::default_pools() {
@@ -108,7 +108,7 @@ fn first_subnet(init: &Init) -> Result<Subnet, Refused> {
     occupied.for_default_network(&init.settings).ok_or_else(|| {
         let addr = &init.addr;
         Refused::Invalid(format!(
-            "the address pools have no subnet without {addr}, where this node is reached"
+            "every subnet of the address pools contains this node's advertise address {addr}"
         ))
     })
 }
@@ -129,7 +129,7 @@ fn check_routes(settings: &Settings, routes: &[Subnet]) -> Result<(), Refused> {
 pub(super) fn rotate_token(state: &State, role: Role, secret: &Secret) -> Admitted {
     let cluster = state.cluster().ok_or_else(no_cluster)?;
     if secret.0.len() < 16 {
-        return validate::invalid("a join secret of less than 16 characters could be guessed");
+        return validate::invalid("a join secret must be at least 16 characters long");
     }
     let mut tokens = cluster.tokens.clone();
     match role {
@@ -155,12 +155,12 @@ pub(super) fn update_settings(
     check_settings(settings)?;
     if settings.rebalance_since.is_some() && state.level() < level::REBALANCE {
         return Err(Refused::FailedPrecondition(
-            "tasks can be rebalanced when all managers run this version: upgrade the others first".into(),
+            "rebalancing requires all managers to run this version; upgrade the others first".into(),
         ));
     }
     if settings.http_labels && state.level() < level::HTTP_ROUTES {
         return Err(Refused::FailedPrecondition(
-            "labels can be routes when all managers run this version: upgrade the others first".into(),
+            "routing by labels requires all managers to run this version; upgrade the others first".into(),
         ));
     }
     if let Some(acme) = settings.acme.as_ref().filter(|acme| cluster.settings.acme.as_ref() != Some(*acme)) {
@@ -168,7 +168,7 @@ pub(super) fn update_settings(
     }
     if settings.gateways != GatewaySettings::default() && state.level() < level::HTTP_ROUTES {
         return Err(Refused::FailedPrecondition(
-            "gateways have settings when all managers run this version: upgrade the others first".into(),
+            "gateway settings require all managers to run this version; upgrade the others first".into(),
         ));
     }
     super::http::check_settings(state, settings, &cluster.settings)?;
@@ -189,17 +189,17 @@ fn check_settings(settings: &Settings) -> Result<(), Refused> {
         return validate::invalid("certificates must be valid for at least an hour");
     }
     if settings.task_history_limit > 1000 {
-        return validate::invalid("a task history of more than 1000 a slot is not possible");
+        return validate::invalid("the task history limit must not exceed 1000 per slot");
     }
     if settings.gateways.trusted.len() > TRUSTED_MAX {
-        return validate::invalid(format!("gateways can trust {TRUSTED_MAX} blocks of addresses at most"));
+        return validate::invalid(format!("too many trusted proxy CIDR blocks (maximum {TRUSTED_MAX})"));
     }
     let prefix = settings.address_pool_prefix;
     let Some(first) = settings.address_pools.first() else {
         return validate::invalid("at least one address pool is needed, for example 10.0.0.0/8");
     };
     if settings.address_pools.len() > POOLS_MAX {
-        return validate::invalid(format!("a cluster has at most {POOLS_MAX} address pools"));
+        return validate::invalid(format!("too many address pools (maximum {POOLS_MAX})"));
     }
     if let Some(pool) = settings.address_pools.iter().find(|pool| network::is_reserved(**pool)) {
         return validate::invalid(format!(
@@ -209,7 +209,7 @@ fn check_settings(settings: &Settings) -> Result<(), Refused> {
     let small = settings.address_pools.iter().find(|pool| pool.prefix() > prefix);
     if !(8..=29).contains(&prefix) || small.is_some() {
         return validate::invalid(format!(
-            "address pool {}: subnets of /{prefix} cannot be cut from it; give a mask length of its prefix to 29",
+            "address pool {} cannot be split into /{prefix} subnets; use a mask length between the pool's prefix and 29",
             small.unwrap_or(first)
         ));
     }

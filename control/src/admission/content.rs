@@ -14,28 +14,28 @@ use crate::time::Timestamp;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Maximum length of a content's name, in characters.
+/// Maximum length of a secret or config name, in characters.
 const NAME_CHARS_MAX: usize = 64;
 /// Maximum length of a registry's host with its port, in characters.
 const HOST_CHARS_MAX: usize = 260;
 
-/// Adds bytes, unless the same bytes are there already.
+/// Adds a payload, unless an identical one already exists.
 pub(super) fn add_payload(state: &State, bytes: &Opaque, now: Timestamp) -> Admitted {
     support::keeps_contents(state)?;
-    let most = ContentKind::Config.bytes_max();
-    if bytes.0.len() > most {
+    let max = ContentKind::Config.bytes_max();
+    if bytes.0.len() > max {
         return validate::invalid(format!(
-            "{} bytes are too many; at most {most} are possible",
+            "the data is too large: {} bytes (maximum {max})",
             bytes.0.len()
         ));
     }
-    // The client still has to refer to the bytes, so they must not be dropped in the next moment.
-    let stays = |known: &Payload| {
-        known.added_at.after(UNNAMED_FOR / 2) > now
-            || state.contents().any(|content| content.current().1.payload == known.id)
+    // The client has yet to reference the payload, so do not reuse one that is about to be garbage-collected.
+    let is_retained = |existing: &Payload| {
+        existing.added_at.after(UNNAMED_FOR / 2) > now
+            || state.contents().any(|content| content.current().1.payload == existing.id)
     };
-    if let Some(known) = state.payloads().find(|known| known.bytes == *bytes && stays(known)) {
-        return Ok((Vec::new(), Answer::Payload(known.id)));
+    if let Some(existing) = state.payloads().find(|existing| existing.bytes == *bytes && is_retained(existing)) {
+        return Ok((Vec::new(), Answer::Payload(existing.id)));
     }
     let number = state.next_number();
     let id = PayloadId::mint(state.id_seed(), number);
@@ -49,7 +49,7 @@ pub(super) fn create(state: &State, spec: &ContentSpec, now: Timestamp) -> Admit
     check_name(*kind, name)?;
     validate::labels(labels.keys())?;
     if let Some(other) = state.content_named(*kind, name) {
-        return Err(Refused::AlreadyExists(format!("a {kind} named {name} exists already ({})", other.id)));
+        return Err(Refused::AlreadyExists(format!("a {kind} named {name} already exists ({})", other.id)));
     }
     let size = check_payload(state, *kind, name, *payload)?;
     let number = state.next_number();
@@ -68,7 +68,7 @@ pub(super) fn create(state: &State, spec: &ContentSpec, now: Timestamp) -> Admit
     Ok((vec![Change::CreateContent(Box::new(content))], Answer::Content(id)))
 }
 
-/// Changes labels, bytes or both. With new bytes, all services that use the content get new specs, except those that
+/// Updates the labels, the data or both. New data updates every service that uses the object, except those that
 /// [keep their versions](keeps_versions).
 pub(super) fn update(
     state: &State,
@@ -94,9 +94,9 @@ pub(super) fn update(
             http::check_file(state, kind, &content.name, payload)?;
         }
     }
-    let answer = Answer::Content(content.id);
+    let response = Answer::Content(content.id);
     if payload.is_none() && *labels == content.labels {
-        return Ok((Vec::new(), answer));
+        return Ok((Vec::new(), response));
     }
     let (id, version, labels) = (content.id, content.meta.version, labels.clone());
     let mut changes = vec![Change::UpdateContent { content: id, version, labels, payload }];
@@ -113,21 +113,21 @@ pub(super) fn update(
             }
         }
     }
-    Ok((changes, answer))
+    Ok((changes, response))
 }
 
-/// Whether a service keeps the versions with which it was made. With another spec a job would run once more, and a
-/// container that a user started by hand would be replaced.
+/// Whether a service keeps the versions that it was created with. A new spec would rerun a job, and would replace a
+/// standalone container.
 fn keeps_versions(spec: &ServiceSpec) -> bool {
-    let by_hand = spec.task.containers.iter().any(|container| container.profile.standalone);
-    spec.mode.is_job() || by_hand
+    let is_standalone = spec.task.containers.iter().any(|container| container.profile.standalone);
+    spec.mode.is_job() || is_standalone
 }
 
 pub(super) fn remove(state: &State, kind: ContentKind, text: &str) -> Admitted {
     let content = find_content(state, kind, text)?;
     if let Some(user) = state.content_user(content.id) {
         return Err(Refused::FailedPrecondition(format!(
-            "{kind} {} is in use by service {user}; remove it there first",
+            "{kind} {} is in use by service {user}; remove it from that service first",
             content.name
         )));
     }
@@ -142,7 +142,7 @@ pub(super) fn remove(state: &State, kind: ContentKind, text: &str) -> Admitted {
     Ok((vec![change], Answer::Content(content.id)))
 }
 
-/// Fills in the ids, versions and bytes of the files in a service's containers.
+/// Resolves the ids, versions and payloads of the secrets and configs in a service's containers.
 pub(super) fn complete_files(state: &State, spec: &mut ServiceSpec) -> Result<(), Refused> {
     if spec.task.payloads().next().is_none() {
         return Ok(());
@@ -155,13 +155,13 @@ pub(super) fn complete_files(state: &State, spec: &mut ServiceSpec) -> Result<()
 }
 
 fn complete_file(state: &State, kind: ContentKind, file: &mut ContentFile) -> Result<(), Refused> {
-    let known = state.content(file.content).filter(|content| content.kind == kind).cloned();
-    let has_version = known.as_ref().is_some_and(|content| content.versions.contains_key(&file.version));
-    // An earlier spec may name a version that only it keeps, or a content that is gone.
+    let existing = state.content(file.content).filter(|content| content.kind == kind).cloned();
+    let has_version = existing.as_ref().is_some_and(|content| content.versions.contains_key(&file.version));
+    // An earlier spec may reference a version that only it retains, or a secret or config that was removed.
     if file.version != 0 && !has_version && state.needs_payload(file.payload) {
         return Ok(());
     }
-    let content = match known {
+    let content = match existing {
         Some(content) => content,
         None if file.name.is_empty() => find_content(state, kind, &file.content.to_string())?,
         None => find_content(state, kind, &file.name)?,
@@ -169,11 +169,11 @@ fn complete_file(state: &State, kind: ContentKind, file: &mut ContentFile) -> Re
     let (current, _) = content.current();
     let number = if file.version == 0 { current } else { file.version };
     let version = content.versions.get(&number).ok_or_else(|| {
-        let kept: Vec<String> = content.versions.keys().map(ToString::to_string).collect();
+        let retained: Vec<String> = content.versions.keys().map(ToString::to_string).collect();
         Refused::NotFound(format!(
-            "{kind} {} has no version {number}; it has {}",
+            "{kind} {} has no version {number}; available versions: {}",
             content.name,
-            kept.join(", ")
+            retained.join(", ")
         ))
     })?;
     (file.content, file.version, file.payload) = (content.id, number, version.payload);
@@ -181,7 +181,7 @@ fn complete_file(state: &State, kind: ContentKind, file: &mut ContentFile) -> Re
     Ok(())
 }
 
-/// Gives all files of a content a version. Returns whether there are any.
+/// Sets the version of all files that reference `id`. Returns whether there are any.
 fn set_version(spec: &mut ServiceSpec, id: ContentId, version: u64, payload: PayloadId) -> bool {
     if !spec.uses(id) {
         return false;
@@ -204,35 +204,35 @@ fn check_name(kind: ContentKind, name: &str) -> Result<(), Refused> {
         }
         let name = shown(name);
         return validate::invalid(format!(
-            "`{name}` is not a registry: give its host, with its port if it has one"
+            "invalid registry `{name}`: expected HOST or HOST:PORT"
         ));
     }
     let edge = |c: char| c.is_ascii_alphanumeric();
-    let sound = name.len() <= NAME_CHARS_MAX && name.chars().all(plain);
-    if sound && name.starts_with(edge) && name.ends_with(edge) {
+    let is_valid = name.len() <= NAME_CHARS_MAX && name.chars().all(plain);
+    if is_valid && name.starts_with(edge) && name.ends_with(edge) {
         return Ok(());
     }
     validate::invalid(format!(
-        "`{}` cannot be the name of a {kind}: it has 1 to {NAME_CHARS_MAX} letters, digits, dots, dashes and \
-         underscores, and begins and ends with a letter or digit",
+        "invalid {kind} name `{}`: use 1 to {NAME_CHARS_MAX} letters, digits, dots, dashes and \
+        underscores, beginning and ending with a letter or digit",
         shown(name)
     ))
 }
 
-/// The size of the bytes, if the content may have them.
+/// Validates a payload for a secret, config or credential, and returns its size.
 fn check_payload(state: &State, kind: ContentKind, name: &str, payload: PayloadId) -> Result<u64, Refused> {
-    let known = state.payload(payload).ok_or_else(|| {
+    let existing = state.payload(payload).ok_or_else(|| {
         Refused::Conflict(format!(
-            "the bytes of {kind} {name} were dropped, since they were added too long ago; add them again"
+            "the uploaded data of {kind} {name} has expired; upload it again"
         ))
     })?;
-    let (size, most) = (known.bytes.0.len(), kind.bytes_max());
+    let (size, max) = (existing.bytes.0.len(), kind.bytes_max());
     if size == 0 {
-        return validate::invalid(format!("{kind} {name}: it is empty"));
+        return validate::invalid(format!("{kind} {name}: the data is empty"));
     }
-    if size > most {
+    if size > max {
         return validate::invalid(format!(
-            "{kind} {name}: it has {size} bytes, and at most {most} are possible"
+            "{kind} {name}: the data is too large: {size} bytes (maximum {max})"
         ));
     }
     Ok(size as u64)

@@ -1,4 +1,4 @@
-//! Keeps requests about services and nodes from leaving data behind unless the user has said so.
+//! Prevents service and node requests from stranding volume data unless the user allows it.
 
 use super::Refused;
 use crate::ids::{NodeId, ServiceId};
@@ -10,7 +10,7 @@ use crate::volume_use::{Index, Unit, Use, contradiction, is_standalone, list};
 use crate::volumes::{moves, needed_on};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The treatment of data that a request takes away from the services that need it.
+/// What happens when a request would separate services from their data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DataPolicy {
     /// The request is rejected.
@@ -22,7 +22,7 @@ pub enum DataPolicy {
     Keep,
 }
 
-/// The further changes that these need to treat data by the policy.
+/// Returns the additional changes needed to apply the data policy to `changes`.
 pub(super) fn check(
     state: &State,
     changes: &[Change],
@@ -44,21 +44,21 @@ pub(super) fn check(
             }
             Change::RemoveNode { node, .. }
             | Change::SetNodeStatus { node, status: NodeStatus::Left, .. } => {
-                more.extend(without_node(state, *node, policy)?);
+                more.extend(check_node_removal(state, *node, policy)?);
             }
             _ => {}
         }
     }
     if !services.is_empty() {
-        let mut turn = Turn::new(state.clone(), state.index() + 1, now);
-        let applied = changes.iter().try_for_each(|change| turn.apply(change));
+        let mut transaction = Turn::new(state.clone(), state.index() + 1, now);
+        let applied = changes.iter().try_for_each(|change| transaction.apply(change));
         applied.map_err(|stale| Refused::Conflict(stale.to_string()))?;
-        more.extend(of_services(state, &turn.state, &services, policy)?);
+        more.extend(check_services(state, &transaction.state, &services, policy)?);
     }
     Ok(more)
 }
 
-fn without_node(state: &State, id: NodeId, policy: DataPolicy) -> Result<Vec<Change>, Refused> {
+fn check_node_removal(state: &State, id: NodeId, policy: DataPolicy) -> Result<Vec<Change>, Refused> {
     let host = state.node(id).map_or("", |node| node.hostname.as_str());
     let needed = needed_on(state, id);
     if let Some((first, _)) = needed.first().filter(|_| policy == DataPolicy::Protect) {
@@ -99,7 +99,7 @@ fn without_node(state: &State, id: NodeId, policy: DataPolicy) -> Result<Vec<Cha
     Ok(changes.collect())
 }
 
-fn of_services(
+fn check_services(
     before: &State,
     after: &State,
     services: &BTreeSet<ServiceId>,
@@ -176,13 +176,13 @@ fn stranded<'a>(
     };
     let home = state.node(home?)?;
     let is_new = former.is_none_or(|former| former.allows(home));
-    let is_made_by_hand =
+    let is_manually_created =
         state.reported_copies(home.id).iter().any(|copy| copy.name == used.name && copy.has_options);
     if unit.allows(home)
         || !is_new
         || unit.fails_over()
         || is_standalone(&unit.service)
-        || is_made_by_hand && volume.kind.is_managed()
+        || is_manually_created && volume.kind.is_managed()
     {
         return None;
     }
@@ -212,12 +212,12 @@ fn check_drivers(state: &State, service: &Service) -> Result<(), Refused> {
     };
     let Some(former) = state.service(service.id) else { return Ok(()) };
     let before: BTreeMap<String, bool> = former.spec.task.mounts().filter_map(is_mounted).collect();
-    let is_by_hand = |name: &str| {
+    let is_manually_created = |name: &str| {
         state.volume_reports().flat_map(|it| &it.copies).any(|it| it.name == name && it.has_options)
     };
     let mut switched = service.spec.task.mounts().filter_map(is_mounted);
     match switched.find(|(name, mounted)| {
-        before.get(name).is_some_and(|was| was != mounted && (*was || !is_by_hand(name)))
+        before.get(name).is_some_and(|was| was != mounted && (*was || !is_manually_created(name)))
     }) {
         Some((name, _)) => Err(Refused::FailedPrecondition(format!(
             "volume {name} of {} cannot change between local storage and a mounted file system; give the new volume \

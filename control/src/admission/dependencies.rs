@@ -1,5 +1,5 @@
-//! Checks for which services a new one may wait. Those that were admitted before are not checked again: a service may
-//! be removed while others still name it.
+//! Validates new service dependencies. Existing ones are not checked again, because a service may be removed while
+//! others still reference it.
 
 use super::{DeclaredService, DeclaredSet, Refused, validate};
 use crate::model::{Dependencies, ServiceSpec, circle_through, dependency_order};
@@ -26,19 +26,19 @@ pub(super) fn check(state: &State, spec: &ServiceSpec, before: Option<&ServiceSp
         true => Some(&spec.depends_on),
         false => state.service_named(name).map(|service| &service.spec.depends_on),
     };
-    // Nothing can lead back to a new service unless another one still names it.
+    // A new service can be on a cycle only if another one still references it.
     let is_named = || state.services().any(|other| other.spec.depends_on.contains_key(&spec.name));
-    let circle = if added.is_empty() || !is_named() { None } else { circle_through(&spec.name, of) };
-    circle.map_or(Ok(()), refuse)
+    let cycle = if added.is_empty() || !is_named() { None } else { circle_through(&spec.name, of) };
+    cycle.map_or(Ok(()), reject_cycle)
 }
 
-/// Checks the dependencies that a set declares as a whole, since its new services may name each other before they
+/// Checks the dependencies of an apply set as a whole, since its new services may reference each other before they
 /// exist.
 pub(super) fn check_set(state: &State, set: &DeclaredSet) -> Result<(), Refused> {
-    let counts = |service: &&DeclaredService| {
+    let applies = |service: &&DeclaredService| {
         service.fields.contains(FIELD) || state.service_named(&service.spec.name).is_none()
     };
-    let declared = set.services.iter().filter(counts);
+    let declared = set.services.iter().filter(applies);
     let declared: BTreeMap<&str, &Dependencies> =
         declared.map(|service| (service.spec.name.as_str(), &service.spec.depends_on)).collect();
     let exists = |name: &str| declared.contains_key(name) || state.service_named(name).is_some();
@@ -48,26 +48,26 @@ pub(super) fn check_set(state: &State, set: &DeclaredSet) -> Result<(), Refused>
         }
     }
     let of = |name: &str| {
-        let known = || state.service_named(name).map(|service| &service.spec.depends_on);
-        declared.get(name).copied().or_else(known)
+        let existing = || state.service_named(name).map(|service| &service.spec.depends_on);
+        declared.get(name).copied().or_else(existing)
     };
     let mut all: BTreeMap<&str, &Dependencies> =
         state.services().map(|service| (service.spec.name.as_str(), &service.spec.depends_on)).collect();
     all.extend(&declared);
     let (_, cyclic) = dependency_order(&all);
-    let circle = cyclic
+    let cycle = cyclic
         .into_iter()
         .filter(|name| declared.contains_key(name))
         .find_map(|name| circle_through(name, of));
-    circle.map_or(Ok(()), refuse)
+    cycle.map_or(Ok(()), reject_cycle)
 }
 
 fn missing(name: &str, dependent: &str) -> Refused {
     Refused::NotFound(format!("no such service: {name}, on which {dependent} depends"))
 }
 
-fn refuse(circle: String) -> Result<(), Refused> {
-    Err(Refused::FailedPrecondition(format!("services cannot wait for each other: {circle}")))
+fn reject_cycle(cycle: String) -> Result<(), Refused> {
+    Err(Refused::FailedPrecondition(format!("dependency cycle detected: {cycle}")))
 }
 
 #[cfg(test)]

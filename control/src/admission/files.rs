@@ -1,4 +1,4 @@
-//! Checks the secrets and configs that a container has as files.
+//! Validates the secrets and configs that a container mounts as files.
 
 use super::Refused;
 use super::validate::{invalid, is_path};
@@ -14,42 +14,42 @@ const MODE_MAX: u32 = 0o7777;
 pub(super) fn check(spec: &ContainerSpec) -> Result<(), Refused> {
     for (what, count) in [("secrets", spec.profile.secrets.len()), ("configs", spec.profile.configs.len())] {
         if count > FILES_MAX {
-            return invalid(format!("{what}: more than {FILES_MAX} in a container are not possible"));
+            return invalid(format!("too many {what} in a container (maximum {FILES_MAX})"));
         }
     }
-    let mut taken: BTreeSet<String> = spec.mounts.iter().map(|mount| plain(mount.target())).collect();
+    let mut taken: BTreeSet<String> = spec.mounts.iter().map(|mount| normalize_path(mount.target())).collect();
     for (kind, file) in spec.profile.files() {
-        one(kind, file)?;
+        check_file(kind, file)?;
         let path = file.path(kind);
-        if !taken.insert(plain(&path)) {
-            return invalid(format!("{kind} {}: something else is mounted at {path} already", file.name));
+        if !taken.insert(normalize_path(&path)) {
+            return invalid(format!("{kind} {}: duplicate mount point {path}", file.name));
         }
     }
     Ok(())
 }
 
-fn one(kind: ContentKind, file: &ContentFile) -> Result<(), Refused> {
+fn check_file(kind: ContentKind, file: &ContentFile) -> Result<(), Refused> {
     let (name, path) = (&file.name, file.path(kind));
     let names_a_file = !matches!(path.rsplit('/').next(), None | Some("" | "."));
     if !is_path(&path) || !names_a_file {
         return invalid(format!(
-            "{kind} {name}: `{}` is not the path of a file; write a name, or an absolute path without `..`",
+            "{kind} {name}: invalid target `{}`; use a file name, or an absolute file path without `..`",
             shown(&file.target)
         ));
     }
     if file.mode > MODE_MAX {
-        return invalid(format!("{kind} {name}: {:o} are no permission bits", file.mode));
+        return invalid(format!("{kind} {name}: invalid file mode {:o}", file.mode));
     }
     match &file.on_change {
         OnChange::Signal(signal) if signal_number(signal).is_none() => {
-            invalid(format!("{kind} {name}: `{}` is no signal; write SIGHUP, HUP or 1", shown(signal)))
+            invalid(format!("{kind} {name}: invalid signal `{}`; use a form such as SIGHUP, HUP or 1", shown(signal)))
         }
         OnChange::Signal(_) | OnChange::Restart | OnChange::Nothing => Ok(()),
     }
 }
 
-/// A path without empty parts and dots, for comparisons.
-fn plain(path: &str) -> String {
+/// Normalizes a path for comparison by removing empty and `.` components.
+fn normalize_path(path: &str) -> String {
     path.split('/').filter(|part| !matches!(*part, "" | ".")).collect::<Vec<_>>().join("/")
 }
 
@@ -77,7 +77,7 @@ mod tests {
             let good = ["", "key", "tls/key.pem", "/etc/app/key"].contains(&target);
             let words = words(|spec| spec.profile.secrets.push(file("tls", target)));
             assert_eq!(words == "done", good, "{target:?}: {words}");
-            assert!(good || words.starts_with("secret tls: `") && words.contains("not the path of a file"));
+            assert!(good || words.starts_with("secret tls: ") && words.contains("invalid target `"));
         }
     }
 
@@ -87,7 +87,7 @@ mod tests {
             words(|spec| (spec.profile.secrets, spec.profile.configs) = (vec![one], vec![other]))
         };
         let told = twice(file("a", ""), file("b", "/run/secrets//a"));
-        assert_eq!(told, "config b: something else is mounted at /run/secrets//a already");
+        assert_eq!(told, "config b: duplicate mount point /run/secrets//a");
         assert_eq!(
             twice(file("a", ""), file("a", "")),
             "done",
@@ -97,7 +97,7 @@ mod tests {
             spec.mounts.push(Mount::anonymous("/etc/app/"));
             spec.profile.configs.push(file("app", "/etc/app"));
         });
-        assert_eq!(told, "config app: something else is mounted at /etc/app already");
+        assert_eq!(told, "config app: duplicate mount point /etc/app");
         let told = words(|spec| {
             spec.mounts.push(Mount::anonymous("/etc/app"));
             spec.profile.configs.push(file("app", "/etc/app/main.conf"));
@@ -113,17 +113,17 @@ mod tests {
             words(|spec| spec.profile.configs.push(changed))
         };
         assert_eq!(with(|file| file.mode = 0o7777), "done");
-        assert_eq!(with(|file| file.mode = 0o10000), "config app: 10000 are no permission bits");
+        assert_eq!(with(|file| file.mode = 0o10000), "config app: invalid file mode 10000");
         assert_eq!(with(|file| file.on_change = OnChange::Signal("SIGHUP".into())), "done");
         assert_eq!(
             with(|file| file.on_change = OnChange::Signal("SIGNOPE".into())),
-            "config app: `SIGNOPE` is no signal; write SIGHUP, HUP or 1"
+            "config app: invalid signal `SIGNOPE`; use a form such as SIGHUP, HUP or 1"
         );
         let many = |count: usize| {
             let files = (0..count).map(|number| file(&format!("c{number}"), ""));
             words(|spec| spec.profile.configs.extend(files))
         };
         assert_eq!(many(256), "done");
-        assert_eq!(many(257), "configs: more than 256 in a container are not possible");
+        assert_eq!(many(257), "too many configs in a container (maximum 256)");
     }
 }

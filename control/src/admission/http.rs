@@ -1,5 +1,5 @@
-//! Checks HTTP routes and their settings. A route belongs to one service: with two, nobody could say which of them gets a
-//! request. Routes that a service already has stay.
+//! Validates HTTP routes and their settings. A route belongs to one service; otherwise routing would be ambiguous.
+//! Routes that a service already has are not rejected.
 
 use super::Refused;
 use super::validate::invalid;
@@ -15,15 +15,15 @@ use std::collections::BTreeSet;
 const ROUTES_MAX: usize = 128;
 /// Maximum number of options of a route, and of names in the settings for labels.
 const OPTIONS_MAX: usize = 256;
-/// Maximum length of one of them, in bytes.
+/// Maximum length of an option, in bytes.
 const OPTION_BYTES_MAX: usize = 4_096;
 /// Maximum size of a maintenance page, in bytes.
 const PAGE_BYTES_MAX: usize = 256 << 10;
 
-/// Checks the routes that a service takes with `spec`, which replaces `before`.
+/// Checks the routes that a service claims with `spec`, which replaces `before`.
 pub(super) fn check(state: &State, spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Refused> {
     if before.is_none_or(|before| before.endpoint.http != spec.endpoint.http) {
-        valid(state, spec)?;
+        validate_routes(state, spec)?;
     }
     let Some(settings) = state.cluster().map(|cluster| &cluster.settings) else { return Ok(()) };
     let mut taken = exclusive_routes(settings, spec);
@@ -44,7 +44,7 @@ pub(super) fn check(state: &State, spec: &ServiceSpec, before: Option<&ServiceSp
     match holders.min_by_key(|(holder, _)| holder.meta.number) {
         None => Ok(()),
         Some((holder, route)) => Err(Refused::FailedPrecondition(format!(
-            "http: service {} answers {} already; take another host or path, or remove its route first",
+            "http: service {} already serves {}; use another host or path, or remove that route first",
             holder.spec.name, route.rule
         ))),
     }
@@ -107,7 +107,7 @@ fn check_label_settings(settings: &LabelSettings) -> Result<(), Refused> {
     }
     let is_name = |name: &str| (1..=128).contains(&name.len()) && name.bytes().all(|c| c.is_ascii_graphic());
     if let Some(name) = names.into_iter().find(|name| !is_name(name)) {
-        return invalid(format!("{name:?} is not a name"));
+        return invalid(format!("invalid name {name:?}"));
     }
     let evaluated = labels::satisfies(&Default::default(), &settings.constraints);
     evaluated.map(drop).or_else(|error| invalid(format!("the constraints are invalid: {error}")))
@@ -125,26 +125,26 @@ fn exclusive_routes(settings: &Settings, spec: &ServiceSpec) -> Vec<Route> {
     routes
 }
 
-fn valid(state: &State, spec: &ServiceSpec) -> Result<(), Refused> {
+fn validate_routes(state: &State, spec: &ServiceSpec) -> Result<(), Refused> {
     let routes = &spec.endpoint.http;
     if routes.len() > ROUTES_MAX {
-        return invalid(format!("http: more than {ROUTES_MAX} routes are not possible"));
+        return invalid(format!("http: too many routes (maximum {ROUTES_MAX})"));
     }
     let mut seen = BTreeSet::new();
     for route in routes {
         if route.options.len() > OPTIONS_MAX || route.options.iter().any(|it| it.len() > OPTION_BYTES_MAX) {
             return invalid(format!(
-                "http: a route has at most {OPTIONS_MAX} options of {OPTION_BYTES_MAX} bytes"
+                "http: a route can have at most {OPTIONS_MAX} options of up to {OPTION_BYTES_MAX} bytes each"
             ));
         }
         if let Err(why) = route.route() {
             return invalid(format!("http: {why}"));
         }
         if route.port == 0 {
-            return invalid("http: port 0 does not exist");
+            return invalid("http: invalid port 0");
         }
         if !seen.insert(route.place()) {
-            return invalid(format!("http: {} is given twice", route.place()));
+            return invalid(format!("http: duplicate route {}", route.place()));
         }
     }
     for reference in spec.http_references() {
@@ -192,10 +192,10 @@ mod tests {
         testbed.upgrade();
         assert_eq!(testbed.words(&create(routed("web", &["a.test", "a.test/x"]))), "done");
         let told = testbed.words(&create(routed("api", &["b.test", "A.test=8080"])));
-        assert!(told.contains("service web answers a.test already"), "{told}");
+        assert!(told.contains("service web already serves a.test"), "{told}");
         assert_eq!(testbed.words(&create(routed("api", &["b.test", "a.test/api=8080"]))), "done");
         let told = testbed.words(&create(routed("both", &["c.test", "https://c.test=81"])));
-        assert!(told.contains("c.test is given twice"), "{told}");
+        assert!(told.contains("duplicate route c.test"), "{told}");
         // A change of its other options does not ask for the routes again.
         assert_eq!(testbed.words(&Request::ScaleService { service: "web".into(), replicas: 3 }), "done");
     }
@@ -211,9 +211,9 @@ mod tests {
         assert_eq!(testbed.words(&create(labelled("two", "Host(`a.test`)"))), "done", "nobody reads them");
         assert_eq!(testbed.words(&enable), "done");
         let told = testbed.words(&create(labelled("three", "Host(`a.test`)")));
-        assert!(told.contains("service one answers a.test already"), "{told}");
+        assert!(told.contains("service one already serves a.test"), "{told}");
         assert_eq!(testbed.words(&create(labelled("three", "Host(`a.test`) && PathPrefix(`/x`)"))), "done");
-        assert!(testbed.words(&create(routed("four", &["a.test/x"]))).contains("service three answers"));
+        assert!(testbed.words(&create(routed("four", &["a.test/x"]))).contains("service three already serves"));
         assert_eq!(testbed.words(&Request::ScaleService { service: "two".into(), replicas: 2 }), "done");
     }
 }

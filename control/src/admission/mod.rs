@@ -1,4 +1,4 @@
-//! Turns requests from users and nodes into changes, or refuses them with a reason.
+//! Turns requests from users and nodes into changes, or rejects them with a reason.
 //!
 //! Values parsed from a request are validated here and nowhere else. This module reads no clock and no random
 //! numbers: secrets, seeds and the time come with the request.
@@ -58,23 +58,23 @@ use std::time::Duration;
 
 type Admitted = Result<(Vec<Change>, Answer), Refused>;
 
-/// A request to the cluster. Objects are named by id, by the beginning of their id, or by name. A `version` is the
-/// one from which the change was made; `None` overwrites any.
+/// A request to the cluster. Objects are identified by id, id prefix or name. A `version` is the one that the change
+/// is based on; `None` overwrites any version.
 #[derive(Clone, Debug, PartialEq)]
-#[allow(missing_docs, reason = "the names and types say it")]
+#[allow(missing_docs, reason = "the names and types are self-explanatory")]
 pub enum Request {
     /// Create a service.
     CreateService {
         /// The service's spec. `spec.task.networks` may be empty.
         spec: ServiceSpec,
-        /// Further networks to join; the default network if the service names none at all.
+        /// Additional networks to join; the default network if the service specifies none at all.
         networks: Vec<String>,
     },
     /// Change a service's spec.
     UpdateService { service: String, version: Option<u64>, spec: ServiceSpec, networks: Vec<String> },
     /// Change a service's number of replicas.
     ScaleService { service: String, replicas: u32 },
-    /// Return to an earlier spec of a service; by default the one before the current.
+    /// Roll back to an earlier spec of a service; by default the previous one.
     RollbackService { service: String, to: Option<u64> },
     /// Pause an update, or resume it.
     PauseUpdate { service: String, pause: bool },
@@ -82,15 +82,15 @@ pub enum Request {
     By { author: String, request: Box<Request> },
     /// A request that may take data away from services.
     WithData { policy: DataPolicy, request: Box<Request> },
-    /// Move a volume, or decide on its copies.
+    /// Move a volume, or manage its copies.
     ChangeVolume { name: String, action: VolumeAction },
     /// Move the tasks of these services, or of all, to the nodes on which they would be placed now.
     Rebalance { services: Vec<String> },
     /// Remove a service.
     RemoveService { service: String },
-    /// Remove a service and give its tasks less time to stop, even if it was removed before.
+    /// Remove a service and shorten its tasks' stop grace period, even if it was already removed.
     RemoveServiceWithin { service: String, stop_grace: Duration },
-    /// Create, change and remove the objects of a set, all together.
+    /// Create, update and remove the objects of an apply set atomically.
     ApplySet(DeclaredSet),
     /// Apply the set of an earlier release again; by default the one before the current.
     RollbackSet { owner: String, to: Option<u64> },
@@ -104,12 +104,12 @@ pub enum Request {
     ReplaceDefaultNetwork { network: String, subnet: Option<Subnet> },
     /// Remove a network that nothing uses.
     RemoveNetwork { network: String },
-    /// Add bytes to which a secret, config or credential can refer.
+    /// Add a payload that a secret, config or credential can reference.
     AddPayload(Opaque),
     /// Create a secret, config or credential.
     CreateContent(ContentSpec),
-    /// Change a secret, config or credential; `None` keeps its labels or its bytes. With new bytes, which were added
-    /// before, all services that use it are updated.
+    /// Update a secret, config or credential; `None` keeps its labels or its data. A new payload, which must have been
+    /// added before, updates all services that use it.
     UpdateContent {
         kind: ContentKind,
         content: String,
@@ -127,29 +127,29 @@ pub enum Request {
     RotateToken { role: Role, secret: Secret },
     /// Replace the root certificate.
     RotateRoot(NextRoot),
-    /// End a root rotation without waiting for nodes that have not moved to the next root.
+    /// Finish a root rotation without waiting for nodes that have not moved to the next root.
     EndRotation,
-    /// Order new certificates for these hosts now.
+    /// Obtain new certificates for these hosts now.
     RenewCertificates { hosts: Vec<String> },
     /// Change the cluster's settings.
     UpdateSettings { version: Option<u64>, settings: Settings },
-    /// Make a machine a node.
+    /// Join a machine to the cluster as a node.
     Join(Join),
     /// Open a session for a node's daemon.
     OpenSession(Session),
-    /// Give a new seat to a manager that has none, or has lost its log.
+    /// Assign a new Raft member ID to a manager that has none, or has lost its log.
     Reseat { node: NodeId, lost: Option<RaftId> },
     /// Let a node leave the cluster, with `force` even if it is a manager.
     Leave { node: NodeId, force: bool },
 }
 
-/// Decides on a request. The changes are proposed together; if they turn out to be stale, the caller calls
-/// again.
+/// Validates a request and returns its changes. They are proposed together; if they turn out to be stale, the caller
+/// retries.
 pub fn admit(state: &State, request: &Request, now: Timestamp) -> Admitted {
-    let (mut changes, answer) = decide(state, request, request.data_policy(), now)?;
+    let (mut changes, response) = decide(state, request, request.data_policy(), now)?;
     let for_data = data_guard::check(state, &changes, request.data_policy(), now)?;
     changes.extend(for_data);
-    Ok((changes, answer))
+    Ok((changes, response))
 }
 
 impl Request {
@@ -184,9 +184,9 @@ fn decide(state: &State, request: &Request, policy: DataPolicy, now: Timestamp) 
         Request::PauseUpdate { service, pause } => service::pause(state, service, *pause),
         Request::Rebalance { services } => rebalance::admit(state, services, now),
         Request::By { author, request } => {
-            let (mut changes, answer) = decide(state, request, policy, now)?;
-            changes.iter_mut().for_each(|change| sign(change, author));
-            Ok((changes, answer))
+            let (mut changes, response) = decide(state, request, policy, now)?;
+            changes.iter_mut().for_each(|change| set_author(change, author));
+            Ok((changes, response))
         }
         Request::RemoveService { service } => service::remove(state, service),
         Request::RemoveServiceWithin { service, stop_grace } => stop::remove(state, service, *stop_grace),
@@ -224,30 +224,30 @@ fn decide(state: &State, request: &Request, policy: DataPolicy, now: Timestamp) 
     }
 }
 
-/// Decides on a request that may be a retry. If it was carried out before, this returns the first answer
-/// again and no changes.
+/// Like [`admit`], but idempotent. If the request was already applied, this returns the original response and no
+/// changes.
 pub fn admit_once(state: &State, id: Option<RequestId>, request: &Request, now: Timestamp) -> Admitted {
     let Some(id) = id else { return admit(state, request, now) };
     if let Request::Join(join) = request {
-        // Checked before the stored answer is looked up, so that a machine without a valid token learns
+        // Checked before the stored response is looked up, so that a machine without a valid token learns
         // nothing.
-        node::invited(state, join)?;
+        node::verify_join_token(state, join)?;
     }
-    if let Some(answer) = state.answered(id) {
-        return Ok((Vec::new(), answer));
+    if let Some(response) = state.answered(id) {
+        return Ok((Vec::new(), response));
     }
-    let (mut changes, answer) = admit(state, request, now)?;
+    let (mut changes, response) = admit(state, request, now)?;
     if !changes.is_empty() && state.level() >= level::REQUESTS {
-        changes.insert(0, Change::Once { request: id, answer });
+        changes.insert(0, Change::Once { request: id, answer: response });
     }
-    Ok((changes, answer))
+    Ok((changes, response))
 }
 
 /// Maximum length of a stored author name, in characters.
 const AUTHOR_CHARS_MAX: usize = 64;
 
-fn sign(change: &mut Change, said: &str) {
-    let clean = said.chars().filter(|c| !c.is_control()).take(AUTHOR_CHARS_MAX).collect();
+fn set_author(change: &mut Change, claimed_author: &str) {
+    let clean = claimed_author.chars().filter(|c| !c.is_control()).take(AUTHOR_CHARS_MAX).collect();
     match change {
         Change::CreateService(service) => service.author = clean,
         Change::UpdateService { author, .. } => *author = clean,
@@ -262,7 +262,7 @@ fn sign(change: &mut Change, said: &str) {
 
 fn out_of_sequence(kind: &str, name: &str) -> Refused {
     Refused::Conflict(format!(
-        "update out of sequence: {kind} {name} has changed since it was read; look again and retry"
+        "update out of sequence: {kind} {name} has changed since it was read; reload it and retry"
     ))
 }
 

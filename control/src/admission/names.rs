@@ -1,7 +1,7 @@
-//! The names of services and their aliases in the cluster's DNS, which does not distinguish capital letters.
+//! Service names and aliases in the cluster's DNS, which is case-insensitive.
 //!
-//! A spec cannot take a name that leads to another service on the same network. Names that a service has
-//! already stay: they may be older than this rule.
+//! A spec cannot claim a name that resolves to another service on the same network. Names that a service already has
+//! are not rejected, because they may predate this rule.
 
 use super::Refused;
 use super::validate::invalid;
@@ -10,7 +10,7 @@ use crate::model::ServiceSpec;
 use crate::spelling::shown;
 use crate::state::State;
 
-/// Longest part of a name between two dots, in bytes (RFC 1035, 2.3.4).
+/// Maximum length of a DNS label, in bytes (RFC 1035, 2.3.4).
 const LABEL_MAX: usize = 63;
 
 /// A name by which containers find a service on one network.
@@ -20,17 +20,17 @@ struct Name<'a> {
     is_alias: bool,
 }
 
-/// Checks the names that a service takes with `spec`, which replaces `before`.
+/// Checks the names that a service claims with `spec`, which replaces `before`.
 pub(super) fn check(state: &State, spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Refused> {
-    lengths(spec, before)?;
+    check_label_lengths(spec, before)?;
     let has = |network: NetworkId, name: Name<'_>| {
         before.is_some_and(|before| names(before, network).any(|own| own == name))
     };
     let taken = spec.task.networks.iter().flat_map(|id| names(spec, *id).map(move |name| (*id, name)));
     let taken: Vec<(NetworkId, Name<'_>)> = taken.filter(|(network, name)| !has(*network, *name)).collect();
     for (network, name) in &taken {
-        if name.is_alias && is_of_task(name.text, &spec.name) {
-            return Err(refused(state, *network, *name, &spec.name, "its tasks have such names"));
+        if name.is_alias && is_task_name(name.text, &spec.name) {
+            return Err(refused(state, *network, *name, &spec.name, "that form is reserved for its tasks"));
         }
     }
     if taken.is_empty() {
@@ -57,16 +57,16 @@ fn names(spec: &ServiceSpec, network: NetworkId) -> impl Iterator<Item = Name<'_
 fn conflict(name: Name<'_>, held: Name<'_>) -> Option<&'static str> {
     let same = name.text.eq_ignore_ascii_case(held.text);
     match (name.is_alias, held.is_alias) {
-        (false, false) => same.then_some("DNS does not distinguish capital letters"),
-        (true, false) if is_of_task(name.text, held.text) => Some("its tasks have such names"),
+        (false, false) => same.then_some("DNS names are case-insensitive"),
+        (true, false) if is_task_name(name.text, held.text) => Some("that form is reserved for its tasks"),
         (true, false) => same.then_some("it is the service's name"),
-        (false, true) => (same || is_of_task(held.text, name.text)).then_some("it is an alias there"),
+        (false, true) => (same || is_task_name(held.text, name.text)).then_some("it is an alias there"),
         (true, true) => None,
     }
 }
 
-/// Whether `alias` means tasks of the service: `tasks.web`, `web.2` or `2.web`.
-fn is_of_task(alias: &str, service: &str) -> bool {
+/// Whether `alias` is a task name of the service: `tasks.web`, `web.2` or `2.web`.
+fn is_task_name(alias: &str, service: &str) -> bool {
     let is_slot = |text: &str| text.parse::<u32>().is_ok() || text.parse::<NodeId>().is_ok();
     alias.split_once('.').is_some_and(|(first, last)| {
         last.eq_ignore_ascii_case(service) && (first.eq_ignore_ascii_case("tasks") || is_slot(first))
@@ -77,27 +77,27 @@ fn is_of_task(alias: &str, service: &str) -> bool {
 fn refused(state: &State, network: NetworkId, name: Name<'_>, holder: &str, why: &str) -> Refused {
     let network = state.network(network).map_or_else(|| network.to_string(), |network| network.name.clone());
     Refused::AlreadyExists(format!(
-        "the name `{}` leads to service {holder} on network {network}, because {why}; choose another name, or \
-         another network",
+        "the name `{}` resolves to service {holder} on network {network}, because {why}; choose another name or \
+        network",
         name.text
     ))
 }
 
-/// Checks that DNS can hold the names that containers look up: a resolver refuses longer ones.
-fn lengths(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Refused> {
+/// Checks the label lengths of the names that containers look up, because resolvers reject longer ones.
+fn check_label_lengths(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Refused> {
     let is_long = |name: &&String| name.split('.').any(|label| label.len() > LABEL_MAX);
-    let has = |name: &&String| before.is_some_and(|before| looked_up(before).any(|own| own == *name));
-    match looked_up(spec).filter(is_long).find(|name| !has(name)) {
+    let has = |name: &&String| before.is_some_and(|before| dns_names(before).any(|own| own == *name));
+    match dns_names(spec).filter(is_long).find(|name| !has(name)) {
         None => Ok(()),
         Some(name) => invalid(format!(
-            "`{}`: DNS has at most {LABEL_MAX} characters between two dots of a name",
+            "`{}`: a DNS label must not exceed {LABEL_MAX} characters",
             shown(name)
         )),
     }
 }
 
-/// Host names and domains of a spec's containers, without those that each node completes.
-fn looked_up(spec: &ServiceSpec) -> impl Iterator<Item = &String> {
+/// Hostnames and domains of a spec's containers, except templates, which each node expands.
+fn dns_names(spec: &ServiceSpec) -> impl Iterator<Item = &String> {
     spec.task.containers.iter().flat_map(|container| {
         let profile = &container.profile;
         let hosts = profile.hosts.iter().map(|(name, _)| name);
@@ -184,7 +184,7 @@ mod tests {
         let mut spec = testbed.state.service_named("web").expect("it is there").spec.clone();
         let default = testbed.state.network_named("default").expect("it exists").id;
         spec.endpoint.aliases.insert(default, ["api".to_owned()].into());
-        assert!(testbed.words(&update(&spec, &[])).contains("`api` leads to service API on network default"));
+        assert!(testbed.words(&update(&spec, &[])).contains("`api` resolves to service API on network default"));
     }
 
     #[test]
@@ -193,7 +193,7 @@ mod tests {
         let hostname = |length: usize| {
             create(with_task(spec("web", 1), |task| task.containers[0].hostname = Some("x".repeat(length))))
         };
-        assert!(testbed.words(&hostname(64)).contains("at most 63 characters between two dots"));
+        assert!(testbed.words(&hostname(64)).contains("must not exceed 63 characters"));
         assert_eq!(testbed.words(&hostname(63)), "done");
     }
 }

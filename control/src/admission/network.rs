@@ -11,10 +11,10 @@ use crate::{allocator, conditions, level};
 
 /// A network's MTU in bytes if neither the user nor any node gives one.
 const MTU: u32 = 1_400;
-/// The least that any path usable by QUIC carries, in bytes. Smaller values reported by nodes are ignored.
-const LEAST: u32 = 1_158;
-/// The most that a node on an Ethernet carries, in bytes.
-const ETHERNET: u32 = 1_430;
+/// The overlay MTU of the smallest path that QUIC can use, in bytes. Smaller values reported by nodes are ignored.
+const REPORTED_MTU_MIN: u32 = 1_158;
+/// The overlay MTU of a node on Ethernet, in bytes.
+const ETHERNET_MTU: u32 = 1_430;
 
 pub(super) fn create(state: &State, spec: &NetworkSpec, now: Timestamp) -> Admitted {
     let cluster = state.cluster().ok_or_else(no_cluster)?;
@@ -28,13 +28,13 @@ pub(super) fn create(state: &State, spec: &NetworkSpec, now: Timestamp) -> Admit
     }
     if let Some(other) = state.network_named(&spec.name) {
         let (name, id) = (&spec.name, other.id);
-        return Err(Refused::AlreadyExists(format!("a network named {name} exists already ({id})")));
+        return Err(Refused::AlreadyExists(format!("a network named {name} already exists ({id})")));
     }
     let subnet = match spec.subnet {
         Some(subnet) => check_subnet(state, subnet, None)?,
         None => address_pools::free_subnet(state, &cluster.settings, spec.prefix).ok_or_else(|| {
             Refused::FailedPrecondition(
-                "all subnets of the cluster's address pools are in use; give one, or add a pool with `rswarm update \
+                "all subnets of the cluster's address pools are in use; specify a subnet, or add a pool with `rswarm update \
                  --default-addr-pool`".into(),
             )
         })?,
@@ -43,22 +43,21 @@ pub(super) fn create(state: &State, spec: &NetworkSpec, now: Timestamp) -> Admit
         .ok_or_else(|| Refused::FailedPrecondition("all network ids are in use".into()))?;
     let number = state.next_number();
     let id = NetworkId::mint(state.id_seed(), number);
-    let there = state.nodes().filter(|node| node.status != NodeStatus::Left);
-    let carried = there.filter_map(|node| carried(&node.description)).min();
-    let spec = NetworkSpec { mtu: spec.mtu.or(carried), ..spec.clone() };
+    let members = state.nodes().filter(|node| node.status != NodeStatus::Left);
+    let reported_mtu = members.filter_map(|node| reported_mtu(&node.description)).min();
+    let spec = NetworkSpec { mtu: spec.mtu.or(reported_mtu), ..spec.clone() };
     let network = build(id, number, &spec, subnet, vni, now)?;
     Ok((vec![Change::CreateNetwork(Box::new(network))], Answer::Network(id)))
 }
 
 /// The largest packet that a node's link carries, as the node reports it.
-fn carried(description: &Description) -> Option<u32> {
-    Some(description.packet_max).filter(|max| *max >= LEAST)
+fn reported_mtu(description: &Description) -> Option<u32> {
+    Some(description.packet_max).filter(|max| *max >= REPORTED_MTU_MIN)
 }
 
-/// The MTU of the default network. It is chosen from the founder's link alone, as no other nodes are known
-/// yet.
-pub(super) fn first_mtu(founder: &Description) -> Option<u32> {
-    carried(founder).map(|max| max.min(ETHERNET))
+/// The MTU of the default network. It depends only on the bootstrap node's link, because no other nodes exist yet.
+pub(super) fn default_network_mtu(bootstrap_node: &Description) -> Option<u32> {
+    reported_mtu(bootstrap_node).map(|max| max.min(ETHERNET_MTU))
 }
 
 pub(super) fn build(
@@ -76,11 +75,11 @@ pub(super) fn build(
     if let Some(range) =
         spec.ip_range.filter(|it| !subnet.contains(it.base()) || it.prefix() < subnet.prefix())
     {
-        return validate::invalid(format!("the range {range} must be a part of the subnet {subnet}"));
+        return validate::invalid(format!("the range {range} must be within the subnet {subnet}"));
     }
     let mtu = spec.mtu.unwrap_or(MTU);
     if !(576..=65_000).contains(&mtu) {
-        return validate::invalid(format!("an MTU of {mtu} is not possible; give 576 to 65000"));
+        return validate::invalid(format!("invalid MTU {mtu}: must be between 576 and 65000"));
     }
     Ok(Network {
         id,
@@ -101,13 +100,13 @@ pub(super) fn build(
 
 pub(super) fn update(state: &State, text: &str, isolated: bool) -> Admitted {
     let network = find_network(state, text)?;
-    let answer = Answer::Network(network.id);
+    let response = Answer::Network(network.id);
     if network.isolated == isolated {
-        return Ok((Vec::new(), answer));
+        return Ok((Vec::new(), response));
     }
     support::enforced(state)?;
     let version = network.meta.version;
-    Ok((vec![Change::UpdateNetwork { network: network.id, version, isolated }], answer))
+    Ok((vec![Change::UpdateNetwork { network: network.id, version, isolated }], response))
 }
 
 pub(super) fn remove(state: &State, text: &str) -> Admitted {
@@ -115,7 +114,7 @@ pub(super) fn remove(state: &State, text: &str) -> Admitted {
     let name = &network.name;
     if state.cluster().is_some_and(|cluster| cluster.default_network == network.id) {
         return Err(Refused::FailedPrecondition(format!(
-            "network {name} is the one that services join by default; it cannot be removed, but `rswarm network update \
+            "network {name} is the default network and cannot be removed, but `rswarm network update \
              --subnet auto {name}` replaces it"
         )));
     }
@@ -133,7 +132,7 @@ pub(super) fn replace_default(state: &State, text: &str, subnet: Option<Subnet>,
     if network.id != cluster.default_network {
         let how = address_pools::how_to_move(&network);
         return validate::invalid(format!(
-            "only the default network can get another subnet; for {name}, {how}"
+            "only the default network's subnet can be changed; for {name}, {how}"
         ));
     }
     support::has_level(state, level::ADDRESS_POOLS)?;
@@ -151,8 +150,8 @@ pub(super) fn replace_default(state: &State, text: &str, subnet: Option<Subnet>,
         )));
     }
     let replacement = replacement(state, &network, subnet, now)?;
-    let answer = Answer::Network(replacement.id);
-    Ok((vec![Change::ReplaceDefaultNetwork(Box::new(replacement))], answer))
+    let response = Answer::Network(replacement.id);
+    Ok((vec![Change::ReplaceDefaultNetwork(Box::new(replacement))], response))
 }
 
 /// The change that moves the default network into new pools, if it is outside of them and unused.
@@ -196,9 +195,9 @@ pub(super) fn avoid_node(
 fn free_default_subnet(
     mut occupied: Occupied,
     settings: &Settings,
-    present: &Network,
+    current: &Network,
 ) -> Result<Subnet, Refused> {
-    occupied.taken.retain(|taken| *taken != present.subnet);
+    occupied.taken.retain(|taken| *taken != current.subnet);
     let is_routed = |subnet: &Subnet| occupied.routes.iter().any(|route| route.overlaps(*subnet));
     occupied.for_default_network(settings).filter(|subnet| !is_routed(subnet)).ok_or_else(|| {
         Refused::FailedPrecondition(
@@ -209,17 +208,17 @@ fn free_default_subnet(
     })
 }
 
-/// A network like `present` with another subnet. It has a new id, so that no node confuses the two.
-fn replacement(state: &State, present: &Network, subnet: Subnet, now: Timestamp) -> Result<Network, Refused> {
+/// A network like `current` with another subnet. It has a new id, so that no node confuses the two.
+fn replacement(state: &State, current: &Network, subnet: Subnet, now: Timestamp) -> Result<Network, Refused> {
     let vni = allocator::free_vni(state)
         .ok_or_else(|| Refused::FailedPrecondition("all network ids are in use".into()))?;
     let number = state.next_number();
     let spec = NetworkSpec {
-        mtu: Some(present.mtu),
-        labels: present.labels.clone(),
-        attachable: present.attachable,
-        isolated: present.isolated,
-        ..NetworkSpec::new(&present.name)
+        mtu: Some(current.mtu),
+        labels: current.labels.clone(),
+        attachable: current.attachable,
+        isolated: current.isolated,
+        ..NetworkSpec::new(&current.name)
     };
     build(NetworkId::mint(state.id_seed(), number), number, &spec, subnet, vni, now)
 }
@@ -235,14 +234,14 @@ pub(super) fn is_reserved(block: Subnet) -> bool {
 /// Checks the subnet of a new network, which may replace another.
 fn check_subnet(state: &State, subnet: Subnet, replaced: Option<NetworkId>) -> Result<Subnet, Refused> {
     if !(8..=29).contains(&subnet.prefix()) {
-        return validate::invalid(format!("subnet {subnet}: give a prefix of 8 to 29 bits"));
+        return validate::invalid(format!("subnet {subnet}: the prefix length must be between 8 and 29"));
     }
     if is_reserved(subnet) {
         return validate::invalid(format!("subnet {subnet} is reserved and cannot be used for containers"));
     }
     if let Some((node, address)) = allocator::hosts(state).find(|(_, address)| subnet.overlaps(*address)) {
         return Err(Refused::FailedPrecondition(format!(
-            "subnet {subnet} contains {}, the address of node {}, which containers could not reach then; give \
+            "subnet {subnet} contains {}, the address of node {}, which containers would be unable to reach; choose \
              another subnet",
             address.base(),
             node.hostname
@@ -250,7 +249,7 @@ fn check_subnet(state: &State, subnet: Subnet, replaced: Option<NetworkId>) -> R
     }
     match state.networks().find(|other| other.subnet.overlaps(subnet) && Some(other.id) != replaced) {
         Some(other) => Err(Refused::FailedPrecondition(format!(
-            "subnet {subnet} overlaps that of network {} ({})",
+            "subnet {subnet} overlaps with network {} ({})",
             other.name, other.subnet
         ))),
         None => Ok(subnet),

@@ -12,7 +12,7 @@ use crate::time::Timestamp;
 use crate::{address_pools, allocator, conditions};
 use std::net::SocketAddr;
 
-/// A change of a node. Fields that are `None` stay as they are.
+/// An update to a node. Fields that are `None` are left unchanged.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodeUpdate {
     /// The node.
@@ -38,7 +38,7 @@ pub struct NodeUpdate {
 pub struct Join {
     /// The secret part of the machine's join token, which also decides its role.
     pub secret: Secret,
-    /// The machine's own host name.
+    /// The machine's hostname.
     pub hostname: String,
     /// The address at which other nodes reach the machine, `ip:port`.
     pub addr: String,
@@ -53,7 +53,7 @@ pub struct Join {
 pub struct Session {
     /// The daemon's node.
     pub node: NodeId,
-    /// The machine's own host name.
+    /// The machine's hostname.
     pub hostname: String,
     /// The address at which other nodes reach the node, `ip:port`.
     pub addr: String,
@@ -65,31 +65,31 @@ pub struct Session {
 const TAINTS_MAX: usize = 64;
 
 pub(super) fn join(state: &State, join: &Join, now: Timestamp) -> Admitted {
-    let role = invited(state, join)?;
+    let role = verify_join_token(state, join)?;
     if role == Role::Manager {
         support::check(state, &join.hostname, &join.description)?;
     }
     authority::check(state, &join.hostname, &join.description)?;
     let moved = network::avoid_node(state, &join.addr, &join.description, now);
     let replaced = moved.as_ref().and(state.cluster()).map(|cluster| cluster.default_network);
-    outside_networks(state, &join.addr, replaced)?;
+    check_outside_networks(state, &join.addr, replaced)?;
     let number = state.next_number() + u64::from(moved.is_some());
     let id = NodeId::mint(state.id_seed(), number);
     let node = build(id, number, role, join, now)?;
     Ok((moved.into_iter().chain([Change::CreateNode(Box::new(node))]).collect(), Answer::Node(id)))
 }
 
-/// The role that a machine's join token gives.
-pub(super) fn invited(state: &State, join: &Join) -> Result<Role, Refused> {
+/// Verifies a machine's join token and returns the role that it grants.
+pub(super) fn verify_join_token(state: &State, join: &Join) -> Result<Role, Refused> {
     let cluster = state.cluster().ok_or_else(no_cluster)?;
-    // Both comparisons run to the end, so that their duration reveals nothing.
-    let is_manager = equal(&join.secret, &cluster.tokens.manager);
-    let is_worker = equal(&join.secret, &cluster.tokens.worker);
+    // Both comparisons always run, so that their timing reveals nothing.
+    let is_manager = constant_time_eq(&join.secret, &cluster.tokens.manager);
+    let is_worker = constant_time_eq(&join.secret, &cluster.tokens.worker);
     match (is_manager, is_worker) {
         (true, _) => Ok(Role::Manager),
         (false, true) => Ok(Role::Worker),
         (false, false) => Err(Refused::Denied(
-            "the join token is not valid (any more); print the current one with `rswarm join-token worker` \
+            "the join token is invalid or has been rotated; print the current one with `rswarm join-token worker` \
              on a manager"
                 .into(),
         )),
@@ -126,7 +126,7 @@ pub(super) fn build(
 
 pub(super) fn open_session(state: &State, session: &Session) -> Admitted {
     let id = session.node;
-    if let Some(refused) = expelled(state, id) {
+    if let Some(refused) = removed_node_error(state, id) {
         return Err(refused);
     }
     let node = state
@@ -136,7 +136,7 @@ pub(super) fn open_session(state: &State, session: &Session) -> Admitted {
     check_addr(&session.addr)?;
     // A node may keep an old address that lies in a network.
     if node.addr != session.addr {
-        outside_networks(state, &session.addr, None)?;
+        check_outside_networks(state, &session.addr, None)?;
     }
     if node.role == Role::Manager {
         support::check(state, &session.hostname, &session.description)?;
@@ -152,7 +152,7 @@ pub(super) fn open_session(state: &State, session: &Session) -> Admitted {
     ))
 }
 
-/// A description with no more routes and paths than the state keeps.
+/// Truncates the routes and shared paths of a description to the limits of the state.
 fn bounded(description: &Description) -> Description {
     const SHARED_PATHS_MAX: usize = 64;
     let is_path = |path: &&String| path.starts_with('/') && path.len() <= 1024;
@@ -165,11 +165,11 @@ fn bounded(description: &Description) -> Description {
     }
 }
 
-/// The refusal for a node that was removed from the cluster.
-fn expelled(state: &State, id: NodeId) -> Option<Refused> {
+/// The error for a node that was removed from the cluster.
+fn removed_node_error(state: &State, id: NodeId) -> Option<Refused> {
     state.removed_at(id).map(|_| {
         Refused::Denied(format!(
-            "node {id} was removed from the cluster and cannot come back; run `rswarm leave --force` and join anew"
+            "node {id} was removed from the cluster and cannot come back; run `rswarm leave --force` and join again"
         ))
     })
 }
@@ -198,16 +198,16 @@ pub(super) fn update(state: &State, update: &NodeUpdate) -> Admitted {
     if role == Role::Manager && node.role == Role::Worker {
         support::check(state, &node.hostname, &node.description)?;
     }
-    let answer = Answer::Node(node.id);
+    let response = Answer::Node(node.id);
     if role == node.role
         && availability == node.availability
         && labels == node.labels
         && taints == node.taints
     {
-        return Ok((Vec::new(), answer));
+        return Ok((Vec::new(), response));
     }
     let (id, version) = (node.id, node.meta.version);
-    Ok((vec![Change::UpdateNode { node: id, version, role, availability, labels, taints }], answer))
+    Ok((vec![Change::UpdateNode { node: id, version, role, availability, labels, taints }], response))
 }
 
 /// The node's taints after the update, sorted.
@@ -222,7 +222,7 @@ fn taints(node: &Node, update: &NodeUpdate) -> Result<Vec<Taint>, Refused> {
         taints.push(added.clone());
     }
     if taints.len() > TAINTS_MAX {
-        return validate::invalid(format!("a node has at most {TAINTS_MAX} taints"));
+        return validate::invalid(format!("too many taints on a node (maximum {TAINTS_MAX})"));
     }
     taints.sort();
     Ok(taints)
@@ -247,8 +247,8 @@ pub(super) fn remove(state: &State, text: &str, force: bool) -> Admitted {
     let fenced = state.tasks_on(node.id).find(|task| task.is_live() && task.spec.is_fenced());
     if let Some(task) = fenced.filter(|_| !force) {
         return Err(Refused::FailedPrecondition(format!(
-            "task {} may still run on node {name}, and must not run twice; in a few seconds it will certainly have \
-             stopped. Try again then, or use --force if the machine is certainly off",
+            "task {} may still be running on node {name} and must not run twice; retry in a few seconds, when it is \
+            guaranteed to have stopped, or use --force if you are sure that the machine is off",
             task.name()
         )));
     }
@@ -260,10 +260,10 @@ pub(super) fn leave(state: &State, id: NodeId, force: bool) -> Admitted {
     let Some(node) = state.node(id) else { return Ok((Vec::new(), Answer::Done)) };
     let mut changes = Vec::new();
     if node.role == Role::Manager {
-        check_managers(state, node, "let go")?;
+        check_managers(state, node, "remove")?;
         if !force {
             return Err(Refused::FailedPrecondition(format!(
-                "this node is one of {} managers, which keep the cluster's state; demote it first with \
+                "this node is one of {} managers, which store the cluster's state; demote it first with \
                  `rswarm node demote {}`, or use --force",
                 state.managers(),
                 node.hostname,
@@ -289,16 +289,16 @@ pub(super) fn leave(state: &State, id: NodeId, force: bool) -> Admitted {
 pub(super) fn reseat(state: &State, id: NodeId, lost: Option<RaftId>) -> Admitted {
     let Some(node) = state.node(id) else {
         return Err(
-            expelled(state, id).unwrap_or_else(|| Refused::NotFound(format!("node {id} is not known here")))
+            removed_node_error(state, id).unwrap_or_else(|| Refused::NotFound(format!("unknown node {id}")))
         );
     };
-    // A node that was demoted or already has another seat needs none.
+    // Nothing to do if the node was demoted or already has another Raft member ID.
     let needed = node.role == Role::Manager && node.raft == lost;
     let change = needed.then_some(Change::Reseat { node: id, lost });
     Ok((change.into_iter().collect(), Answer::Node(id)))
 }
 
-/// Refuses to take away the last manager, since the cluster's state would be lost.
+/// Rejects removing or demoting the last manager, since the cluster's state would be lost.
 fn check_managers(state: &State, node: &Node, what: &str) -> Result<(), Refused> {
     if node.raft.is_some() && state.managers() == 1 {
         let name = &node.hostname;
@@ -311,9 +311,9 @@ fn check_managers(state: &State, node: &Node, what: &str) -> Result<(), Refused>
 }
 
 fn check_hostname(hostname: &str) -> Result<(), Refused> {
-    let odd = |c: char| c.is_whitespace() || c.is_control();
-    if hostname.is_empty() || hostname.len() > 253 || hostname.chars().any(odd) {
-        return validate::invalid(format!("`{}` is not a host name", hostname.escape_debug()));
+    let is_invalid = |c: char| c.is_whitespace() || c.is_control();
+    if hostname.is_empty() || hostname.len() > 253 || hostname.chars().any(is_invalid) {
+        return validate::invalid(format!("invalid hostname `{}`", hostname.escape_debug()));
     }
     Ok(())
 }
@@ -321,26 +321,26 @@ fn check_hostname(hostname: &str) -> Result<(), Refused> {
 fn check_addr(addr: &str) -> Result<(), Refused> {
     let Ok(parsed) = addr.parse::<SocketAddr>() else {
         return validate::invalid(format!(
-            "`{}` is not an address; write IP:PORT, for example 192.0.2.1:2377",
+            "invalid address `{}`: expected IP:PORT, for example 192.0.2.1:2377",
             addr.escape_debug()
         ));
     };
     if parsed.ip().is_unspecified() || parsed.ip().is_multicast() || parsed.port() == 0 {
         return validate::invalid(format!(
-            "other nodes cannot reach {addr}; give an address of this machine with --advertise-addr"
+            "other nodes cannot reach {addr}; specify an address of this machine with --advertise-addr"
         ));
     }
     Ok(())
 }
 
-/// Refuses a node address that lies in a container network: packets for one would reach the other.
-fn outside_networks(state: &State, addr: &str, replaced: Option<NetworkId>) -> Result<(), Refused> {
+/// Rejects a node address inside a container network, because packets for one would reach the other.
+fn check_outside_networks(state: &State, addr: &str, replaced: Option<NetworkId>) -> Result<(), Refused> {
     let Some(host) = allocator::host(addr) else { return Ok(()) };
     let mut networks = state.networks().filter(|network| Some(network.id) != replaced);
     let Some(network) = networks.find(|network| network.subnet.overlaps(host)) else { return Ok(()) };
     validate::invalid(format!(
-        "the address {addr} lies in the network {} ({}), whose addresses are for containers: give this machine \
-         another with --advertise-addr, or on a manager {}",
+        "the address {addr} is inside the container network {} ({}); specify \
+        another address with --advertise-addr, or on a manager {}",
         network.name,
         network.subnet,
         address_pools::how_to_move(network)
@@ -348,7 +348,7 @@ fn outside_networks(state: &State, addr: &str, replaced: Option<NetworkId>) -> R
 }
 
 /// Compares in constant time, so that the duration does not reveal where the secrets differ.
-fn equal(a: &Secret, b: &Secret) -> bool {
+fn constant_time_eq(a: &Secret, b: &Secret) -> bool {
     let (a, b) = (a.0.as_bytes(), b.0.as_bytes());
     !b.is_empty() && a.len() == b.len() && a.iter().zip(b).fold(0, |differ, (x, y)| differ | (x ^ y)) == 0
 }

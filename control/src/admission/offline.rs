@@ -1,4 +1,4 @@
-//! Validates a set without a cluster, by admitting it to an empty one.
+//! Validates an apply set without a cluster, by admitting it to an empty one.
 
 use super::{Answer, DataPolicy, Init, Refused, Request, admit, init, set};
 use crate::ids::PayloadId;
@@ -43,12 +43,12 @@ impl EmptyCluster {
         Ok(cluster)
     }
 
-    /// Adds the bytes of a secret or a config.
+    /// Adds the payload of a secret or a config.
     ///
     /// # Errors
-    /// If they are too large.
+    /// If it is too large.
     pub fn add_payload(&mut self, bytes: Opaque) -> Result<PayloadId, Refused> {
-        match self.ask(&Request::AddPayload(bytes))? {
+        match self.submit(&Request::AddPayload(bytes))? {
             Answer::Payload(id) => Ok(id),
             _ => Ok(PayloadId::default()),
         }
@@ -57,11 +57,11 @@ impl EmptyCluster {
     /// Adds an external secret or config.
     ///
     /// # Errors
-    /// If no cluster can have one of this name.
+    /// If the name is invalid.
     pub fn add_content(&mut self, kind: ContentKind, name: &str) -> Result<(), Refused> {
-        // The bytes are unknown. These are also valid where a route needs an htpasswd file.
+        // The real data is unknown. This placeholder is also valid where a route needs an htpasswd file.
         let payload = self.add_payload(Opaque(b"external:{SHA}".as_slice().into()))?;
-        self.ask(&Request::CreateContent(ContentSpec {
+        self.submit(&Request::CreateContent(ContentSpec {
             kind,
             name: name.into(),
             payload,
@@ -70,12 +70,12 @@ impl EmptyCluster {
         .map(drop)
     }
 
-    /// Checks a set. The networks that it joins and does not declare are assumed to exist and to fit.
+    /// Checks an apply set. Networks that it joins but does not declare are assumed to exist and to be compatible.
     ///
     /// # Errors
     /// If every cluster would reject the set.
     pub fn check(&self, mut set: DeclaredSet) -> Result<(), Refused> {
-        // The subnet of a real cluster's default network is not known, so this one must not be in the way.
+        // The subnet of a real cluster's default network is unknown, so this one must not cause a conflict.
         let overlaps = |spec: &NetworkSpec| {
             spec.subnet.is_some_and(|own| self.0.networks().any(|it| it.subnet.overlaps(own)))
         };
@@ -93,9 +93,9 @@ impl EmptyCluster {
         set::apply(&self.0, &set, DataPolicy::Protect, NOW).map(drop)
     }
 
-    fn ask(&mut self, request: &Request) -> Result<Answer, Refused> {
-        let (changes, answer) = admit(&self.0, request, NOW)?;
-        self.commit(changes).map(|()| answer)
+    fn submit(&mut self, request: &Request) -> Result<Answer, Refused> {
+        let (changes, response) = admit(&self.0, request, NOW)?;
+        self.commit(changes).map(|()| response)
     }
 
     fn commit(&mut self, changes: Vec<Change>) -> Result<(), Refused> {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 /// The changes that make a pending spec the current one.
 ///
 /// # Errors
-/// If the cluster has changed since the deployment so that the spec is no longer possible.
+/// If the cluster has changed since the deployment so that the spec is no longer valid.
 pub(crate) fn activate(
     state: &State,
     service: &Service,
@@ -31,9 +31,9 @@ pub(crate) fn activate(
     Ok(changes)
 }
 
-/// Completes a change that a user makes to a service by hand. A pending spec survives scaling and restarts, and is
-/// canceled by anything else, which it would undo later.
-pub(super) fn follow(state: &State, (mut changes, answer): (Vec<Change>, Answer)) -> (Vec<Change>, Answer) {
+/// Extends a manual service update with its effect on pending specs. A pending spec survives scaling and restarts.
+/// Any other update cancels it, because the pending spec would undo that update later.
+pub(super) fn follow(state: &State, (mut changes, response): (Vec<Change>, Answer)) -> (Vec<Change>, Answer) {
     if let Some(Change::UpdateService { service, spec, .. }) = changes.first()
         && let Some(old) = state.service(*service)
     {
@@ -42,10 +42,10 @@ pub(super) fn follow(state: &State, (mut changes, answer): (Vec<Change>, Answer)
         let is_lost = |waiting: &Service| is_stopped || is_undone(old, waiting) && spec.task != old.spec.task;
         changes.extend(cancel_dependents(state, [old.spec.name.as_str()].into(), is_lost));
     }
-    let Some(Change::UpdateService { service, spec, .. }) = changes.first() else { return (changes, answer) };
+    let Some(Change::UpdateService { service, spec, .. }) = changes.first() else { return (changes, response) };
     let Some((service, pending)) = state.service(*service).and_then(|it| Some((it, it.pending.as_deref()?)))
     else {
-        return (changes, answer);
+        return (changes, response);
     };
     let mut rest = ServiceSpec { mode: service.spec.mode.clone(), ..ServiceSpec::clone(spec) };
     Arc::make_mut(&mut rest.task).force = service.spec.task.force;
@@ -55,7 +55,7 @@ pub(super) fn follow(state: &State, (mut changes, answer): (Vec<Change>, Answer)
         pending.spec.mode = spec.mode.clone();
     }
     changes.push(set(service, &changes, (rest == service.spec).then_some(pending)));
-    (changes, answer)
+    (changes, response)
 }
 
 /// Cancels the `chosen` pending specs that depend on the `changed` services, directly or not.
@@ -80,7 +80,7 @@ pub(super) fn cancel_dependents<'a>(
     changes
 }
 
-/// Rolls a service back. If its latest change is still pending, cancelling that is the whole rollback.
+/// Rolls a service back. If its latest change is still pending, canceling that is the whole rollback.
 pub(super) fn rollback(state: &State, text: &str, to: Option<u64>) -> Admitted {
     let service = find_service(state, text)?;
     if service.pending.is_none() {

@@ -1,4 +1,4 @@
-//! Checks a container's profile (its options besides image and command) and a task's resource limits.
+//! Validates container options (other than image and command) and a task's resource limits.
 
 use super::Refused;
 use super::validate::{invalid, is_path};
@@ -7,11 +7,11 @@ use crate::model::{
 };
 use crate::spelling::shown;
 
-/// Maximum number of entries of each kind in a profile.
-const EACH_MAX: usize = 256;
-/// Maximum length of a text in a profile, in bytes.
+/// Maximum number of entries in each list of container options.
+const ENTRIES_MAX: usize = 256;
+/// Maximum length of a string in the container options, in bytes.
 const TEXT_MAX: usize = 4096;
-/// The smallest shared memory, one page.
+/// Minimum shared memory size: one page.
 const SHM_BYTES_MIN: u64 = 4096;
 /// Maximum length of a domain name in the kernel, in bytes.
 const DOMAINNAME_MAX: usize = 64;
@@ -26,41 +26,41 @@ pub(super) fn check(profile: &Profile) -> Result<(), Refused> {
         ("sysctls", sysctls.len()),
         ("devices", devices.len()),
     ] {
-        if count > EACH_MAX {
-            return invalid(format!("{what}: more than {EACH_MAX} are not possible"));
+        if count > ENTRIES_MAX {
+            return invalid(format!("{what}: too many entries (maximum {ENTRIES_MAX})"));
         }
     }
     let names = hosts.iter().map(|(name, _)| name);
-    let words = groups.iter().chain(names).chain(&dns.search).chain(&dns.options);
+    let tokens = groups.iter().chain(names).chain(&dns.search).chain(&dns.options);
     let domainname = Some(&profile.domainname).filter(|name| !name.is_empty());
-    if let Some(word) = words.chain(domainname).chain(cap_add).chain(cap_drop).find(|word| !is_word(word)) {
+    if let Some(word) = tokens.chain(domainname).chain(cap_add).chain(cap_drop).find(|word| !is_token(word)) {
         return invalid(format!(
-            "`{}`: names of groups, hosts, domains, DNS options and capabilities hold no spaces",
+            "`{}`: names of groups, hosts, domains, DNS options and capabilities must not contain spaces",
             shown(word)
         ));
     }
     for (name, value) in sysctls {
         if !is_namespaced(name) {
             return invalid(format!(
-                "sysctl `{}`: this is not a setting of a container's own namespaces; such are net.*, fs.mqueue.*, and \
-                 kernel.shm*, kernel.msg* and kernel.sem",
+                "sysctl `{}` is not namespaced; the allowed sysctls are net.*, fs.mqueue.*, \
+                kernel.shm*, kernel.msg* and kernel.sem",
                 shown(name)
             ));
         }
         if value.len() > TEXT_MAX || value.contains(['\0', '\n']) {
-            return invalid(format!("sysctl {name}: its value is one line"));
+            return invalid(format!("sysctl {name}: the value must be a single line of at most 4096 bytes"));
         }
     }
     for (name, Ulimit { soft, hard }) in ulimits {
         if !Ulimit::NAMES.contains(&name.as_str()) {
             return invalid(format!(
-                "ulimit `{}`: there is none; there are {}",
+                "unknown ulimit `{}`; valid names: {}",
                 shown(name),
                 Ulimit::NAMES.join(", ")
             ));
         }
         if soft > hard {
-            return invalid(format!("ulimit {name}: the soft limit {soft} is above the hard one {hard}"));
+            return invalid(format!("ulimit {name}: the soft limit {soft} exceeds the hard limit {hard}"));
         }
     }
     for device in devices {
@@ -68,7 +68,7 @@ pub(super) fn check(profile: &Profile) -> Result<(), Refused> {
         if device.is_cdi() {
             if cdi_name(source).is_none() || !target.is_empty() || !access.is_empty() {
                 return invalid(format!(
-                    "device: `{}` is neither an absolute path nor a name as in vendor.com/class=name",
+                    "device: `{}` is neither an absolute path nor a CDI name such as vendor.com/class=name",
                     shown(source)
                 ));
             }
@@ -78,41 +78,41 @@ pub(super) fn check(profile: &Profile) -> Result<(), Refused> {
             return invalid(format!("device: `{}` is not an absolute path", path.escape_debug()));
         }
         if access.is_empty() || access.chars().any(|c| !"rwm".contains(c)) {
-            return invalid(format!("device {source}: `{access}` is no access; write some of r, w and m"));
+            return invalid(format!("device {source}: invalid permissions `{access}`; use a combination of r, w and m"));
         }
     }
     if profile.domainname.len() > DOMAINNAME_MAX {
-        return invalid(format!("domainname: more than {DOMAINNAME_MAX} bytes are not possible"));
+        return invalid(format!("domainname: must not exceed {DOMAINNAME_MAX} bytes"));
     }
     if profile.shm_bytes.is_some_and(|bytes| bytes < SHM_BYTES_MIN) {
-        return invalid(format!("shm size: less than {SHM_BYTES_MIN} bytes are not possible"));
+        return invalid(format!("shm size: must be at least {SHM_BYTES_MIN} bytes"));
     }
     if !(-1000..=1000).contains(&profile.oom_score_adj) {
-        return invalid(format!("oom score: {} does not lie between -1000 and 1000", profile.oom_score_adj));
+        return invalid(format!("oom score: {} is not between -1000 and 1000", profile.oom_score_adj));
     }
     if let Seccomp::Custom(text) = &profile.seccomp
         && text.len() > Seccomp::TEXT_MAX
     {
-        return invalid(format!("seccomp: a profile has at most {} bytes", Seccomp::TEXT_MAX));
+        return invalid(format!("seccomp: the profile must not exceed {} bytes", Seccomp::TEXT_MAX));
     }
     if profile.apparmor.len() > 255 || !profile.apparmor.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return invalid(format!("apparmor: `{}` is not the name of a profile", shown(&profile.apparmor)));
+        return invalid(format!("apparmor: invalid profile name `{}`", shown(&profile.apparmor)));
     }
     if profile.userns == Userns::Auto && (profile.privileged || profile.host_pid || profile.host_ipc) {
         return invalid(
-            "userns auto: a container with its own users cannot be privileged, or share its node's pid or ipc",
+            "userns auto: a container with a user namespace cannot be privileged or use the host PID or IPC namespace",
         );
     }
     if profile.host_ipc {
         if profile.shm_bytes.is_some() {
             return invalid(
-                "shm size: a container that shares its node's ipc also shares its /dev/shm; leave it out",
+                "shm size: cannot be set for a container in the host IPC namespace, which shares the node's /dev/shm",
             );
         }
         let is_ipc = |name: &&String| !name.starts_with("net.") && *name != "kernel.domainname";
         if let Some(name) = sysctls.keys().find(is_ipc) {
             return invalid(format!(
-                "sysctl {name}: it would change the node, whose ipc the container shares"
+                "sysctl {name}: not allowed in the host IPC namespace, because it would affect the node"
             ));
         }
     }
@@ -123,27 +123,27 @@ fn log(log: &LogDriver) -> Result<(), Refused> {
     let name = log.name.as_deref().unwrap_or("local");
     if !LOG_DRIVERS.contains(&name) {
         return invalid(format!(
-            "log driver `{}`: there is none; there are {}",
+            "unknown log driver `{}`; supported drivers: {}",
             shown(name),
             LOG_DRIVERS.join(", ")
         ));
     }
-    let known = log_options(name);
+    let supported = log_options(name);
     for (option, value) in &log.options {
-        if !known.contains(&option.as_str()) && !LogDriver::ATTRIBUTE_OPTIONS.contains(&option.as_str()) {
-            let known = if known.is_empty() { "none".into() } else { known.join(", ") };
-            return invalid(format!("log option `{}`: the driver {name} has {known}", shown(option)));
+        if !supported.contains(&option.as_str()) && !LogDriver::ATTRIBUTE_OPTIONS.contains(&option.as_str()) {
+            let supported = if supported.is_empty() { "none".into() } else { supported.join(", ") };
+            return invalid(format!("unknown log option `{}` for driver {name}; supported options: {supported}", shown(option)));
         }
         let good = match option.as_str() {
             "max-size" => log_bytes(value).is_some_and(|bytes| bytes >= LOG_BYTES_MIN),
             "max-file" => value.parse::<u32>().is_ok_and(|count| (1..=LOG_FILES_MAX).contains(&count)),
             "compress" => ["true", "false"].contains(&value.as_str()),
-            _ => is_word(value),
+            _ => is_token(value),
         };
         if !good {
             return invalid(format!(
-                "log option {option}: `{}` makes no sense; max-size is 64k or more, such as 10m, max-file 1 to \
-                 {LOG_FILES_MAX}, compress true or false",
+                "log option {option}: invalid value `{}`; max-size must be at least 64k (such as 10m), max-file 1 to \
+                {LOG_FILES_MAX}, and compress true or false",
                 shown(value)
             ));
         }
@@ -151,7 +151,7 @@ fn log(log: &LogDriver) -> Result<(), Refused> {
     Ok(())
 }
 
-/// The options that a log driver has.
+/// The options that a log driver supports.
 pub fn log_options(driver: &str) -> &'static [&'static str] {
     match driver {
         "local" | "json-file" => &["max-size", "max-file", "compress"],
@@ -163,7 +163,7 @@ pub fn log_options(driver: &str) -> &'static [&'static str] {
 /// Smallest size of a log file. Together with [`LOG_FILES_MAX`] it limits the cost of rotation: a full log
 /// renames every file while the container's writes wait.
 pub const LOG_BYTES_MIN: u64 = 64 << 10;
-/// Largest number of files of a log; see [`LOG_BYTES_MIN`].
+/// Maximum number of files per log; see [`LOG_BYTES_MIN`].
 pub const LOG_FILES_MAX: u32 = 100;
 
 /// Parses `10m`, `100kb`, `1GiB` or a number of bytes.
@@ -186,42 +186,42 @@ pub(super) fn bounds(bounds: &Bounds) -> Result<(), Refused> {
     let Bounds { pids: _, swap: _, io_weight, io, huge_pages, layer_bytes } = bounds;
     if *layer_bytes == Some(0) {
         return invalid(
-            "storage: a container needs some room for its own files; leave the limit out for any",
+            "storage: the limit must be greater than 0; omit it for no limit",
         );
     }
     if *io_weight != 0 && !(10..=1000).contains(io_weight) {
-        return invalid(format!("io weight: {io_weight} does not lie between 10 and 1000"));
+        return invalid(format!("io weight: {io_weight} is not between 10 and 1000"));
     }
-    if io.len() > EACH_MAX {
-        return invalid(format!("io limits: more than {EACH_MAX} devices are not possible"));
+    if io.len() > ENTRIES_MAX {
+        return invalid(format!("io limits: too many devices (maximum {ENTRIES_MAX})"));
     }
     for (index, bound) in io.iter().enumerate() {
         if !is_path(&bound.device) {
             return invalid(format!("io limit: `{}` is not an absolute path", bound.device.escape_debug()));
         }
         if io[..index].iter().any(|other| other.device == bound.device) {
-            return invalid(format!("io limit: {} is given twice", bound.device));
+            return invalid(format!("io limit: duplicate device {}", bound.device));
         }
     }
-    if huge_pages.len() > EACH_MAX {
-        return invalid(format!("limits of huge pages: more than {EACH_MAX} sizes are not possible"));
+    if huge_pages.len() > ENTRIES_MAX {
+        return invalid(format!("huge page limits: too many page sizes (maximum {ENTRIES_MAX})"));
     }
     for (size, bytes) in huge_pages {
         if !size.is_power_of_two() || !HUGE_PAGE_BYTES.contains(size) {
             return invalid(format!(
-                "limit of huge pages: there are none of {size} bytes; most machines have 2MB"
+                "huge page limit: invalid page size of {size} bytes; most machines support 2MB"
             ));
         }
         if bytes % size != 0 {
             return invalid(format!(
-                "limit of huge pages: {bytes} bytes are not a number of pages of {size} bytes"
+                "huge page limit: {bytes} bytes is not a multiple of the page size ({size} bytes)"
             ));
         }
     }
     Ok(())
 }
 
-fn is_word(text: &str) -> bool {
+fn is_token(text: &str) -> bool {
     !text.is_empty() && text.len() <= TEXT_MAX && !text.chars().any(|c| c.is_whitespace() || c.is_control())
 }
 
@@ -240,29 +240,29 @@ mod tests {
         let pair = |name: &str, value: &str| [(name.to_owned(), value.to_owned())].into();
         assert!(refused(|p| p.sysctls = pair("kernel.panic", "1")).contains("`kernel.panic`"));
         let limit = Ulimit { soft: 2, hard: 1 };
-        assert!(refused(|p| p.ulimits = [("nofile".to_owned(), limit)].into()).contains("above the hard"));
-        assert!(refused(|p| p.ulimits = [("files".to_owned(), limit)].into()).contains("there are core"));
+        assert!(refused(|p| p.ulimits = [("nofile".to_owned(), limit)].into()).contains("exceeds the hard"));
+        assert!(refused(|p| p.ulimits = [("files".to_owned(), limit)].into()).contains("valid names: core"));
         let device = |access: &str| Device {
             source: "/dev/fuse".into(),
             target: "/dev/fuse".into(),
             access: access.into(),
         };
-        assert!(refused(|p| p.devices = vec![device("rx")]).contains("`rx` is no access"));
+        assert!(refused(|p| p.devices = vec![device("rx")]).contains("invalid permissions `rx`"));
         assert!(refused(|p| p.devices = vec![Device::named("gpu=0")]).contains("vendor.com/class=name"));
-        assert!(refused(|p| p.groups = vec!["a b".into()]).contains("no spaces"));
-        assert!(refused(|p| p.domainname = "a b".into()).contains("no spaces"));
-        assert!(refused(|p| p.domainname = "a".repeat(65)).contains("more than 64"));
+        assert!(refused(|p| p.groups = vec!["a b".into()]).contains("not contain spaces"));
+        assert!(refused(|p| p.domainname = "a b".into()).contains("not contain spaces"));
+        assert!(refused(|p| p.domainname = "a".repeat(65)).contains("not exceed 64"));
         assert!(refused(|p| p.shm_bytes = Some(1)).contains("shm size"));
-        assert!(refused(|p| p.seccomp = Seccomp::Custom("x".repeat(65_537))).contains("at most 65536"));
-        assert!(refused(|p| p.apparmor = "a\nb".into()).contains("not the name of a profile"));
+        assert!(refused(|p| p.seccomp = Seccomp::Custom("x".repeat(65_537))).contains("not exceed 65536"));
+        assert!(refused(|p| p.apparmor = "a\nb".into()).contains("invalid profile name"));
         let log = |name: &str, options| LogDriver { name: Some(name.into()), options };
-        assert!(refused(|p| p.log = log("syslog", Default::default())).contains("there are local"));
-        assert!(refused(|p| p.log = log("none", pair("max-size", "1m"))).contains("has none"));
+        assert!(refused(|p| p.log = log("syslog", Default::default())).contains("supported drivers: local"));
+        assert!(refused(|p| p.log = log("none", pair("max-size", "1m"))).contains("supported options: none"));
         for (option, value) in
             [("max-size", "1x"), ("max-size", "63k"), ("max-file", "101"), ("max-file", "0")]
         {
             assert!(
-                refused(|p| p.log = log("local", pair(option, value))).contains("makes no sense"),
+                refused(|p| p.log = log("local", pair(option, value))).contains("invalid value"),
                 "{value}"
             );
         }
@@ -281,14 +281,14 @@ mod tests {
         use crate::testing::{Testbed, init, spec};
 
         let mut testbed = Testbed::new();
-        let founder = crate::admission::first_ids(init().id_seed).1;
+        let bootstrap_node = crate::admission::first_ids(init().id_seed).1;
         let mut mail = spec("mail", 1);
         std::sync::Arc::make_mut(&mut mail.task).containers[0].profile.domainname = "example.org".into();
         let create = Request::CreateService { spec: mail, networks: Vec::new() };
-        testbed.alter(founder, |node| node.description.level = 5);
+        testbed.alter(bootstrap_node, |node| node.description.level = 5);
         testbed.tick();
         assert!(testbed.words(&create).contains("(level 5, and they need 6)"));
-        testbed.alter(founder, |node| node.description.level = 6);
+        testbed.alter(bootstrap_node, |node| node.description.level = 6);
         testbed.tick();
         assert_eq!(testbed.words(&create), "done");
     }
@@ -300,11 +300,11 @@ mod tests {
         of(1 << 30, 0).expect("none may be used");
         for (size, bytes) in [(3 << 20, 3 << 20), (4096, 4096), (0, 0), (1 << 40, 1 << 40)] {
             assert!(
-                of(size, bytes).expect_err("no such size").to_string().contains("there are none"),
+                of(size, bytes).expect_err("no such size").to_string().contains("invalid page size"),
                 "{size}"
             );
         }
-        assert!(of(2 << 20, 3 << 20).expect_err("half a page").to_string().contains("not a number of pages"));
+        assert!(of(2 << 20, 3 << 20).expect_err("half a page").to_string().contains("not a multiple of the page size"));
     }
 
     #[test]

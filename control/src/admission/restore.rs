@@ -8,15 +8,15 @@ use crate::model::{Availability, Description, NodeStatus, Role};
 use crate::state::{Change, Proposal, State};
 use crate::time::Timestamp;
 
-/// The amount added to the log's index and to the number of the next object. Objects made after the backup
-/// are not in it, but some may still exist on nodes; their ids and versions must not be given again.
+/// The offset added to the log index and to the next object number. Objects created after the backup are not in it,
+/// but some may still exist on nodes, so their ids and versions must not be reused.
 pub const LEAP: u64 = 1 << 30;
 
-/// The amount added to the next seat in the Raft group, for the same reason.
-const SEATS_LEAP: u64 = 1000;
+/// The offset added to the next Raft member ID, for the same reason.
+const RAFT_ID_OFFSET: u64 = 1000;
 
-/// The amount added to the number of the next object. It grows with time, faster than a cluster creates objects, because
-/// nodes may still have the tasks of an earlier restore of the same backup.
+/// The offset added to the next object number. It grows with time, faster than a cluster creates objects, because
+/// nodes may still have tasks from an earlier restore of the same backup.
 pub fn number_leap(backup: &State, now: Timestamp) -> u64 {
     const NUMBERS_PER_MS: u64 = 64;
     LEAP + now.0.saturating_sub(backup.clock().0).min(u64::MAX >> 20) * NUMBERS_PER_MS
@@ -25,7 +25,7 @@ pub fn number_leap(backup: &State, now: Timestamp) -> u64 {
 /// The machine on which the cluster is restored.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Founder {
-    /// The machine's host name.
+    /// The machine's hostname.
     pub hostname: String,
     /// The address at which other nodes reach it, `ip:port`.
     pub addr: String,
@@ -40,20 +40,20 @@ pub struct Founder {
 pub struct Restored {
     /// The complete state. Its index is that of the log's last entry.
     pub state: State,
-    /// The founder: a new node, since the former machines may come back.
+    /// The bootstrap node. It is a new node, since the former machines may come back.
     pub node: NodeId,
-    /// The founder's seat.
+    /// The bootstrap node's Raft member ID.
     pub seat: RaftId,
 }
 
-/// The state of a backup with `founder` as its only manager. `incarnation` must be later than the backup's.
-/// The former nodes stay members, without a seat, until they rejoin or are removed.
+/// Restores a backup with `bootstrap_node` as its only manager. The cluster epoch `incarnation` must exceed the backup's.
+/// The former nodes stay in the cluster, outside the Raft group, until they rejoin or are removed.
 ///
 /// # Errors
-/// If the backup contains no cluster, or the founder's address is invalid.
+/// If the backup contains no cluster, or the bootstrap node's address is invalid.
 pub fn restore(
     backup: &State,
-    founder: &Founder,
+    bootstrap_node: &Founder,
     incarnation: u64,
     now: Timestamp,
 ) -> Result<Restored, Refused> {
@@ -61,36 +61,36 @@ pub fn restore(
     let mut snapshot = backup.snapshot();
     snapshot.index += LEAP;
     snapshot.next_number += number_leap(backup, now);
-    snapshot.next_raft += SEATS_LEAP;
+    snapshot.next_raft += RAFT_ID_OFFSET;
     let mut state = State::restore(snapshot);
 
     let number = state.next_number();
     let node = NodeId::mint(state.id_seed(), number);
     let join = Join {
         secret: cluster.tokens.manager.clone(),
-        hostname: founder.hostname.clone(),
-        addr: founder.addr.clone(),
-        availability: founder.availability,
-        description: founder.description.clone(),
+        hostname: bootstrap_node.hostname.clone(),
+        addr: bootstrap_node.addr.clone(),
+        availability: bootstrap_node.availability,
+        description: bootstrap_node.description.clone(),
     };
     let at = now.max(state.clock());
-    let arrival = node::build(node, number, Role::Manager, &join, at)?;
-    let arrival = Proposal { changes: vec![Change::CreateNode(Box::new(arrival))], at };
-    apply(&mut state, &arrival)?;
-    let anew = membership::start_anew(&state, incarnation, node, &founder.addr).ok_or_else(|| {
+    let creation = node::build(node, number, Role::Manager, &join, at)?;
+    let creation = Proposal { changes: vec![Change::CreateNode(Box::new(creation))], at };
+    apply(&mut state, &creation)?;
+    let new_epoch = membership::start_anew(&state, incarnation, node, &bootstrap_node.addr).ok_or_else(|| {
         Refused::FailedPrecondition(
-            "a restored cluster must be of a later incarnation than its backup".into(),
+            "a restored cluster must have a later epoch than its backup".into(),
         )
     })?;
-    let changes = std::iter::once(anew).chain(silent(&state)).collect();
+    let changes = std::iter::once(new_epoch).chain(mark_former_nodes_suspect(&state)).collect();
     apply(&mut state, &Proposal { changes, at })?;
-    let seat = state.node(node).and_then(|node| node.raft).ok_or_else(no_cluster)?;
-    Ok(Restored { state, node, seat })
+    let raft_id = state.node(node).and_then(|node| node.raft).ok_or_else(no_cluster)?;
+    Ok(Restored { state, node, seat: raft_id })
 }
 
-/// Marks the former nodes as silent, because none of them knows the new manager. So new connections go to those that
-/// have rejoined, also before the others count as lost.
-fn silent(state: &State) -> impl Iterator<Item = Change> {
+/// Marks the former nodes as suspect, because none of them knows the new manager. New connections then go to nodes
+/// that have rejoined, even before the others are declared lost.
+fn mark_former_nodes_suspect(state: &State) -> impl Iterator<Item = Change> {
     let ready = state.nodes().filter(|node| node.status == NodeStatus::Ready);
     ready.map(|node| Change::SetNodeStatus {
         node: node.id,
@@ -130,7 +130,7 @@ mod tests {
         let service = testbed.service(spec("web", 2));
         testbed.tick();
         let before = testbed.state.clone();
-        let Restored { state, node, seat } =
+        let Restored { state, node, seat: raft_id } =
             restore(&before, &founder(), 1 << 32, testbed.now).expect("a cluster");
 
         assert_eq!(state.service(service), before.service(service));
@@ -142,7 +142,7 @@ mod tests {
         assert_eq!((cluster.incarnation, &cluster.tokens), (1 << 32, &before.cluster().unwrap().tokens));
         assert_eq!(state.managers(), 1, "those of before have no seat");
         assert_eq!(state.node(node).map(|node| (node.raft, node.addr.as_str())), {
-            Some((Some(seat), "192.0.2.77:2377"))
+            Some((Some(raft_id), "192.0.2.77:2377"))
         });
     }
 

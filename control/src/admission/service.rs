@@ -21,7 +21,7 @@ pub(super) fn create(state: &State, spec: &ServiceSpec, networks: &[String], now
     let spec = complete(state, spec, networks, None)?;
     if let Some(other) = state.service_named(&spec.name) {
         let (name, id) = (&spec.name, other.id);
-        return Err(Refused::AlreadyExists(format!("a service named {name} exists already ({id})")));
+        return Err(Refused::AlreadyExists(format!("a service named {name} already exists ({id})")));
     }
     names::check(state, &spec, None)?;
     http::check(state, &spec, None)?;
@@ -71,13 +71,13 @@ pub(super) fn update(
             "service {name} cannot be renamed; create another and remove this one"
         ));
     }
-    let (mode, asked) = (&service.spec.mode, &spec.mode);
-    if std::mem::discriminant(mode) != std::mem::discriminant(asked) {
+    let (mode, requested) = (&service.spec.mode, &spec.mode);
+    if std::mem::discriminant(mode) != std::mem::discriminant(requested) {
         return validate::invalid(format!(
             "service {} is {} and cannot become {}; create another and remove this one",
             spec.name,
             mode.name(),
-            asked.name()
+            requested.name()
         ));
     }
     dependencies::check(state, spec, Some(&service.spec))?;
@@ -89,7 +89,7 @@ pub(super) fn scale(state: &State, text: &str, replicas: u32) -> Admitted {
     let mut spec = service.spec.clone();
     if !spec.mode.resize(replicas) {
         return validate::invalid(format!(
-            "service {} is {}: it has one task on each node that may have one, and cannot be scaled; choose its nodes \
+            "service {} is {} and cannot be scaled: it runs one task on each eligible node; select its nodes \
              with constraints",
             spec.name,
             spec.mode.name()
@@ -106,7 +106,7 @@ pub(super) fn remove(state: &State, text: &str) -> Admitted {
     Ok((vec![change], Answer::Service(service.id)))
 }
 
-/// Returns to an earlier spec: the last one, or that of revision `to`.
+/// Rolls back to the previous spec, or to revision `to`.
 pub(super) fn rollback(state: &State, text: &str, to: Option<u64>) -> Admitted {
     let service = find_service(state, text)?;
     let name = &service.spec.name;
@@ -115,10 +115,10 @@ pub(super) fn rollback(state: &State, text: &str, to: Option<u64>) -> Admitted {
             Refused::FailedPrecondition(format!("service {name} does not have a previous spec"))
         })?,
         Some(to) => service.previous.iter().find(|revision| revision.number == to).ok_or_else(|| {
-            let known: Vec<_> = service.previous.iter().map(|revision| revision.number.to_string()).collect();
-            let known = if known.is_empty() { "none".into() } else { known.join(", ") };
+            let available: Vec<_> = service.previous.iter().map(|revision| revision.number.to_string()).collect();
+            let available = if available.is_empty() { "none".into() } else { available.join(", ") };
             Refused::NotFound(format!(
-                "service {name} does not remember revision {to}; it has {known}, and runs {}",
+                "service {name} has no earlier revision {to} (available: {available}; current: {})",
                 service.revision
             ))
         })?,
@@ -127,22 +127,22 @@ pub(super) fn rollback(state: &State, text: &str, to: Option<u64>) -> Admitted {
     {
         let number = former.number;
         return Err(Refused::FailedPrecondition(format!(
-            "network {network}, which revision {number} of service {name} joins, is gone"
+            "network {network}, which revision {number} of service {name} uses, no longer exists"
         )));
     }
-    let (mut changes, answer) = change(state, &service, former.spec.clone())?;
+    let (mut changes, response) = change(state, &service, former.spec.clone())?;
     for change in &mut changes {
         if let Change::UpdateService { rollback, .. } = change {
             let message = format!("rollback to revision {} in progress", former.number);
             *rollback = Some(Rollback { message, failed_task: None, automatic: false });
         }
     }
-    Ok((changes, answer))
+    Ok((changes, response))
 }
 
 pub(super) fn pause(state: &State, text: &str, pause: bool) -> Admitted {
     let service = find_service(state, text)?;
-    let (name, answer) = (&service.spec.name, Answer::Service(service.id));
+    let (name, response) = (&service.spec.name, Answer::Service(service.id));
     let refused = |what: &str| Err(Refused::FailedPrecondition(format!("service {name} is not {what}")));
     let Some(status) = service.update_status.clone() else { return refused("being updated") };
     let (now, message) = match (status.state, pause) {
@@ -150,8 +150,8 @@ pub(super) fn pause(state: &State, text: &str, pause: bool) -> Admitted {
         (UpdateState::RollbackStarted, true) => (UpdateState::RollbackPaused, "rollback paused by request"),
         (UpdateState::Paused, false) => (UpdateState::Updating, "update in progress"),
         (UpdateState::RollbackPaused, false) => (UpdateState::RollbackStarted, "rollback in progress"),
-        (state, true) if state.is_paused() => return Ok((Vec::new(), answer)),
-        (state, false) if state.is_moving() => return Ok((Vec::new(), answer)),
+        (state, true) if state.is_paused() => return Ok((Vec::new(), response)),
+        (state, false) if state.is_moving() => return Ok((Vec::new(), response)),
         (_, true) => return refused("being updated"),
         (_, false) => return refused("paused in an update"),
     };
@@ -160,22 +160,22 @@ pub(super) fn pause(state: &State, text: &str, pause: bool) -> Admitted {
     let status =
         UpdateStatus { state: now, message: message.into(), failed_task, timed_out: false, ..status };
     let (service, spec_version) = (service.id, service.spec_version);
-    Ok((vec![Change::SetUpdateStatus { service, spec_version, was, status }], answer))
+    Ok((vec![Change::SetUpdateStatus { service, spec_version, was, status }], response))
 }
 
 pub(super) fn change(state: &State, service: &Service, spec: ServiceSpec) -> Admitted {
-    let answer = Answer::Service(service.id);
+    let response = Answer::Service(service.id);
     names::check(state, &spec, Some(&service.spec))?;
     http::check(state, &spec, Some(&service.spec))?;
     let endpoint = endpoint(state, service.id, service.meta.number, &spec, &service.endpoint)?;
     if spec == service.spec && endpoint == service.endpoint {
-        return Ok((Vec::new(), answer));
+        return Ok((Vec::new(), response));
     }
     let shorter_stop = stop::follow(state, service, &spec);
     let (id, version, spec) = (service.id, service.meta.version, Box::new(spec));
     let (author, rollback) = (String::new(), None);
     let update = Change::UpdateService { service: id, version, spec, endpoint, author, rollback };
-    Ok(([update].into_iter().chain(shorter_stop).collect(), answer))
+    Ok(([update].into_iter().chain(shorter_stop).collect(), response))
 }
 
 /// The spec with its networks filled in and its values validated. `before` is the spec that it replaces.
@@ -192,7 +192,7 @@ fn complete(
     spec.spelling.take_if(|_| state.level() < crate::level::DOCKER_CLIENTS);
     if spec.spelling.as_ref().is_some_and(|it| it.differences.len() > Spelling::DIFFERENCES_BYTES_MAX) {
         return validate::invalid(
-            "the request is too large: more than 256 KiB of it have to be stored twice",
+            "the request is too large: preserving its original form would take more than 256 KiB",
         );
     }
     let task = Arc::make_mut(&mut spec.task);
@@ -219,7 +219,7 @@ fn complete(
             state.network(*id).ok_or_else(|| Refused::NotFound(format!("no such network: {id}")))?;
         if is_standalone && !network.attachable {
             return Err(Refused::FailedPrecondition(format!(
-                "network {} is for services only: create it with --attachable to run containers on it by hand",
+                "network {} is not attachable; create it with --attachable to run standalone containers on it",
                 network.name
             )));
         }

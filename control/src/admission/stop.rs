@@ -1,4 +1,4 @@
-//! Gives tasks less time to stop, also when they are stopping already.
+//! Shortens the stop grace period of tasks, including those that are already stopping.
 
 use super::{Admitted, Answer, Refused, find_service, service};
 use crate::ids::ServiceId;
@@ -8,8 +8,8 @@ use crate::state::{Change, State};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The change that lets tasks of a service that are stopping keep to its new spec, if that has a shorter grace
-/// period. Tasks that stop because of the new spec keep their own period, since their program may need it.
+/// The change that applies a new spec's shorter grace period to tasks that are already stopping. Tasks that stop
+/// because of the new spec keep their own period, since their process may need it.
 pub(super) fn follow(state: &State, service: &Service, spec: &ServiceSpec) -> Option<Change> {
     let (before, after) = (service.spec.task.stop_grace()?, spec.task.stop_grace()?);
     let is_useful = after < before
@@ -18,19 +18,19 @@ pub(super) fn follow(state: &State, service: &Service, spec: &ServiceSpec) -> Op
     is_useful.then_some(Change::ShortenStop { service: service.id, stop_grace: after })
 }
 
-/// Removes a service whose tasks get no more than `stop_grace`. If it was removed before, that still counts for the
-/// tasks that are left.
+/// Removes a service and caps its tasks' grace period at `stop_grace`. If the service was already removed, the cap
+/// still applies to its remaining tasks.
 pub(super) fn remove(state: &State, text: &str, stop_grace: Duration) -> Admitted {
     let (mut changes, services) = match find_service(state, text) {
         Ok(found) => (service::remove(state, text)?.0, BTreeSet::from([found.id])),
         Err(refused) => (Vec::new(), removed(state, text, refused)?),
     };
     changes.extend(services.iter().map(|service| Change::ShortenStop { service: *service, stop_grace }));
-    let answer = services.last().map_or(Answer::Done, |service| Answer::Service(*service));
-    Ok((changes, answer))
+    let response = services.last().map_or(Answer::Done, |service| Answer::Service(*service));
+    Ok((changes, response))
 }
 
-/// The removed services of this name or id that still have tasks, or the refusal if there are none.
+/// The removed services with this name or id that still have tasks, or the given error if there are none.
 fn removed(state: &State, text: &str, refused: Refused) -> Result<BTreeSet<ServiceId>, Refused> {
     let left = state.tasks().filter(|task| task.is_live() && state.service(task.service).is_none());
     let named = left.filter(|task| task.service_name == text || task.service.to_string() == text);

@@ -128,8 +128,8 @@ fn a_service_without_networks_joins_the_default_one_and_has_an_address_at_once()
 fn names_are_taken_once() {
     let mut testbed = Testbed::new();
     testbed.service(spec("web", 1));
-    let words = testbed.words(&create(spec("web", 1)));
-    assert!(words.starts_with("AlreadyExists: a service named web exists already ("), "{words}");
+    let message = testbed.words(&create(spec("web", 1)));
+    assert!(message.starts_with("AlreadyExists: a service named web already exists ("), "{message}");
 }
 
 #[test]
@@ -140,11 +140,11 @@ fn ports_conflict_with_their_holder_named_and_stay_over_updates() {
     let id = testbed.service(web.clone());
     let mut other = spec("other", 1);
     other.endpoint.ports = vec![port(Some(8080), 80, PortMode::Host)];
-    let words = testbed.words(&create(other.clone()));
-    assert_eq!(words, "FailedPrecondition: port 8080 is already in use by service web");
+    let message = testbed.words(&create(other.clone()));
+    assert_eq!(message, "FailedPrecondition: port 8080 is already in use by service web");
     other.endpoint.ports = vec![port(Some(30_000), 80, PortMode::Ingress)];
-    let words = testbed.words(&create(other));
-    assert_eq!(words, "FailedPrecondition: port 30000 is already in use by service web");
+    let message = testbed.words(&create(other));
+    assert_eq!(message, "FailedPrecondition: port 30000 is already in use by service web");
 
     let before = testbed.state.service(id).expect("it exists").endpoint.clone();
     web.endpoint.ports.insert(1, port(None, 82, PortMode::Ingress));
@@ -184,10 +184,10 @@ fn a_service_is_not_renamed_and_not_updated_out_of_sequence() {
     testbed.service(spec("web", 1));
     let update =
         |spec, version| Request::UpdateService { service: "web".into(), version, spec, networks: vec![] };
-    let words = testbed.words(&update(spec("net", 1), None));
-    assert!(words.starts_with("Invalid: service web cannot be renamed"), "{words}");
-    let words = testbed.words(&update(spec("web", 2), Some(1)));
-    assert!(words.starts_with("Conflict: update out of sequence"), "{words}");
+    let message = testbed.words(&update(spec("net", 1), None));
+    assert!(message.starts_with("Invalid: service web cannot be renamed"), "{message}");
+    let message = testbed.words(&update(spec("web", 2), Some(1)));
+    assert!(message.starts_with("Conflict: update out of sequence"), "{message}");
 }
 
 #[test]
@@ -195,8 +195,8 @@ fn an_update_without_differences_is_not_a_change() {
     let mut testbed = Testbed::new();
     let id = testbed.service(spec("web", 1));
     let request = Request::ScaleService { service: "web".into(), replicas: 1 };
-    let (changes, answer) = admit(&testbed.state, &request, testbed.now).expect("a good number");
-    assert_eq!((changes, answer), (vec![], Answer::Service(id)));
+    let (changes, response) = admit(&testbed.state, &request, testbed.now).expect("a good number");
+    assert_eq!((changes, response), (vec![], Answer::Service(id)));
 }
 
 #[test]
@@ -218,10 +218,10 @@ fn objects_are_found_by_id_by_its_beginning_and_by_name() {
     for known in ["web", &text, &text[..4]] {
         assert_eq!(find_service(&testbed.state, known).expect(known).id, id);
     }
-    let words = |text| find_service(&testbed.state, text).expect_err(text).to_string();
-    assert_eq!(words("wbe"), "no such service: wbe; did you mean `web`?");
-    assert_eq!(words("database"), "no such service: database");
-    assert!(words("").starts_with("which service?"));
+    let message = |text| find_service(&testbed.state, text).expect_err(text).to_string();
+    assert_eq!(message("wbe"), "no such service: wbe; did you mean `web`?");
+    assert_eq!(message("database"), "no such service: database");
+    assert!(message("").starts_with("which service?"));
 }
 
 #[test]
@@ -258,7 +258,7 @@ fn tokens_decide_the_role_and_rotation_refuses_the_old_one() {
         );
     }
     for wrong in ["", "wrong"] {
-        assert!(testbed.words(&join(wrong)).starts_with("Denied: the join token is not valid"));
+        assert!(testbed.words(&join(wrong)).starts_with("Denied: the join token is invalid"));
     }
     testbed
         .ask(&Request::RotateToken { role: Role::Worker, secret: Secret(new.clone()) })
@@ -280,8 +280,8 @@ fn a_removed_node_cannot_come_back() {
     };
     assert_eq!(testbed.words(&Request::OpenSession(session.clone())), "done");
     testbed.ask(&Request::RemoveNode { node: "n1".into(), force: true }).expect("a worker");
-    let words = testbed.words(&Request::OpenSession(session));
-    assert!(words.starts_with("Denied: node") && words.contains("was removed"), "{words}");
+    let message = testbed.words(&Request::OpenSession(session));
+    assert!(message.starts_with("Denied: node") && message.contains("was removed"), "{message}");
 }
 
 #[test]
@@ -294,10 +294,10 @@ fn a_node_is_not_reached_at_an_address_of_a_network_and_the_refusal_names_that()
         let (hostname, addr) = ("n1".into(), addr.into());
         Request::OpenSession(Session { node, hostname, addr, description: Description::default() })
     };
-    let words = testbed.words(&session(&within));
+    let message = testbed.words(&session(&within));
     assert!(
-        words.starts_with("Invalid") && words.contains(&network.name) && words.contains(&within),
-        "{words}"
+        message.starts_with("Invalid") && message.contains(&network.name) && message.contains(&within),
+        "{message}"
     );
     assert_eq!(testbed.words(&session("192.0.2.77:2377")), "done", "any other is followed");
     assert_eq!(testbed.state.node(node).expect("it is there").addr, "192.0.2.77:2377");
@@ -333,8 +333,8 @@ fn networks_get_their_own_subnets_and_are_removed_only_unused() {
     assert_eq!(testbed.words(&Request::RemoveNetwork { network: "green".into() }), "done");
     assert_eq!(testbed.words(&network("green")), "done");
     let overlapping = NetworkSpec { subnet: "10.0.0.0/9".parse().ok(), ..NetworkSpec::new("wide") };
-    let words = testbed.words(&Request::CreateNetwork(overlapping));
-    assert!(words.starts_with("FailedPrecondition: subnet 10.0.0.0/9 overlaps that of network"), "{words}");
+    let message = testbed.words(&Request::CreateNetwork(overlapping));
+    assert!(message.starts_with("FailedPrecondition: subnet 10.0.0.0/9 overlaps with network"), "{message}");
     let loopback = NetworkSpec { subnet: "127.0.0.0/24".parse().ok(), ..NetworkSpec::new("lo") };
     assert!(testbed.words(&Request::CreateNetwork(loopback)).contains("is reserved"));
 }
@@ -346,16 +346,16 @@ fn no_network_has_a_nodes_own_address() {
     testbed.alter(node, |node| node.addr = "10.1.0.7:2377".into());
     testbed.ask(&Request::CreateNetwork(NetworkSpec::new("blue"))).expect("a free name");
     assert_eq!(testbed.state.network_named("blue").expect("it exists").subnet.to_string(), "10.1.1.0/24");
-    for (subnet, words) in [
+    for (subnet, message) in [
         (
             "10.1.0.0/29",
             "FailedPrecondition: subnet 10.1.0.0/29 contains 10.1.0.7, the address of node n1, which containers \
-             could not reach then; give another subnet",
+             would be unable to reach; choose another subnet",
         ),
         ("10.1.0.8/29", "done"),
     ] {
         let spec = NetworkSpec { subnet: subnet.parse().ok(), ..NetworkSpec::new("green") };
-        assert_eq!(testbed.words(&Request::CreateNetwork(spec)), words);
+        assert_eq!(testbed.words(&Request::CreateNetwork(spec)), message);
     }
 }
 
@@ -428,8 +428,8 @@ fn a_pool_can_run_out_and_a_network_too() {
     assert_eq!(placed, 4, "eight addresses: network, router, broadcast, virtual, and four");
     let note = testbed.tasks(service).pop().expect("nine tasks").note.clone();
     assert_eq!(note, "network small has no free address left in 10.9.0.0/29");
-    let words = testbed.words(&join("db"));
-    assert_eq!(words, "FailedPrecondition: network small has no free address left in 10.9.0.0/29");
+    let message = testbed.words(&join("db"));
+    assert_eq!(message, "FailedPrecondition: network small has no free address left in 10.9.0.0/29");
 }
 
 #[test]
@@ -450,16 +450,16 @@ fn a_repeated_request_is_answered_and_not_carried_out_again() {
     testbed.upgrade();
     let id = Some(RequestId(5));
     let create = |name: &str| Request::CreateService { spec: spec(name, 1), networks: vec![] };
-    let (changes, answer) =
+    let (changes, response) =
         admit_once(&testbed.state, id, &create("web"), testbed.now).expect("it can be made");
     // Two leaders have decided on the request, and both proposals reach the log.
     testbed.commit(changes.clone()).expect("the first");
     testbed.commit(changes).expect_err("the second is stale");
     assert_eq!(testbed.state.services().count(), 1);
-    assert_eq!(admit_once(&testbed.state, id, &create("web"), testbed.now), Ok((vec![], answer)));
+    assert_eq!(admit_once(&testbed.state, id, &create("web"), testbed.now), Ok((vec![], response)));
     // The answer stays the same after the service is gone, whatever the retry contains.
     testbed.ask(&Request::RemoveService { service: "web".into() }).expect("it is there");
-    assert_eq!(admit_once(&testbed.state, id, &create("other"), testbed.now), Ok((vec![], answer)));
+    assert_eq!(admit_once(&testbed.state, id, &create("other"), testbed.now), Ok((vec![], response)));
     let again =
         admit_once(&testbed.state, Some(RequestId(6)), &create("web"), testbed.now).expect("another request");
     assert_eq!(again.0.len(), 2);
@@ -488,9 +488,9 @@ fn a_repeated_join_without_a_token_learns_nothing() {
         })
     };
     let id = Some(RequestId(5));
-    let (changes, answer) = admit_once(&testbed.state, id, &join("w"), testbed.now).expect("a valid token");
+    let (changes, response) = admit_once(&testbed.state, id, &join("w"), testbed.now).expect("a valid token");
     testbed.commit(changes).expect("nothing else is going on");
-    assert_eq!(admit_once(&testbed.state, id, &join("w"), testbed.now), Ok((vec![], answer)));
+    assert_eq!(admit_once(&testbed.state, id, &join("w"), testbed.now), Ok((vec![], response)));
     let stranger = admit_once(&testbed.state, id, &join("x"), testbed.now);
     assert!(matches!(stranger, Err(Refused::Denied(_))), "{stranger:?}");
     let manager = admit_once(&testbed.state, Some(RequestId(6)), &join("m"), testbed.now);

@@ -25,8 +25,8 @@ pub(super) fn order(state: &State, set: &DeclaredSet, spec: &mut ServiceSpec) {
     }
 }
 
-/// The spec of a rollback, which treats conflicts as the deployment that it undoes.
-fn undoing(state: &State, mut spec: ServiceSpec) -> ServiceSpec {
+/// The spec for a rollback, with the conflict policy of the deployment that it undoes.
+fn for_rollback(state: &State, mut spec: ServiceSpec) -> ServiceSpec {
     for (volume, upload) in uploads_mut(&mut spec) {
         let undone =
             newest(state, volume).filter(|newest| !volume.is_empty() && newest.digest != upload.digest);
@@ -35,10 +35,10 @@ fn undoing(state: &State, mut spec: ServiceSpec) -> ServiceSpec {
     spec
 }
 
-/// The set of a rollback.
-pub(super) fn undoing_set(state: &State, mut set: DeclaredSet) -> DeclaredSet {
+/// The apply set for a rollback.
+pub(super) fn rollback_set(state: &State, mut set: DeclaredSet) -> DeclaredSet {
     for service in &mut set.services {
-        service.spec = undoing(state, service.spec.clone());
+        service.spec = for_rollback(state, service.spec.clone());
         let present =
             state.service_named(&service.spec.name).into_iter().flat_map(|it| it.spec.task.mounts());
         let is_kept = |inner: &&Mount| {
@@ -54,7 +54,7 @@ pub(super) fn undoing_set(state: &State, mut set: DeclaredSet) -> DeclaredSet {
     set
 }
 
-/// Whether `inner` is the volume of a path inside `outer`, at its place there. A rollback keeps such a mount, because
+/// Whether `inner` is the volume of a path inside `outer`, mounted at that path. A rollback keeps such a mount, because
 /// the outer volume does not have the files that were written to it.
 fn is_nested(outer: &Mount, inner: &Mount) -> bool {
     let (Some(around), Some(name)) = (outer.local_volume(), inner.local_volume()) else { return false };
@@ -90,13 +90,13 @@ pub fn introduced(state: &State, request: &Request) -> Vec<(String, Upload)> {
         Request::CreateService { spec, .. } | Request::UpdateService { spec, .. } => of_service(spec),
         Request::ApplySet(set) => introduced_by(state, set),
         Request::RollbackSet { owner, to } => find_release(state, owner, *to)
-            .map(|release| introduced_by(state, &undoing_set(state, release.set.clone())))
+            .map(|release| introduced_by(state, &rollback_set(state, release.set.clone())))
             .unwrap_or_default(),
         Request::RollbackService { service, to } => {
             let service = find_service(state, service).ok().and_then(|service| state.service(service.id));
             let mut revisions = service.into_iter().flat_map(|service| &service.previous).rev();
             let revision = revisions.find(|revision| to.is_none_or(|to| revision.number == to));
-            revision.map(|revision| of_service(&undoing(state, revision.spec.clone()))).unwrap_or_default()
+            revision.map(|revision| of_service(&for_rollback(state, revision.spec.clone()))).unwrap_or_default()
         }
         _ => Vec::new(),
     }

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// Maximum number of tasks of a service.
 const REPLICAS_MAX: u32 = 100_000;
-/// Smallest CPU limit: less than a thousandth of a processor cannot be enforced.
+/// Minimum CPU limit: less than a thousandth of a CPU cannot be enforced.
 const NANO_CPUS_MIN: u64 = 1_000_000;
 /// Smallest memory limit: no container starts with less.
 const MEMORY_BYTES_MIN: u64 = 4 << 20;
@@ -27,47 +27,47 @@ const RULES_MAX: usize = 32;
 const ALLOW_MAX: usize = 128;
 /// Maximum number of aliases of a service on one network.
 const ALIASES_MAX: usize = 32;
-/// Maximum length of a text in a spec, in bytes.
+/// Maximum length of a string in a spec, in bytes.
 const TEXT_MAX: usize = 64 << 10;
 
 pub(super) fn service(spec: &ServiceSpec) -> Result<(), Refused> {
     name("service", &spec.name)?;
     labels(spec.labels.keys())?;
     if let Some(replicas) = spec.mode.replicas().filter(|replicas| *replicas > REPLICAS_MAX) {
-        return invalid(format!("replicas: {replicas} is more than {REPLICAS_MAX}"));
+        return invalid(format!("replicas: {replicas} exceeds the maximum of {REPLICAS_MAX}"));
     }
     if spec.mode.is_global() && spec.task.placement.max_per_node != 0 {
         return invalid(format!(
-            "max replicas per node: a {} service has one task on each node; leave it out",
+            "max replicas per node: not allowed for a {} service, which runs one task on each node",
             spec.mode.name()
         ));
     }
     let overlaps = |config: &UpdateConfig| config.order == UpdateOrder::StartFirst;
     if spec.task.is_fenced() && (overlaps(&spec.update) || overlaps(&spec.rollback)) {
         return invalid(
-            "on node loss: fence means never two at once, and start-first means two; choose one of them",
+            "on node loss: fence forbids overlapping tasks, but start-first requires them; choose one of the two",
         );
     }
     if spec.mode.is_job() {
         if spec.task.restart.condition == RestartCondition::Any {
             return invalid(
-                "restart condition: a job's task is not replaced after a good end; write on-failure or none",
+                "restart condition: a job's task is not restarted after it succeeds; use on-failure or none",
             );
         }
         if spec.update != UpdateConfig::default() || spec.rollback != UpdateConfig::default() {
             return invalid(
-                "update: a job is run anew when it changes, not updated; leave out its update and rollback \
+                "update: a job is rerun rather than updated when it changes; remove its update and rollback \
                             options",
             );
         }
     }
     for (what, config) in [("update", &spec.update), ("rollback", &spec.rollback)] {
         if config.max_failure_permille > 1000 {
-            return invalid(format!("{what}: the failure ratio lies between 0 and 1"));
+            return invalid(format!("{what}: the failure ratio must be between 0 and 1"));
         }
     }
     if spec.rollback.failure_action == FailureAction::Rollback {
-        return invalid("rollback: a rollback that fails can be paused or go on, but not be rolled back");
+        return invalid("rollback: the failure action must be pause or continue, not rollback");
     }
     task(&spec.task)?;
     placement(&spec.task.placement)?;
@@ -80,23 +80,23 @@ pub(super) fn service(spec: &ServiceSpec) -> Result<(), Refused> {
 fn aliases(spec: &ServiceSpec) -> Result<(), Refused> {
     for (network, names) in &spec.endpoint.aliases {
         if !spec.task.networks.contains(network) {
-            return invalid(format!("alias: the service does not join network {network}"));
+            return invalid(format!("alias: the service is not attached to network {network}"));
         }
         if names.len() > ALIASES_MAX {
-            return invalid(format!("alias: more than {ALIASES_MAX} on one network are not possible"));
+            return invalid(format!("alias: too many aliases on one network (maximum {ALIASES_MAX})"));
         }
         for alias in names {
-            alias.split('.').try_for_each(|label| name("an alias's", label))?;
+            alias.split('.').try_for_each(|label| name("alias", label))?;
             // The longest name that a DNS query can hold with `tasks.` before it (RFC 1035, 2.3.4).
             if alias.len() > 240 {
-                return invalid(format!("alias: {} bytes are too long; 240 are possible", alias.len()));
+                return invalid(format!("alias: too long: {} bytes (maximum 240)", alias.len()));
             }
         }
     }
     Ok(())
 }
 
-/// Names of services and nodes become host names in the cluster's DNS, so they must be DNS labels.
+/// Names of services and nodes become hostnames in the cluster's DNS, so they must be DNS labels.
 pub(super) fn name(kind: &str, name: &str) -> Result<(), Refused> {
     let inner = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     let edge = |c: char| c.is_ascii_alphanumeric();
@@ -115,7 +115,7 @@ pub(super) fn labels<'a>(keys: impl Iterator<Item = &'a String>) -> Result<(), R
     for key in keys {
         if key.is_empty() || key.len() > 255 || key.chars().any(|c| c.is_whitespace() || c.is_control()) {
             return invalid(format!(
-                "label `{}`: a key is 1 to 255 characters without spaces",
+                "label `{}`: the key must be 1 to 255 characters without spaces",
                 key.escape_debug()
             ));
         }
@@ -127,35 +127,35 @@ fn task(spec: &TaskSpec) -> Result<(), Refused> {
     match spec.containers.as_slice() {
         [] => return invalid("a service needs a container image"),
         [one] => container(one)?,
-        [_, _, ..] => return invalid("more than one container in a task is not possible yet"),
+        [_, _, ..] => return invalid("multiple containers in a task are not supported yet"),
     }
     resources("limit", spec.resources.limits)?;
     resources("reservation", spec.resources.reservations)?;
     profile::bounds(&spec.resources.bounds)?;
     if spec.resources.generic.len() > RULES_MAX {
-        return invalid(format!("generic resources: more than {RULES_MAX} kinds are not possible"));
+        return invalid(format!("generic resources: too many kinds (maximum {RULES_MAX})"));
     }
     if let Some((kind, _)) = spec.resources.generic.iter().find(|(_, count)| **count == 0) {
-        return invalid(format!("generic resource `{kind}`: none of it is nothing to ask for; leave it out"));
+        return invalid(format!("generic resource `{kind}`: the count must be at least 1"));
     }
     let (limits, reserved) = (spec.resources.limits, spec.resources.reservations);
     let exceeds = |reserved: u64, limit: u64| limit != 0 && reserved > limit;
     if exceeds(reserved.memory_bytes, limits.memory_bytes) || exceeds(reserved.nano_cpus, limits.nano_cpus) {
-        return invalid("resources: more is reserved than the limit lets the task use");
+        return invalid("resources: the reservation exceeds the limit");
     }
     let mut seen = BTreeSet::new();
     match spec.networks.iter().find(|network| !seen.insert(**network)) {
-        Some(_) => invalid("networks: the same network is named twice"),
+        Some(_) => invalid("networks: the same network is listed twice"),
         None => Ok(()),
     }
 }
 
 fn resources(what: &str, resources: Resources) -> Result<(), Refused> {
     if (1..NANO_CPUS_MIN).contains(&resources.nano_cpus) {
-        return invalid(format!("{what}: less than 0.001 CPUs is not possible"));
+        return invalid(format!("{what}: must be at least 0.001 CPUs"));
     }
     if (1..MEMORY_BYTES_MIN).contains(&resources.memory_bytes) {
-        return invalid(format!("{what}: less than 4 MiB of memory is not possible"));
+        return invalid(format!("{what}: must be at least 4 MiB of memory"));
     }
     Ok(())
 }
@@ -170,7 +170,7 @@ fn placement(placement: &Placement) -> Result<(), Refused> {
         ("preferences", preferences.len()),
     ] {
         if count > RULES_MAX {
-            return invalid(format!("{what}: more than {RULES_MAX} are not possible"));
+            return invalid(format!("too many {what} (maximum {RULES_MAX})"));
         }
     }
     let weights = preferences.iter().filter_map(|preference| match preference {
@@ -179,7 +179,7 @@ fn placement(placement: &Placement) -> Result<(), Refused> {
     });
     let weights = weights.chain(affinities.iter().filter_map(|affinity| affinity.weight));
     if let Some(weight) = weights.into_iter().find(|weight| *weight == 0 || weight.abs() > WEIGHT_MAX) {
-        return invalid(format!("placement: {weight} is no weight; it is a number from 1 to {WEIGHT_MAX}"));
+        return invalid(format!("placement: invalid weight {weight}; must be between 1 and {WEIGHT_MAX}"));
     }
     for affinity in affinities {
         name("service", &affinity.service)?;
@@ -189,7 +189,7 @@ fn placement(placement: &Placement) -> Result<(), Refused> {
         let apart = affinities.iter().filter(opposite).any(|other| other.rule == AffinityRule::Apart);
         if affinity.rule == AffinityRule::Together && affinity.weight.is_none() && apart {
             return invalid(format!(
-                "affinity: a task cannot be both near to {} and far from it",
+                "affinity: a task cannot require both affinity and anti-affinity to {}",
                 affinity.service
             ));
         }
@@ -206,13 +206,13 @@ fn container(spec: &ContainerSpec) -> Result<(), Refused> {
     let texts = texts.chain(spec.user.iter()).chain(spec.hostname.iter());
     for text in texts {
         if text.contains('\0') || text.len() > TEXT_MAX {
-            return invalid("commands, arguments and environment hold no NUL and at most 64 KiB each");
+            return invalid("commands, arguments and environment values must not contain NUL or exceed 64 KiB each");
         }
     }
     for var in &spec.env {
         if var.name.is_empty() || var.name.contains(['=', '\0']) {
             return invalid(format!(
-                "env: `{}` is no variable name; write NAME=VALUE",
+                "env: invalid variable name `{}`; expected NAME=VALUE",
                 var.name.escape_debug()
             ));
         }
@@ -220,7 +220,7 @@ fn container(spec: &ContainerSpec) -> Result<(), Refused> {
     labels(spec.labels.keys())?;
     if let Some(hostname) = spec.hostname.as_ref().filter(|hostname| !is_hostname(hostname)) {
         return invalid(format!(
-            "hostname: `{}` is none: use at most 64 letters, digits, `-`, `_` and `.`",
+            "invalid hostname `{}`: use at most 64 letters, digits, `-`, `_` and `.`",
             shown(hostname)
         ));
     }
@@ -228,10 +228,10 @@ fn container(spec: &ContainerSpec) -> Result<(), Refused> {
         return invalid(format!("workdir: `{}` is not an absolute path", workdir.escape_debug()));
     }
     if spec.stop_grace > Duration::from_secs(7 * 24 * 3600) {
-        return invalid("stop grace period: more than a week is not possible");
+        return invalid("stop grace period: must not exceed one week");
     }
     if let Some(text) = spec.stop_signal.as_ref().filter(|text| signal_number(text).is_none()) {
-        return invalid(format!("stop signal: `{}` is none; write SIGTERM, TERM or 15", text.escape_debug()));
+        return invalid(format!("invalid stop signal `{}`; use a form such as SIGTERM, TERM or 15", text.escape_debug()));
     }
     health(spec)?;
     profile::check(&spec.profile)?;
@@ -260,7 +260,7 @@ fn mounts(mounts: &[Mount]) -> Result<(), Refused> {
             ));
         }
         if !targets.insert(target.trim_end_matches('/')) {
-            return invalid(format!("mount: target `{target}` is given twice"));
+            return invalid(format!("mount: duplicate target `{target}`"));
         }
         match mount {
             Mount::Bind { scope: VolumeScope::Single, .. }
@@ -273,12 +273,12 @@ fn mounts(mounts: &[Mount]) -> Result<(), Refused> {
                 return invalid(format!("mount: source `{}` is not an absolute path", source.escape_debug()));
             }
             Mount::Tmpfs { mode: Some(mode), .. } if *mode > 0o7777 => {
-                return invalid(format!("mount: {mode:o} are no permission bits"));
+                return invalid(format!("mount: invalid file mode {mode:o}"));
             }
             Mount::Volume { source, .. } if !source.is_empty() && !is_volume(source) => {
                 return invalid(format!(
-                    "mount: `{}` is no name for a volume; write 2 to 128 letters, digits, `_`, `.` and `-`, a letter or \
-                     digit first",
+                    "mount: invalid volume name `{}`; use 2 to 128 letters, digits, `_`, `.` and `-`, beginning with a \
+                    letter or digit",
                     source.escape_debug()
                 ));
             }
@@ -294,8 +294,8 @@ fn mounts(mounts: &[Mount]) -> Result<(), Refused> {
                 ));
             }
             Mount::Volume { source, spec, .. } => {
-                if let Err(words) = spec.file_system() {
-                    return invalid(format!("mount: volume `{source}`: {words}"));
+                if let Err(message) = spec.file_system() {
+                    return invalid(format!("mount: volume `{source}`: {message}"));
                 }
             }
             Mount::Bind { .. } | Mount::Tmpfs { .. } => {}
@@ -314,7 +314,7 @@ fn health(spec: &ContainerSpec) -> Result<(), Refused> {
     if *test == HealthTest::None
         && spec.health != (HealthSpec { test: HealthTest::None, ..HealthSpec::default() })
     {
-        return invalid("health: a container without a health check has no times of one");
+        return invalid("health: a disabled health check cannot have other options");
     }
     for (what, time) in [
         ("health interval", *interval),
@@ -324,14 +324,14 @@ fn health(spec: &ContainerSpec) -> Result<(), Refused> {
         ("readiness timeout", ready.map(|ready| ready.timeout)),
     ] {
         if let Some(time) = time.filter(|time| !PROBE_TIMES.contains(time)) {
-            return invalid(format!("{what}: {time:?} is not possible; it lies between 1 ms and 24 h"));
+            return invalid(format!("{what}: {time:?} is out of range; must be between 1 ms and 24 h"));
         }
     }
     if start_period.is_some_and(|period| period > *PROBE_TIMES.end()) {
-        return invalid("health start period: more than 24 h are not possible");
+        return invalid("health start period: must not exceed 24 h");
     }
     if *retries == Some(0) || ready.is_some_and(|ready| ready.retries == 0) {
-        return invalid("health and readiness: no retries means no verdict; there is at least 1");
+        return invalid("health and readiness: retries must be at least 1");
     }
     if let HealthTest::Probe(own) = test {
         probe("health", own)?;
@@ -342,17 +342,17 @@ fn health(spec: &ContainerSpec) -> Result<(), Refused> {
 fn probe(what: &str, probe: &Probe) -> Result<(), Refused> {
     let texts = match probe {
         Probe::Command(args) if args.first().is_none_or(String::is_empty) => {
-            return invalid(format!("{what}: a probe needs a program to run"));
+            return invalid(format!("{what}: a probe needs a command to run"));
         }
         Probe::Command(args) => args.as_slice(),
         Probe::Shell(line) => std::slice::from_ref(line),
         Probe::Http(HttpProbe { port: 0, .. }) | Probe::Tcp(0) => {
-            return invalid(format!("{what}: port 0 does not exist"));
+            return invalid(format!("{what}: invalid port 0"));
         }
         Probe::Http(HttpProbe { path, .. }) => {
             if !path.starts_with('/') || path.chars().any(|c| c.is_whitespace() || c.is_control()) {
                 return invalid(format!(
-                    "{what}: `{}` is no path to ask for; it begins with `/` and has no spaces",
+                    "{what}: invalid path `{}`; it must begin with `/` and contain no spaces",
                     shown(path)
                 ));
             }
@@ -361,7 +361,7 @@ fn probe(what: &str, probe: &Probe) -> Result<(), Refused> {
         Probe::Tcp(_) => &[],
     };
     if texts.iter().any(|text| text.contains('\0') || text.len() > TEXT_MAX) {
-        return invalid(format!("{what}: a probe's texts hold no NUL and at most 64 KiB each"));
+        return invalid(format!("{what}: probe arguments must not contain NUL or exceed 64 KiB each"));
     }
     Ok(())
 }
@@ -375,28 +375,28 @@ fn endpoint(spec: &EndpointSpec) -> Result<(), Refused> {
     }
     if spec.mode == EndpointMode::Dnsrr && spec.client_affinity {
         return invalid(
-            "client affinity: a dnsrr service has no virtual address, its clients pick a task themselves",
+            "client affinity: not supported with dnsrr, which has no virtual IP; clients pick a task themselves",
         );
     }
     let mut seen: BTreeMap<_, Vec<Option<IpAddr>>> = BTreeMap::new();
     for port in &spec.ports {
         if port.target == 0 || port.published == Some(0) {
-            return invalid("publish: port 0 does not exist");
+            return invalid("publish: invalid port 0");
         }
         if let Some(published) = port.published {
             let taken = seen.entry((published, port.protocol)).or_default();
             if taken.iter().any(|other| other.zip(port.host_ip).is_none_or(|(its, own)| its == own)) {
-                return invalid(format!("publish: port {published} is given twice"));
+                return invalid(format!("publish: duplicate port {published}"));
             }
             taken.push(port.host_ip);
         }
         if let Some(address) = port.host_ip.filter(|it| it.is_unspecified() || it.is_multicast()) {
             return invalid(format!(
-                "publish: {address} is not an address of a node; leave it out to listen on all"
+                "publish: {address} is not an address of a node; omit it to listen on all addresses"
             ));
         }
         if port.proxy_protocol && port.protocol != Protocol::Tcp {
-            return invalid(format!("publish: port {}: the PROXY protocol is for TCP", port.target));
+            return invalid(format!("publish: port {}: the PROXY protocol requires TCP", port.target));
         }
     }
     allow(&spec.allow)
@@ -404,27 +404,27 @@ fn endpoint(spec: &EndpointSpec) -> Result<(), Refused> {
 
 fn allow(entries: &[Allow]) -> Result<(), Refused> {
     if entries.len() > ALLOW_MAX {
-        return invalid(format!("allow from: more than {ALLOW_MAX} entries are not possible"));
+        return invalid(format!("allow from: too many entries (maximum {ALLOW_MAX})"));
     }
     let mut seen = BTreeSet::new();
     for entry in entries {
-        name("allowed service's", &entry.from)?;
+        name("allowed service", &entry.from)?;
         if entry.port.is_some_and(|(port, _)| port == 0) {
-            return invalid("allow from: port 0 does not exist");
+            return invalid("allow from: invalid port 0");
         }
         if !seen.insert(entry) {
-            return invalid(format!("allow from: {entry} is given twice"));
+            return invalid(format!("allow from: duplicate entry {entry}"));
         }
     }
     Ok(())
 }
 
 pub(super) fn is_path(path: &str) -> bool {
-    let climbs = path.split('/').any(|part| part == "..");
-    path.starts_with('/') && path.len() < 4096 && !path.contains('\0') && !climbs
+    let has_parent_component = path.split('/').any(|part| part == "..");
+    path.starts_with('/') && path.len() < 4096 && !path.contains('\0') && !has_parent_component
 }
 
-/// A host name with placeholders is only checked in full on the task's node.
+/// A hostname with placeholders is only checked in full on the task's node.
 fn is_hostname(text: &str) -> bool {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     text.contains("{{") || (1..=64).contains(&text.len()) && text.chars().all(plain)

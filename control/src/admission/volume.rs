@@ -20,7 +20,7 @@ pub enum VolumeAction {
     Move {
         /// The target; by default the node with the fewest tasks that can run the group.
         to: Option<String>,
-        /// The longest that the last round may be expected to take; zero for no limit.
+        /// Maximum expected duration of the final copy round; zero for no limit.
         downtime_max: Duration,
     },
     /// Abort its move.
@@ -66,7 +66,7 @@ pub(super) fn change(state: &State, name: &str, action: &VolumeAction, now: Time
         VolumeAction::Dismiss => {
             let forgotten = listed.copies.iter().filter(|(node, copy)| listed.is_forgotten(*node, copy));
             let stale =
-                volume.stale.iter().cloned().chain(forgotten.map(|copy| decided(copy, false))).collect();
+                volume.stale.iter().cloned().chain(forgotten.map(|copy| stale_copy(copy, false))).collect();
             vec![Volume { stale, notice: String::new(), failure: String::new(), ..volume }.change(false)]
         }
         VolumeAction::RemoveStale => remove_stale(state, &listed, volume)?,
@@ -84,9 +84,9 @@ fn begin_move(
 ) -> Result<Vec<Change>, Refused> {
     let target = to.map(|to| find_node(state, to)).transpose()?;
     let (name, copies) = (volume.name.clone(), index.copies(&volume.name));
-    let mut turn = Turn::new(state.clone(), state.index() + 1, now);
+    let mut transaction = Turn::new(state.clone(), state.index() + 1, now);
     let mut changes = Vec::new();
-    // A volume that no service has written to has no home yet, but there may be no doubt about it.
+    // A volume that no service has written to has no home node yet, but the choice may be unambiguous.
     let active: Vec<_> = copies.iter().filter(|(_, copy)| copy.location == CopyLocation::Active).collect();
     if let [(node, copy)] = active[..]
         && volume.scope != VolumeScope::Single
@@ -95,13 +95,13 @@ fn begin_move(
     {
         volume = Volume { origin: VolumeOrigin::Existing, ..volume }.placed_on(*node, copies, now);
         changes.push(volume.clone().change(false));
-        turn.apply(&changes[0]).map_err(|stale| Refused::Conflict(stale.to_string()))?;
+        transaction.apply(&changes[0]).map_err(|stale| Refused::Conflict(stale.to_string()))?;
     }
     let is_there = target.as_ref().is_some_and(|target| volume.single_home() == Some(target.id));
     if let Some(why) = moves::obstacle(state, &volume).filter(|_| !is_there) {
         return Err(Refused::FailedPrecondition(why));
     }
-    let planned = moves::plan(&turn.state, index, &name, target.as_ref(), downtime_max, now);
+    let planned = moves::plan(&transaction.state, index, &name, target.as_ref(), downtime_max, now);
     changes.extend(planned.map_err(Refused::FailedPrecondition)?);
     Ok(changes)
 }
@@ -159,7 +159,7 @@ fn adopt(
         }
     };
     volume.stale.retain(|stale| (stale.node, stale.generation) != (node.id, copy.generation));
-    // A node before level 7 has one copy, and never confirms it.
+    // A node below feature level 7 has one copy, and never confirms it.
     let is_old = level::of(&node.description) < level::VOLUME_OBJECTS;
     let origin = if is_old { VolumeOrigin::Existing } else { VolumeOrigin::Copy };
     let volume = Volume { origin, source_generation: copy.generation, ..volume };
@@ -180,15 +180,15 @@ fn remove_stale(state: &State, listed: &Listed, mut volume: Volume) -> Result<Ve
             "{host} runs an older rswarm; run `rswarm volume rm {name}` there"
         )));
     }
-    volume.stale = stale.into_iter().map(|copy| decided(copy, true)).collect();
+    volume.stale = stale.into_iter().map(|copy| stale_copy(copy, true)).collect();
     Ok(vec![volume.change(false)])
 }
 
-fn decided((node, copy): &(NodeId, VolumeCopy), discard: bool) -> StaleCopy {
+fn stale_copy((node, copy): &(NodeId, VolumeCopy), discard: bool) -> StaleCopy {
     StaleCopy { node: *node, generation: copy.generation, expires_at: None, discard }
 }
 
-/// Checks that the volume's users can do with one current copy.
+/// Checks that all users of the volume can share one current copy.
 fn check_single(state: &State, index: &Index, volume: &Volume) -> Result<(), Refused> {
     let name = &volume.name;
     let spread = index.users(name).find(|(_, used)| used.per_node).map(|(unit, _)| &unit.service.spec.name);

@@ -103,9 +103,9 @@ pub fn internal_ca(state: &State) -> Option<&Arc<Content>> {
 /// The changes of certificates when the settings change. The orders, failures and limits of one CA or account say nothing
 /// about another. Certificates whose CA was not recorded are taken to be from the former one, so that they are reissued.
 pub(crate) fn follow_settings(state: &State, before: &Settings, after: &Settings) -> Vec<Change> {
-    let changed = state.certificates().filter_map(|known| {
-        let (was, is) = (issuer(state, before, &known.host).ok(), issuer(state, after, &known.host).ok());
-        let mut next = HostCertificate { failure: None, ..HostCertificate::clone(known) };
+    let changed = state.certificates().filter_map(|record| {
+        let (was, is) = (issuer(state, before, &record.host).ok(), issuer(state, after, &record.host).ok());
+        let mut next = HostCertificate { failure: None, ..HostCertificate::clone(record) };
         let former = was.map(|it| it.id(state));
         if former != is.map(|it| it.id(state)) {
             (next.order, next.ordered) = (None, Vec::new());
@@ -114,7 +114,7 @@ pub(crate) fn follow_settings(state: &State, before: &Settings, after: &Settings
             }
         }
         let next = next.at_level(state.level());
-        (was != is && next != **known).then(|| next.change())
+        (was != is && next != **record).then(|| next.change())
     });
     changed.collect()
 }

@@ -1,7 +1,7 @@
 //! Which hosts need a certificate, when the cluster orders it, and when it tries again after a failure.
 //!
-//! The leader's daemon talks to the authority. Everything that it would have to remember is in the state: another
-//! leader goes on with the same order, and never asks more often than the authority allows.
+//! The leader's daemon talks to the CA. All of its progress is in the replicated state, so a new leader continues the
+//! same order and stays within the CA's rate limits.
 
 pub mod dns;
 mod issuer;
@@ -32,46 +32,46 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Maximum number of orders for one host in a day.
 pub const HOST_ORDERS_MAX: usize = 10;
-/// The same when an administrator asks for them.
+/// The same limit for orders that an administrator requests.
 const REQUESTED_ORDERS_MAX: usize = 30;
 /// Maximum number of orders in three hours. Let's Encrypt allows 300.
 pub const ORDERS_MAX: usize = 250;
-/// The time for which [`ORDERS_MAX`] holds.
-const ORDERS_WITHIN: Duration = Duration::from_secs(3 * 3600);
+/// The time window of [`ORDERS_MAX`].
+const ORDERS_WINDOW: Duration = Duration::from_secs(3 * 3600);
 
-/// The certificate for all hosts of a domain begins so.
+/// The prefix of a wildcard name.
 const WILDCARD: &str = "*.";
 
-/// The longest name of a secret leaves room for this part of a host.
+/// Maximum number of host characters that fit in a secret's name.
 const HOST_CHARS: usize = 50;
 
 /// The work on certificates that is due.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Due {
-    /// The hosts whose orders begin or go on now. Those that have failed least come first, so that hosts which lead elsewhere
-    /// do not use up the orders of others, and then those without a certificate.
+    /// The hosts whose orders start or continue now. Those with the fewest failures come first, so that misconfigured hosts
+    /// do not exhaust the rate limit, and then those without a certificate.
     pub hosts: Vec<String>,
-    /// The hosts that have had no route for long, and whose certificate is forgotten.
+    /// The hosts that have had no route for a long time, and whose certificate is deleted.
     pub gone: Vec<String>,
     /// When more will be due.
     pub next: Option<Timestamp>,
 }
 
-/// The work that is due now. `covered` has the names in certificates that users have brought, such as `a.test` and
+/// The work that is due now. `covered` has the names in user-provided certificates, such as `a.test` and
 /// `*.a.test`. `lag` is how far the cluster's time is behind the wall clock, by which certificates expire.
 pub fn due(state: &State, covered: &BTreeSet<String>, now: Timestamp, lag: Duration) -> Due {
     let wanted = hosts(state, covered);
-    let open_at = open_at(state);
+    let next_order_at = next_order_at(state);
     let mut due = Due::default();
     let mut ready = Vec::new();
     for host in &wanted {
-        let known: Option<&HostCertificate> = state.certificate(host).map(AsRef::as_ref);
-        let open_at =
-            if issuer_of(state, host) == Some(Issuer::Internal) { Timestamp::default() } else { open_at };
-        let at = known.map_or(open_at, |known| ready_at(state, known, open_at, lag));
+        let record: Option<&HostCertificate> = state.certificate(host).map(AsRef::as_ref);
+        let next_order_at =
+            if issuer_of(state, host) == Some(Issuer::Internal) { Timestamp::default() } else { next_order_at };
+        let at = record.map_or(next_order_at, |record| ready_at(state, record, next_order_at, lag));
         if at <= now {
-            let failures = known.and_then(|known| known.failure.as_ref()).map_or(0, |failure| failure.count);
-            let expires_at = known.filter(|known| is_there(state, known)).map(|known| known.expires_at);
+            let failures = record.and_then(|record| record.failure.as_ref()).map_or(0, |failure| failure.count);
+            let expires_at = record.filter(|record| is_there(state, record)).map(|record| record.expires_at);
             ready.push((failures, expires_at, host));
         } else {
             due.expect(at);
@@ -79,10 +79,10 @@ pub fn due(state: &State, covered: &BTreeSet<String>, now: Timestamp, lag: Durat
     }
     ready.sort();
     due.hosts = ready.into_iter().map(|(.., host)| host.clone()).collect();
-    for known in state.certificates().filter(|known| !wanted.contains(&known.host)) {
-        let at = forgotten_at(known);
+    for record in state.certificates().filter(|record| !wanted.contains(&record.host)) {
+        let at = removable_at(record);
         if at <= now {
-            due.gone.push(known.host.clone());
+            due.gone.push(record.host.clone());
         } else {
             due.expect(at);
         }
@@ -126,12 +126,12 @@ fn hosts(state: &State, covered: &BTreeSet<String>) -> BTreeSet<String> {
     let domains = hosts.iter().filter_map(|host| host.split_once('.')).map(|(_, domain)| domain);
     let domains: BTreeSet<String> = domains.map(|domain| format!("{WILDCARD}{domain}")).collect();
     let is_kept = |domain: &String| {
-        state.certificate(domain).is_some_and(|known| is_there(state, known))
+        state.certificate(domain).is_some_and(|record| is_there(state, record))
             && issuer_of(state, domain).is_some()
     };
     hosts.extend(domains.into_iter().filter(is_kept));
     let enough: BTreeSet<String> =
-        hosts.iter().filter(|host| host.starts_with(WILDCARD) && will_do(state, host)).cloned().collect();
+        hosts.iter().filter(|host| host.starts_with(WILDCARD) && covers_all_hosts(state, host)).cloned().collect();
     hosts.retain(|host| {
         let domain = host.split_once('.').map(|(_, domain)| format!("{WILDCARD}{domain}"));
         host.starts_with(WILDCARD) || domain.is_none_or(|domain| !enough.contains(&domain))
@@ -163,21 +163,21 @@ pub fn issuer_of<'a>(state: &'a State, host: &str) -> Option<Issuer<'a>> {
     issuer(state, &state.cluster()?.settings, host).ok()
 }
 
-/// Whether the certificate exists, is from the host's present CA, and nobody has asked for another.
-fn is_current(state: &State, known: &HostCertificate) -> bool {
-    let is_from = |issuer: Issuer<'_>| known.issuer.is_empty() || known.issuer == issuer.id(state);
-    is_there(state, known) && !known.is_requested && issuer_of(state, &known.host).is_none_or(is_from)
+/// Whether the certificate exists, is from the host's current CA, and no renewal was requested.
+fn is_current(state: &State, record: &HostCertificate) -> bool {
+    let is_from = |issuer: Issuer<'_>| record.issuer.is_empty() || record.issuer == issuer.id(state);
+    is_there(state, record) && !record.is_requested && issuer_of(state, &record.host).is_none_or(is_from)
 }
 
 /// The rate limit for which the order of a host without a failure waits.
 pub fn waits_for(state: &State, host: &str, now: Timestamp) -> Option<String> {
-    let failures = state.certificates().filter_map(|known| known.failure.as_ref());
+    let failures = state.certificates().filter_map(|record| record.failure.as_ref());
     let closing = failures.filter(|it| it.for_all && it.retry_at > now).max_by_key(|it| it.retry_at);
-    let own = state.certificate(host).map(|known| free_at(&known.ordered, HOST_ORDERS_MAX, DAY));
+    let own = state.certificate(host).map(|record| free_at(&record.ordered, HOST_ORDERS_MAX, DAY));
     match closing {
         _ if issuer_of(state, host) == Some(Issuer::Internal) => None,
         Some(failure) => Some(format!("the CA has paused all orders: {}", failure.words)),
-        None if open_at(state) > now => {
+        None if next_order_at(state) > now => {
             Some(format!("the cluster has placed {ORDERS_MAX} orders in 3 hours"))
         }
         None if own.is_some_and(|at| at > now) => {
@@ -206,10 +206,10 @@ pub fn stored_by<'a>(state: &'a State, changes: &'a [Change]) -> Vec<(&'a str, &
     stored.collect()
 }
 
-/// Whether a domain's certificate will do for all its hosts: it is there, or its order has not failed yet.
-fn will_do(state: &State, domain: &str) -> bool {
-    state.certificate(domain).is_none_or(|known| {
-        known.failure.as_ref().is_none_or(|failure| is_there(state, known) && !failure.lasts())
+/// Whether a wildcard certificate suffices for all its hosts: it exists, or its order has not failed yet.
+fn covers_all_hosts(state: &State, domain: &str) -> bool {
+    state.certificate(domain).is_none_or(|record| {
+        record.failure.as_ref().is_none_or(|failure| is_there(state, record) && !failure.lasts())
     })
 }
 
@@ -222,28 +222,28 @@ pub fn secret_name(host: &str) -> String {
 
 /// Whether an imported certificate for this host is adopted: the cluster has not ordered one, or has failed to.
 pub fn accepts_import(state: &State, host: &str) -> bool {
-    state.certificate(host).is_none_or(|known| known.failure.is_some() && !is_there(state, known))
+    state.certificate(host).is_none_or(|record| record.failure.is_some() && !is_there(state, record))
 }
 
 /// Whether the certificate exists. An administrator may have removed its secret.
-pub(crate) fn is_there(state: &State, known: &HostCertificate) -> bool {
-    known.secret.is_some_and(|secret| state.content(secret).is_some())
+pub(crate) fn is_there(state: &State, record: &HostCertificate) -> bool {
+    record.secret.is_some_and(|secret| state.content(secret).is_some())
 }
 
-/// The way in which the cluster proves to an authority that a host is its own.
+/// An ACME challenge type.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Proof {
-    /// By a record in DNS (DNS-01).
+    /// DNS-01: a TXT record.
     Dns(dns::Writer),
-    /// By an answer at port 80 (HTTP-01).
+    /// HTTP-01: a response on port 80.
     Http,
-    /// By a certificate in a TLS handshake at port 443 (TLS-ALPN-01).
+    /// TLS-ALPN-01: a certificate in a TLS handshake on port 443.
     Tls,
 }
 
-/// The proof for the next attempt; `None` if there is none. Whole domains are proven by DNS only. For hosts, another way is
-/// tried after each failure: a firewall may let only one of the ports through, and a domain may be with another provider.
-/// Gateways do not have a port that a service publishes.
+/// The challenge for the next attempt, if any. Wildcards require DNS-01. For hosts, the next type is tried after each
+/// failure: a firewall may allow only one of the ports, and a domain may be hosted by another DNS provider. Gateways do
+/// not listen on a port that a service publishes.
 pub fn proof(state: &State, host: &str) -> Option<Proof> {
     let by_dns = dns::writer(state, host).map(Proof::Dns);
     if host.starts_with(WILDCARD) {
@@ -255,76 +255,76 @@ pub fn proof(state: &State, host: &str) -> Option<Proof> {
     let is_taken = |port| state.services().any(|service| has_port(service, port));
     let by_http = (!is_taken(80)).then_some(Proof::Http);
     let by_tls = (by_http.is_none() || !is_taken(443)).then_some(Proof::Tls);
-    let mut proofs: Vec<Proof> = [by_dns, by_http, by_tls].into_iter().flatten().collect();
-    let failures = |known: &HostCertificate| match &known.failure {
+    let mut challenges: Vec<Proof> = [by_dns, by_http, by_tls].into_iter().flatten().collect();
+    let failures = |record: &HostCertificate| match &record.failure {
         Some(failure) => failure.count as usize,
         // `rswarm http renew` clears the failure, so the orders that led to no certificate count instead.
-        None if known.is_requested => {
-            let orders = known.ordered.iter().filter(|at| **at > known.issued_at).count();
-            orders.saturating_sub(usize::from(known.order.is_some()))
+        None if record.is_requested => {
+            let orders = record.ordered.iter().filter(|at| **at > record.issued_at).count();
+            orders.saturating_sub(usize::from(record.order.is_some()))
         }
         None => 0,
     };
-    let turn = state.certificate(host).map_or(0, |known| failures(known)) % proofs.len();
-    Some(proofs.swap_remove(turn))
+    let attempt = state.certificate(host).map_or(0, |record| failures(record)) % challenges.len();
+    Some(challenges.swap_remove(attempt))
 }
 
 /// The earliest time of another order for any host.
-fn open_at(state: &State) -> Timestamp {
-    let mut ordered: Vec<Timestamp> = state.certificates().flat_map(|known| known.ordered.clone()).collect();
+fn next_order_at(state: &State) -> Timestamp {
+    let mut ordered: Vec<Timestamp> = state.certificates().flat_map(|record| record.ordered.clone()).collect();
     ordered.sort();
-    free_at(&ordered, ORDERS_MAX, ORDERS_WITHIN).max(closed_until(state))
+    free_at(&ordered, ORDERS_MAX, ORDERS_WINDOW).max(rate_limited_until(state))
 }
 
-/// Whether the authority wants no requests at all now.
+/// Whether the CA is currently rate-limiting all requests.
 pub fn is_closed(state: &State, now: Timestamp) -> bool {
-    closed_until(state) > now
+    rate_limited_until(state) > now
 }
 
-/// Until when the authority wants no requests at all.
-fn closed_until(state: &State) -> Timestamp {
-    let failures = state.certificates().filter_map(|known| known.failure.as_ref());
+/// Until when the CA is rate-limiting all requests.
+fn rate_limited_until(state: &State) -> Timestamp {
+    let failures = state.certificates().filter_map(|record| record.failure.as_ref());
     failures.filter(|failure| failure.for_all).map(|failure| failure.retry_at).max().unwrap_or_default()
 }
 
-/// When there may be another order if `most` are allowed within a time. `ordered` is sorted.
-fn free_at(ordered: &[Timestamp], most: usize, within: Duration) -> Timestamp {
-    ordered.len().checked_sub(most).map_or(Timestamp::default(), |first| ordered[first].after(within))
+/// When the next order is allowed under a limit of `max` per sliding window. `ordered` is sorted.
+fn free_at(ordered: &[Timestamp], max: usize, window: Duration) -> Timestamp {
+    ordered.len().checked_sub(max).map_or(Timestamp::default(), |first| ordered[first].after(window))
 }
 
-/// When the order for a host goes on, or the next one begins.
-fn ready_at(state: &State, known: &HostCertificate, open_at: Timestamp, lag: Duration) -> Timestamp {
-    let retry_at = known.failure.as_ref().map_or(Timestamp::default(), OrderFailure::next_at);
-    if known.order.as_ref().is_some_and(|order| !order.url.is_empty()) {
-        return retry_at.max(closed_until(state));
+/// When the order for a host continues, or the next one begins.
+fn ready_at(state: &State, record: &HostCertificate, next_order_at: Timestamp, lag: Duration) -> Timestamp {
+    let retry_at = record.failure.as_ref().map_or(Timestamp::default(), OrderFailure::next_at);
+    if record.order.as_ref().is_some_and(|order| !order.url.is_empty()) {
+        return retry_at.max(rate_limited_until(state));
     }
-    let by_wall_clock = Timestamp(known.renew_at.0.saturating_sub(lag.as_millis() as u64));
-    let renew_at = if is_current(state, known) {
-        by_wall_clock.max(known.cooldown_until())
+    let by_wall_clock = Timestamp(record.renew_at.0.saturating_sub(lag.as_millis() as u64));
+    let renew_at = if is_current(state, record) {
+        by_wall_clock.max(record.cooldown_until())
     } else {
         Timestamp::default()
     };
     let free_at =
-        free_at(&known.ordered, if known.is_requested { REQUESTED_ORDERS_MAX } else { HOST_ORDERS_MAX }, DAY);
-    [retry_at, open_at, renew_at, free_at].into_iter().max().unwrap_or_default()
+        free_at(&record.ordered, if record.is_requested { REQUESTED_ORDERS_MAX } else { HOST_ORDERS_MAX }, DAY);
+    [retry_at, next_order_at, renew_at, free_at].into_iter().max().unwrap_or_default()
 }
 
 /// When the record of a host without a route is no longer needed: its certificate has expired, and its last order no
-/// longer counts.
-fn forgotten_at(known: &HostCertificate) -> Timestamp {
-    let last = known.ordered.last().map_or(Timestamp::default(), |last| last.after(DAY));
-    let retry_at = known.failure.as_ref().map_or(Timestamp::default(), OrderFailure::next_at);
-    last.max(retry_at).max(known.expires_at)
+/// longer counts toward the rate limit.
+fn removable_at(record: &HostCertificate) -> Timestamp {
+    let last = record.ordered.last().map_or(Timestamp::default(), |last| last.after(DAY));
+    let retry_at = record.failure.as_ref().map_or(Timestamp::default(), OrderFailure::next_at);
+    last.max(retry_at).max(record.expires_at)
 }
 
-/// Checks the authority that an administrator names.
+/// Validates the ACME settings.
 ///
 /// # Errors
-/// If its URL or the administrator's address is not valid, or a manager is too old.
+/// If the directory URL or the email address is invalid, or a manager is too old.
 pub(crate) fn check(state: &State, acme: &Acme) -> Result<(), Refused> {
     if state.level() < level::CERTIFICATES {
         return Err(Refused::FailedPrecondition(
-            "certificates can be ordered when all managers run this version: upgrade the others first".into(),
+            "ACME certificates require all managers to run this version; upgrade the others first".into(),
         ));
     }
     let is_plain =
@@ -336,7 +336,7 @@ pub(crate) fn check(state: &State, acme: &Acme) -> Result<(), Refused> {
     }
     if !is_url(&acme.server) || !is_plain(&acme.server) {
         return Err(Refused::Invalid(format!(
-            "`{}` is not an ACME directory: give a URL that begins with https://",
+            "`{}` is not an ACME directory: specify a URL that begins with https://",
             acme.server
         )));
     }
@@ -351,11 +351,11 @@ pub(crate) fn check(state: &State, acme: &Acme) -> Result<(), Refused> {
     Ok(())
 }
 
-/// Whether a text is the URL of a server whose answers nobody else can forge.
+/// Whether a URL is secure: HTTPS, or HTTP on the loopback interface.
 pub fn is_url(text: &str) -> bool {
     let Some((scheme, rest)) = text.split_once("://") else { return false };
     let authority = rest.split('/').next().unwrap_or_default();
-    // A name and a password may stand before the host, and look like one.
+    // The userinfo (name and password) may precede the host, and look like one.
     let authority = authority.rsplit('@').next().unwrap_or_default();
     let host = authority.split_once(':').map_or(authority, |(host, _)| host);
     let is_here =

@@ -9,20 +9,20 @@ use crate::time::Timestamp;
 use std::ops::Range;
 use std::time::Duration;
 
-/// The pause after the first failure. Each further failure doubles it, so that a host has at most five in an hour.
-const PAUSE_MIN: Duration = Duration::from_secs(120);
-/// The longest pause that the cluster chooses by itself.
-const PAUSE_MAX: Duration = Duration::from_secs(6 * 3600);
-/// The longest pause that an authority can ask for.
-const ASKED_MAX: Duration = Duration::from_secs(8 * 24 * 3600);
-/// The bounds of the pause after a failure that is not the CA's decision.
-const TRANSIENT_PAUSE: Range<Duration> = Duration::from_secs(5)..Duration::from_secs(300);
+/// The backoff after the first failure. Each further failure doubles it, so that a host has at most five in an hour.
+const BACKOFF_MIN: Duration = Duration::from_secs(120);
+/// The maximum backoff, unless the CA requests a longer one.
+const BACKOFF_MAX: Duration = Duration::from_secs(6 * 3600);
+/// The longest `Retry-After` that is honored.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(8 * 24 * 3600);
+/// The bounds of the backoff after a transient failure.
+const TRANSIENT_BACKOFF: Range<Duration> = Duration::from_secs(5)..Duration::from_secs(300);
 /// The cooldown after the second order of a day. Each further order makes it four times as long, so that a CA that always
 /// advises to renew at once gets few orders.
 const COOLDOWN_MIN: Duration = Duration::from_secs(600);
 /// The longest cooldown. Let's Encrypt allows another equal certificate every 34 hours.
 const COOLDOWN_MAX: Duration = Duration::from_secs(34 * 3600);
-/// The longest reason for a failure, in characters.
+/// Maximum length of a failure message, in characters.
 const REASON_MAX: usize = 1_000;
 /// Certificates with a shorter lifetime are renewed at half of it, as Let's Encrypt recommends.
 const SHORT_LIVED: Duration = Duration::from_secs(10 * 24 * 3600);
@@ -30,11 +30,11 @@ const SHORT_LIVED: Duration = Duration::from_secs(10 * 24 * 3600);
 /// A failure of an order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Setback {
-    /// The reason, for people.
+    /// The error message.
     pub words: String,
-    /// How long the authority does not want to be asked, if it has said so.
+    /// How long the CA has asked to wait before retrying, if it has.
     pub pause: Option<Duration>,
-    /// Whether the authority has given up the order, so that the next attempt needs another.
+    /// Whether the CA has invalidated the order, so that the next attempt needs a new one.
     pub is_final: bool,
     /// Whether the pause applies to the whole account, and not only to this host or its domain.
     pub for_all: bool,
@@ -57,7 +57,7 @@ impl HostCertificate {
         }
     }
 
-    /// A new order with this private key. It counts from now on, whether or not the authority gets it.
+    /// A new order with this private key. It counts toward the rate limit whether or not the CA receives it.
     pub fn begin(mut self, key: PayloadId, now: Timestamp) -> Self {
         self.ordered.retain(|at| at.after(DAY) > now);
         self.ordered.push(now);
@@ -65,7 +65,7 @@ impl HostCertificate {
         self
     }
 
-    /// The authority has accepted the order, and will look for these answers.
+    /// The CA has accepted the order, and will validate these challenge responses.
     pub fn accept(mut self, url: &str, answers: Vec<ChallengeAnswer>) -> Self {
         if let Some(order) = &mut self.order {
             order.url = url.to_owned();
@@ -75,37 +75,37 @@ impl HostCertificate {
     }
 
     /// The order has failed.
-    pub fn fail(mut self, setback: &Setback, now: Timestamp) -> Self {
+    pub fn fail(mut self, error: &Setback, now: Timestamp) -> Self {
         let (since, count) = self.failure.as_ref().map_or((now, 0), |last| (last.since, last.count));
-        let count = count.saturating_add(u32::from(!setback.is_transient));
-        let asked = setback.pause.unwrap_or_default().min(ASKED_MAX);
-        let backoff = match setback.is_transient {
-            true => (now.since(since) / 2).clamp(TRANSIENT_PAUSE.start, TRANSIENT_PAUSE.end),
-            false => pause_after(count),
+        let count = count.saturating_add(u32::from(!error.is_transient));
+        let retry_after = error.pause.unwrap_or_default().min(RETRY_AFTER_MAX);
+        let backoff = match error.is_transient {
+            true => (now.since(since) / 2).clamp(TRANSIENT_BACKOFF.start, TRANSIENT_BACKOFF.end),
+            false => backoff_after(count),
         };
-        let for_all = setback.for_all && setback.pause.is_some();
+        let for_all = error.for_all && error.pause.is_some();
         self.failure = Some(OrderFailure {
             since,
             at: now,
             count,
-            words: setback
+            words: error
                 .words
                 .chars()
                 .map(|c| if c.is_control() { ' ' } else { c })
                 .take(REASON_MAX)
                 .collect(),
             // Other hosts do not wait because this one has failed often.
-            retry_at: now.after(if for_all { asked.max(TRANSIENT_PAUSE.start) } else { asked.max(backoff) }),
+            retry_at: now.after(if for_all { retry_after.max(TRANSIENT_BACKOFF.start) } else { retry_after.max(backoff) }),
             for_all,
-            is_rate_limit: setback.pause.is_some(),
+            is_rate_limit: error.pause.is_some(),
         });
-        if setback.is_final {
+        if error.is_final {
             self.order = None;
         }
         self
     }
 
-    /// The authority has issued the certificate, which is in this secret.
+    /// The CA has issued the certificate, which is in this secret.
     pub fn issue(
         mut self,
         secret: ContentId,
@@ -137,24 +137,24 @@ impl HostCertificate {
     }
 }
 
-/// The pause that the cluster chooses after so many failures.
-fn pause_after(failures: u32) -> Duration {
-    (PAUSE_MIN * 2_u32.pow(failures.saturating_sub(1).min(10))).min(PAUSE_MAX)
+/// The backoff after this many failures.
+fn backoff_after(failures: u32) -> Duration {
+    (BACKOFF_MIN * 2_u32.pow(failures.saturating_sub(1).min(10))).min(BACKOFF_MAX)
 }
 
 impl OrderFailure {
     /// When the next attempt is made for this host.
     pub fn next_at(&self) -> Timestamp {
         match self.for_all && self.count > 0 {
-            true => self.retry_at.max(self.at.after(pause_after(self.count))),
+            true => self.retry_at.max(self.at.after(backoff_after(self.count))),
             false => self.retry_at,
         }
     }
 }
 
-/// When a certificate that is valid in these seconds since the epoch is renewed: within the time that the authority
-/// advises, or else after two thirds of its life, or half of a short one. The host chooses the moment in that time, so that the certificates of
-/// a cluster are not all renewed at once.
+/// When to renew a certificate with this validity (in Unix seconds): within the window that the CA suggests (ARI), or
+/// else after two thirds of its lifetime, or half of a short one. A hash of the host picks the moment in the window, so
+/// that the certificates of a cluster are not all renewed at once.
 pub fn renewal(host: &str, valid: &Range<u64>, advised: Option<&Range<u64>>) -> Timestamp {
     let life = valid.end.saturating_sub(valid.start);
     let share = host.bytes().fold(7, |sum, byte| (sum * 31 + u64::from(byte)) % 1000);
@@ -163,7 +163,7 @@ pub fn renewal(host: &str, valid: &Range<u64>, advised: Option<&Range<u64>>) -> 
         None if life < SHORT_LIVED.as_secs() => valid.start + life / 2,
         None => valid.start + life / 3 * 2,
     };
-    // Some time is left for attempts that fail, also against the advice.
+    // Leave time for failed attempts, even if the CA suggests a later renewal.
     let last = valid.end.saturating_sub((life / 10).min(3 * DAY.as_secs()));
     Timestamp(at.min(last).saturating_mul(1000))
 }

@@ -1,6 +1,6 @@
 //! `rswarm http renew`: orders certificates now, instead of after a backoff or at their renewal time.
 
-use super::{DAY, REQUESTED_ORDERS_MAX, WILDCARD, free_at, hosts, is_current, issuer, open_at};
+use super::{DAY, REQUESTED_ORDERS_MAX, WILDCARD, free_at, hosts, is_current, issuer, next_order_at};
 use crate::model::HostCertificate;
 use crate::refused::Refused;
 use crate::state::{Change, State};
@@ -49,13 +49,13 @@ pub fn to_renew(
 /// If that would exceed a rate limit.
 pub fn request_renewal(state: &State, host: &str, now: Timestamp) -> Result<Change, Refused> {
     support::has_level(state, level::HTTP_OPTIONS)?;
-    let known =
+    let record =
         state.certificate(host).map_or_else(|| HostCertificate::new(host), |it| HostCertificate::clone(it));
-    let limit = known.failure.as_ref().filter(|failure| failure.is_rate_limit);
+    let limit = record.failure.as_ref().filter(|failure| failure.is_rate_limit);
     let allowed_at = [
         limit.map(|failure| failure.retry_at).unwrap_or_default(),
-        free_at(&known.ordered, REQUESTED_ORDERS_MAX, DAY),
-        open_at(state),
+        free_at(&record.ordered, REQUESTED_ORDERS_MAX, DAY),
+        next_order_at(state),
     ];
     let wait = allowed_at.into_iter().max().unwrap_or_default().since(now);
     if !wait.is_zero() {
@@ -67,5 +67,5 @@ pub fn request_renewal(state: &State, host: &str, now: Timestamp) -> Result<Chan
         );
         return Err(Refused::FailedPrecondition(reason));
     }
-    Ok(HostCertificate { is_requested: true, failure: None, ..known }.change())
+    Ok(HostCertificate { is_requested: true, failure: None, ..record }.change())
 }

@@ -31,8 +31,8 @@ fn look(testbed: &Testbed) -> Due {
 
 /// Records the next step of a host's order.
 fn record(testbed: &mut Testbed, host: &str, step: impl FnOnce(HostCertificate) -> HostCertificate) {
-    let known = testbed.state.certificate(host).map(|known| HostCertificate::clone(known));
-    let next = step(known.unwrap_or_else(|| HostCertificate::new(host)));
+    let record = testbed.state.certificate(host).map(|record| HostCertificate::clone(record));
+    let next = step(record.unwrap_or_else(|| HostCertificate::new(host)));
     testbed.commit(vec![next.change()]).expect("nobody else writes");
 }
 
@@ -43,8 +43,8 @@ fn answer(host: &str) -> ChallengeAnswer {
 /// The answers on a node that has followed the differences since `before`.
 fn followed(before: &State, after: &State, node: NodeId) -> Vec<ChallengeAnswer> {
     let mut directory = endpoints::Directory::default();
-    let known = endpoints::parts([], true).into_iter().map(|part| endpoints::whole(before, part));
-    for piece in known.chain(endpoints::between(before, after).into_values()) {
+    let record = endpoints::parts([], true).into_iter().map(|part| endpoints::whole(before, part));
+    for piece in record.chain(endpoints::between(before, after).into_values()) {
         directory.follow(piece).expect("it fits");
     }
     directory.table(node).answers
@@ -75,15 +75,15 @@ fn orders_that_always_fail_stay_below_the_limits_of_authorities() {
         let now = testbed.now;
         ordered.push(now);
         record(&mut testbed, "a.test", |known| known.begin(PayloadId(1), now));
-        let setback = Setback { is_final: true, ..Setback::default() };
-        record(&mut testbed, "a.test", |known| known.fail(&setback, now));
+        let error = Setback { is_final: true, ..Setback::default() };
+        record(&mut testbed, "a.test", |known| known.fail(&error, now));
     }
-    let most = |within: Duration| {
+    let max = |window: Duration| {
         let from =
-            |first: &Timestamp| ordered.iter().filter(|at| *at >= first && at.since(*first) < within).count();
+            |first: &Timestamp| ordered.iter().filter(|at| *at >= first && at.since(*first) < window).count();
         ordered.iter().map(from).max()
     };
-    assert_eq!((most(60 * MINUTE), most(DAY)), (Some(5), Some(HOST_ORDERS_MAX)));
+    assert_eq!((max(60 * MINUTE), max(DAY)), (Some(5), Some(HOST_ORDERS_MAX)));
 }
 
 #[test]
@@ -160,9 +160,9 @@ fn another_leader_goes_on_with_an_order() {
     testbed.pass(DAY);
     testbed.tick();
     assert!(testbed.state.payload(key).is_some(), "the certificate will need its key");
-    let (now, setback) = (testbed.now, Setback { is_final: true, ..Setback::default() });
+    let (now, error) = (testbed.now, Setback { is_final: true, ..Setback::default() });
     let before = testbed.state.clone();
-    record(&mut testbed, "a.test", |known| known.fail(&setback, now));
+    record(&mut testbed, "a.test", |known| known.fail(&error, now));
     assert!(followed(&before, &testbed.state, node).is_empty());
     testbed.tick();
     assert!(testbed.state.payload(key).is_none());
@@ -247,9 +247,9 @@ fn a_ca_that_cannot_be_reached_is_tried_again_within_seconds_in_the_same_way() {
 fn a_failed_host_takes_an_import_and_a_requested_retry_uses_the_next_challenge() {
     let mut testbed = cluster(&["a.test"]);
     let now = testbed.now;
-    let setback = Setback { is_final: true, ..Setback::default() };
+    let error = Setback { is_final: true, ..Setback::default() };
     record(&mut testbed, "a.test", |known| {
-        HostCertificate { ordered: vec![now], ..known }.fail(&setback, now)
+        HostCertificate { ordered: vec![now], ..known }.fail(&error, now)
     });
     assert!(accepts_import(&testbed.state, "a.test"));
     let request = request_renewal(&testbed.state, "a.test", now).expect("no limit applies");
@@ -301,23 +301,23 @@ fn a_host_without_a_route_is_forgotten_when_its_certificate_has_expired() {
 #[test]
 fn failures_are_shown_at_once_without_a_certificate_and_after_days_with_one() {
     let mut testbed = cluster(&["a.test"]);
-    let setback = Setback { words: "no address".into(), ..Setback::default() };
+    let error = Setback { words: "no address".into(), ..Setback::default() };
     let told = |testbed: &Testbed| -> Vec<String> {
         let all = problems(&testbed.state, testbed.now).into_iter();
         all.filter(|problem| problem.command == "rswarm http ls").map(|problem| problem.words).collect()
     };
     let now = testbed.now;
-    record(&mut testbed, "a.test", |known| known.fail(&setback, now));
+    record(&mut testbed, "a.test", |known| known.fail(&error, now));
     assert_eq!(told(&testbed), ["a.test has no certificate: no address; the next attempt is in 2 min"]);
     let (expires_at, renew_at) = (now.after(9 * DAY), now);
     let (id, _) = secret(&mut testbed, Default::default());
     record(&mut testbed, "a.test", |known| known.issue(id, expires_at, renew_at, now));
-    record(&mut testbed, "a.test", |known| known.fail(&setback, now));
+    record(&mut testbed, "a.test", |known| known.fail(&error, now));
     assert_eq!(told(&testbed), [""; 0]);
     let events = testbed.state.events().count();
     testbed.pass(3 * DAY);
     let now = testbed.now;
-    record(&mut testbed, "a.test", |known| known.fail(&setback, now));
+    record(&mut testbed, "a.test", |known| known.fail(&error, now));
     let said = "the certificate of a.test ends in 6 days, and cannot be renewed: no address; the next attempt is in 4 min";
     assert_eq!(told(&testbed), [said]);
     let new: Vec<_> = testbed.state.events().skip(events).collect();
@@ -372,8 +372,8 @@ fn records_are_written_by_the_writer_with_the_closest_domain() {
     let mut testbed = cluster(&["a.test"]);
     let far = testbed.service(dns_service("far", "test"));
     let near = testbed.service(dns_service("near", "b.a.test,a.test"));
-    let words = vec!["/hook".to_owned(), "now".to_owned()];
-    let by = |service| Some(dns::Writer::Command { service, words: words.clone() });
+    let args = vec!["/hook".to_owned(), "now".to_owned()];
+    let by = |service| Some(dns::Writer::Command { service, words: args.clone() });
     for (host, expected) in [
         ("a.test", by(near)),
         ("*.b.a.test", by(near)),

@@ -1,4 +1,4 @@
-//! The differences of a dry run for people: by object, under Compose's keys, and without defaults or secret values.
+//! The human-readable diff of a dry run: by object, under Compose's keys, and without defaults or secret values.
 
 use super::compose_keys::{self, Entry};
 use super::difference::Difference;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 /// The kind of a change to an object or a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names say it")]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub enum Action {
     Add,
     Change,
@@ -85,7 +85,7 @@ fn service(before: &State, after: &State, name: &str) -> (Action, Option<Vec<Val
     (Action::Change, Some(compare(&entries(before, old.desired()), &entries(after, new.desired()))))
 }
 
-/// The spec of a service for which nothing was asked.
+/// The default spec of a service.
 fn defaults(service: &Service) -> ServiceSpec {
     let mut spec = ServiceSpec::new(&service.spec.name, 1, ContainerSpec::new(""));
     if service.declaration.as_ref().is_some_and(|declaration| declaration.compose.is_some()) {
@@ -106,7 +106,7 @@ fn network(network: &Network) -> Vec<Entry> {
     [Entry::new("subnet", network.subnet)].into_iter().chain(range).chain(flags).chain(labels).collect()
 }
 
-/// The change of a secret or a config, whose differences never contain its bytes.
+/// The change of a secret or a config, whose differences never contain its data.
 fn content(differences: &[&Difference]) -> (Action, Option<Vec<ValueChange>>) {
     let version = differences.iter().find(|difference| difference.path == "version");
     let action = version.map_or(Action::Change, |it| action(!it.before.is_empty(), !it.after.is_empty()));
@@ -122,7 +122,7 @@ fn plain(difference: &Difference) -> ValueChange {
 
 /// The changes from one list of entries to another, in the order of the keys.
 fn compare(old: &[Entry], new: &[Entry]) -> Vec<ValueChange> {
-    let known: BTreeMap<_, &Entry> = old.iter().map(|entry| (entry.identity(), entry)).collect();
+    let existing: BTreeMap<_, &Entry> = old.iter().map(|entry| (entry.identity(), entry)).collect();
     let kept: BTreeSet<_> = new.iter().map(Entry::identity).collect();
     let change = |key: &str, action, before: &str, after: &str| ValueChange {
         key: key.to_owned(),
@@ -133,7 +133,7 @@ fn compare(old: &[Entry], new: &[Entry]) -> Vec<ValueChange> {
     let removed = old.iter().filter(|entry| !kept.contains(&entry.identity()));
     let mut values: Vec<_> =
         removed.map(|entry| change(&entry.key, Action::Remove, &entry.text, "")).collect();
-    values.extend(new.iter().filter_map(|entry| match known.get(&entry.identity()) {
+    values.extend(new.iter().filter_map(|entry| match existing.get(&entry.identity()) {
         None => Some(change(&entry.key, Action::Add, "", &entry.text)),
         Some(former) => {
             (*former != entry).then(|| change(&entry.key, Action::Change, &former.text, &entry.text))

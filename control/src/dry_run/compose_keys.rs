@@ -1,6 +1,6 @@
 //! A service's spec under the keys of Compose files. Settings that Compose lacks have rswarm's `x-` keys or flag names.
 //!
-//! Structs are taken apart without `..`, so a new field does not compile until plans show it.
+//! Structs are destructured without `..`, so a new field does not compile until plans show it.
 
 use crate::hidden::{HIDDEN, is_secret};
 use crate::model::*;
@@ -9,7 +9,7 @@ use crate::state::State;
 use std::fmt::{Debug, Display};
 use std::time::Duration;
 
-/// Shorter secrets are too likely to be a part of other texts by chance.
+/// Shorter secrets are too likely to appear in other strings by chance.
 const SECRET_CHARS_MIN: usize = 4;
 
 /// One value, or one item of a list.
@@ -140,9 +140,9 @@ impl Entries<'_> {
     }
 
     /// Adds a text that may contain secrets.
-    fn private(&mut self, key: &str, shown: &str, whole: &str) {
-        let text = self.secrets.iter().fold(shown.to_owned(), |text, secret| text.replace(secret, HIDDEN));
-        self.all.push(Entry { detail: whole.to_owned(), ..Entry::new(key, text) });
+    fn private(&mut self, key: &str, redacted: &str, full: &str) {
+        let text = self.secrets.iter().fold(redacted.to_owned(), |text, secret| text.replace(secret, HIDDEN));
+        self.all.push(Entry { detail: full.to_owned(), ..Entry::new(key, text) });
     }
 
     fn variables<'v>(&mut self, key: &str, all: impl Iterator<Item = (&'v String, &'v String)>) {
@@ -152,9 +152,9 @@ impl Entries<'_> {
         }
     }
 
-    fn command(&mut self, key: &str, words: &[String]) {
-        if !words.is_empty() {
-            self.private(key, &without_passwords(&words.join(" ")), &format!("{words:?}"));
+    fn command(&mut self, key: &str, args: &[String]) {
+        if !args.is_empty() {
+            self.private(key, &without_passwords(&args.join(" ")), &format!("{args:?}"));
         }
     }
 
@@ -296,7 +296,7 @@ impl Entries<'_> {
     }
 
     fn profile(&mut self, profile: &Profile) {
-        // The role at the API socket is shown as the label that asks for it.
+        // The API socket role is shown as the label that requests it.
         let Profile {
             replaces_any_socket: _,
             groups,

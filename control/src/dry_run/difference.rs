@@ -57,7 +57,7 @@ pub fn between<T: fmt::Debug>(of: &str, before: Option<&T>, after: Option<&T>) -
 }
 
 /// An open bracket: the path to its contents, and the number of elements read so far.
-struct Open {
+struct OpenBracket {
     path: String,
     round: bool,
     count: usize,
@@ -66,7 +66,7 @@ struct Open {
 /// The value at the end of each path, from a value printed over several lines.
 fn leaves(text: &str) -> Vec<(String, String)> {
     let mut leaves = Vec::new();
-    let mut open: Vec<Open> = Vec::new();
+    let mut open: Vec<OpenBracket> = Vec::new();
     for line in text.lines() {
         let line = line.trim().trim_end_matches(',');
         if matches!(line, "}" | "]" | ")") {
@@ -90,8 +90,8 @@ fn leaves(text: &str) -> Vec<(String, String)> {
             }
         };
         match value.chars().last() {
-            Some('{' | '[') => open.push(Open { path, round: false, count: 0 }),
-            Some('(') => open.push(Open { path, round: true, count: 0 }),
+            Some('{' | '[') => open.push(OpenBracket { path, round: false, count: 0 }),
+            Some('(') => open.push(OpenBracket { path, round: true, count: 0 }),
             _ => leaves.push((path, value.to_owned())),
         }
     }

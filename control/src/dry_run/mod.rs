@@ -30,7 +30,7 @@ use std::time::Duration;
 pub struct Outcome {
     /// The differences in specs, path by path.
     pub differences: Vec<Difference>,
-    /// The same differences for people, object by object.
+    /// The same differences in human-readable form, object by object.
     pub changes: Vec<changes::ObjectChange>,
     /// The nodes of all tasks of the affected services, slot by slot.
     pub places: Vec<SlotPlacement>,
@@ -38,7 +38,7 @@ pub struct Outcome {
     pub peaks: Vec<PeakReservation>,
     /// Minimum duration: only the configured delays, as the simulated nodes need no time.
     pub took: Duration,
-    /// Whether all affected services are as their specs say in the end.
+    /// Whether all affected services converge.
     pub settled: bool,
 }
 
@@ -66,13 +66,13 @@ pub enum SlotChange {
     Starts,
     /// The task is replaced by another.
     Replaced,
-    /// The task ends without a successor.
+    /// The task stops without a successor.
     Stops,
 }
 
 /// The reservations on a node.
 #[derive(Clone, Debug, PartialEq)]
-#[allow(missing_docs, reason = "the names and types say it")]
+#[allow(missing_docs, reason = "the names and types are self-explanatory")]
 pub struct PeakReservation {
     pub node: String,
     pub before: Resources,
@@ -84,35 +84,35 @@ pub struct PeakReservation {
 
 /// The result of a request.
 pub fn simulate(state: &State, request: &Request, now: Timestamp) -> Result<(Outcome, Answer), Refused> {
-    let (changes, answer) = admit(state, request, now)?;
-    let mut stage = Simulation::new(state, now);
+    let (changes, response) = admit(state, request, now)?;
+    let mut simulation = Simulation::new(state, now);
     if !changes.is_empty() {
-        stage
+        simulation
             .commit(changes)
             .map_err(|stale| Refused::Conflict(format!("the cluster changes too fast: {stale}")))?;
     }
-    let asked = stage.state().clone();
-    let finished = stage.play();
-    let end = stage.state();
-    let mut affected = affected(state, &asked, end, stage.moved());
+    let requested = simulation.state().clone();
+    let finished = simulation.run_to_completion();
+    let end = simulation.state();
+    let mut affected = affected(state, &requested, end, simulation.moved());
     // Changes that would happen without the request are left out.
-    let asked_for = |id: &ServiceId| spec(state, *id) != spec(&asked, *id);
-    if !affected.iter().all(asked_for) {
+    let is_requested = |id: &ServiceId| spec(state, *id) != spec(&requested, *id);
+    if !affected.iter().all(is_requested) {
         let mut without = Simulation::new(state, now);
-        without.play();
-        affected.retain(|id| asked_for(id) || places(state, without.state(), *id) != places(state, end, *id));
+        without.run_to_completion();
+        affected.retain(|id| is_requested(id) || places(state, without.state(), *id) != places(state, end, *id));
     }
     let settled = finished && affected.iter().all(|service| is_settled(end, *service));
-    let differences = new_names::instead_of_ids(state, &asked, differences(state, &asked));
+    let differences = new_names::instead_of_ids(state, &requested, differences(state, &requested));
     let outcome = Outcome {
-        changes: changes::between(state, &asked, &differences),
+        changes: changes::between(state, &requested, &differences),
         differences,
         places: affected.iter().flat_map(|service| places(state, end, *service)).collect(),
-        peaks: stage.peaks(),
-        took: stage.took(),
+        peaks: simulation.peaks(),
+        took: simulation.took(),
         settled,
     };
-    Ok((outcome, answer))
+    Ok((outcome, response))
 }
 
 impl Outcome {
@@ -123,37 +123,37 @@ impl Outcome {
             return Some(format!("its changes are no longer the same: {other}"));
         }
         let then: BTreeMap<&str, &SlotPlacement> =
-            self.places.iter().map(|place| (place.name.as_str(), place)).collect();
-        for place in &now.places {
-            let name = &place.name;
+            self.places.iter().map(|placement| (placement.name.as_str(), placement)).collect();
+        for placement in &now.places {
+            let name = &placement.name;
             let on = |node: &str| if node.is_empty() { "no node".to_owned() } else { node.to_owned() };
             let Some(planned) = then.get(name.as_str()) else {
-                return Some(format!("{name} would be touched, which the plan does not know"));
+                return Some(format!("{name} would be affected, but is not in the plan"));
             };
-            if planned.after != place.after {
+            if planned.after != placement.after {
                 return Some(format!(
-                    "{name} would come to {}, not to {}",
-                    on(&place.after),
+                    "{name} would be placed on {} instead of {}",
+                    on(&placement.after),
                     on(&planned.after)
                 ));
             }
-            if planned.before != place.before {
+            if planned.before != placement.before {
                 return Some(format!(
                     "{name} is on {} now, not on {}",
-                    on(&place.before),
+                    on(&placement.before),
                     on(&planned.before)
                 ));
             }
-            if planned.fate != place.fate {
+            if planned.fate != placement.fate {
                 return Some(format!(
-                    "{name}: {:?} is planned, and {:?} it would be",
-                    planned.fate, place.fate
+                    "{name}: the planned change is {:?}, but it would now be {:?}",
+                    planned.fate, placement.fate
                 ));
             }
         }
-        let names: BTreeSet<&str> = now.places.iter().map(|place| place.name.as_str()).collect();
-        let gone = self.places.iter().find(|place| !names.contains(place.name.as_str()))?;
-        Some(format!("{} would not be touched", gone.name))
+        let names: BTreeSet<&str> = now.places.iter().map(|placement| placement.name.as_str()).collect();
+        let gone = self.places.iter().find(|placement| !names.contains(placement.name.as_str()))?;
+        Some(format!("{} would no longer be affected", gone.name))
     }
 }
 
@@ -162,7 +162,7 @@ fn other(then: &[Difference], now: &[Difference]) -> Option<String> {
     fresh.or_else(|| then.iter().find(|difference| !now.contains(difference))).map(ToString::to_string)
 }
 
-/// Whether a service is as its spec says. For a job it is enough that it has begun, since its end is not
+/// Whether a service has converged. For a job it is enough that it has started, since its completion is not
 /// simulated.
 fn is_settled(state: &State, id: ServiceId) -> bool {
     let Some(service) = state.service(id) else { return true };
@@ -182,27 +182,27 @@ fn spec(state: &State, id: ServiceId) -> Option<ServiceSpec> {
 }
 
 /// The services whose spec or tasks were changed.
-fn affected(before: &State, asked: &State, after: &State, moved: &BTreeSet<ServiceId>) -> Vec<ServiceId> {
+fn affected(before: &State, requested: &State, after: &State, moved: &BTreeSet<ServiceId>) -> Vec<ServiceId> {
     let mut ids: BTreeSet<ServiceId> = before.service_ids();
     ids.extend(after.service_ids());
-    let changed = |id: &ServiceId| spec(before, *id) != spec(asked, *id);
+    let changed = |id: &ServiceId| spec(before, *id) != spec(requested, *id);
     let mut ids: Vec<ServiceId> = ids.into_iter().filter(|id| changed(id) || moved.contains(id)).collect();
     let name = |id: &ServiceId| {
-        let known = after.service(*id).or_else(|| before.service(*id));
-        known.map(|service| service.spec.name.clone())
+        let existing = after.service(*id).or_else(|| before.service(*id));
+        existing.map(|service| service.spec.name.clone())
     };
     ids.sort_by_cached_key(name);
     ids
 }
 
 /// The differences in the specs of services, networks, contents and nodes.
-fn differences(before: &State, asked: &State) -> Vec<Difference> {
+fn differences(before: &State, requested: &State) -> Vec<Difference> {
     let mut all = Vec::new();
     let spec = |service: Option<&Arc<Service>>| service.map(|service| service.desired().clone());
     let mut services = before.service_ids();
-    services.extend(asked.service_ids());
+    services.extend(requested.service_ids());
     for id in services {
-        let (old, new) = (spec(before.service(id)), spec(asked.service(id)));
+        let (old, new) = (spec(before.service(id)), spec(requested.service(id)));
         if old != new {
             let name =
                 new.as_ref().or(old.as_ref()).map_or(String::new(), |spec: &ServiceSpec| spec.name.clone());
@@ -211,9 +211,9 @@ fn differences(before: &State, asked: &State) -> Vec<Difference> {
         }
     }
     let networks = |state: &State| state.networks().map(|network| network.id).collect::<BTreeSet<_>>();
-    for id in &networks(before) | &networks(asked) {
+    for id in &networks(before) | &networks(requested) {
         let of = |state: &State| state.network(id).cloned();
-        let (old, new) = (of(before), of(asked));
+        let (old, new) = (of(before), of(requested));
         let name = new.as_ref().or(old.as_ref()).map_or(String::new(), |network| network.name.clone());
         // The metadata and the owner are not part of the request.
         let plain = |network: Arc<Network>| Network {
@@ -226,11 +226,11 @@ fn differences(before: &State, asked: &State) -> Vec<Difference> {
             all.extend(difference::between(&format!("network {name}"), old.as_ref(), new.as_ref()));
         }
     }
-    all.extend(contents::differences(before, asked));
-    for new in asked.nodes() {
+    all.extend(contents::differences(before, requested));
+    for new in requested.nodes() {
         let Some(old) = before.node(new.id) else { continue };
-        let wishes = |node: &Node| (node.role, node.availability, node.labels.clone(), node.taints.clone());
-        if wishes(old) != wishes(new) {
+        let desired = |node: &Node| (node.role, node.availability, node.labels.clone(), node.taints.clone());
+        if desired(old) != desired(new) {
             // The machine's description of itself is not part of the request.
             let new = Node { meta: old.meta, raft: old.raft, ..Node::clone(new) };
             all.extend(difference::between(&format!("node {}", new.hostname), Some(&**old), Some(&new)));
@@ -241,7 +241,7 @@ fn differences(before: &State, asked: &State) -> Vec<Difference> {
 
 /// The node of each slot of a service before and after.
 fn places(before: &State, after: &State, service: ServiceId) -> Vec<SlotPlacement> {
-    let (old, new) = (fillers(before, service), fillers(after, service));
+    let (old, new) = (slot_tasks(before, service), slot_tasks(after, service));
     let mut slots: BTreeSet<_> = old.keys().collect();
     slots.extend(new.keys());
     let host = |state: &State, task: Option<&Arc<Task>>| {
@@ -250,7 +250,7 @@ fn places(before: &State, after: &State, service: ServiceId) -> Vec<SlotPlacemen
             state.node(node).map_or_else(|| node.to_string(), |node| node.hostname.clone())
         })
     };
-    let place = |slot| {
+    let placement = |slot| {
         let (was, is) = (old.get(slot), new.get(slot));
         let id = |task: Option<&Arc<Task>>| task.map(|task| task.id);
         let fate = match (id(was), id(is)) {
@@ -263,23 +263,23 @@ fn places(before: &State, after: &State, service: ServiceId) -> Vec<SlotPlacemen
         let note = is.filter(|task| task.node.is_none()).map_or(String::new(), |task| task.note.clone());
         SlotPlacement { name, before: host(before, was), after: host(after, is), fate, note }
     };
-    let mut places: Vec<(_, SlotPlacement)> = slots.into_iter().map(|slot| (*slot, place(slot))).collect();
+    let mut places: Vec<(_, SlotPlacement)> = slots.into_iter().map(|slot| (*slot, placement(slot))).collect();
     places.sort_by_key(|(slot, _)| *slot);
-    places.into_iter().map(|(_, place)| place).collect()
+    places.into_iter().map(|(_, placement)| placement).collect()
 }
 
 /// The task that fills each slot of a service, or will fill it.
-fn fillers(state: &State, service: ServiceId) -> BTreeMap<crate::model::Slot, Arc<Task>> {
-    let mut fillers: BTreeMap<_, Arc<Task>> = BTreeMap::new();
+fn slot_tasks(state: &State, service: ServiceId) -> BTreeMap<crate::model::Slot, Arc<Task>> {
+    let mut slot_tasks: BTreeMap<_, Arc<Task>> = BTreeMap::new();
     let wanted = |task: &&Arc<Task>| task.is_live() && task.is_wanted() && !state.is_lost(task);
     for task in state.tasks_of(service).filter(wanted) {
         let rank = |task: &Task| (task.observed, task.meta.number);
-        match fillers.get(&task.slot) {
+        match slot_tasks.get(&task.slot) {
             Some(other) if rank(other) >= rank(task) => {}
-            _ => drop(fillers.insert(task.slot, task.clone())),
+            _ => drop(slot_tasks.insert(task.slot, task.clone())),
         }
     }
-    fillers
+    slot_tasks
 }
 
 fn reserved(state: &State, node: NodeId) -> Resources {

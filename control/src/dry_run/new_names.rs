@@ -5,11 +5,11 @@ use super::difference::Difference;
 use crate::state::State;
 use std::collections::BTreeMap;
 
-/// The differences with the names of the networks, secrets and configs that only `asked` has.
-pub(super) fn instead_of_ids(before: &State, asked: &State, mut all: Vec<Difference>) -> Vec<Difference> {
-    let networks = asked.networks().filter(|network| before.network(network.id).is_none());
+/// The differences with the names of the networks, secrets and configs that only `requested` has.
+pub(super) fn instead_of_ids(before: &State, requested: &State, mut all: Vec<Difference>) -> Vec<Difference> {
+    let networks = requested.networks().filter(|network| before.network(network.id).is_none());
     let networks = networks.map(|network| (network.id.to_string(), network.name.clone()));
-    let contents = asked.contents().filter(|content| before.content(content.id).is_none());
+    let contents = requested.contents().filter(|content| before.content(content.id).is_none());
     let contents = contents.map(|content| (content.id.to_string(), content.name.clone()));
     let names: BTreeMap<String, String> = networks.chain(contents).collect();
     if names.is_empty() {

@@ -13,14 +13,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Maximum number of turns of a dry run. For a service with thousands of tasks that are updated one by one,
+/// Maximum number of reconcile passes in a dry run. For a service with thousands of tasks that are updated one by one,
 /// only the beginning is simulated.
-const TURNS_MAX: usize = 20_000;
-/// The longest chain of dependencies that is simulated in order. Each link takes turns over all services, so the rest of
-/// a longer one proceeds at once.
+const RECONCILE_PASSES_MAX: usize = 20_000;
+/// The longest chain of dependencies that is simulated in order. Each link takes reconcile passes over all services, so
+/// the rest of a longer chain proceeds at once.
 const WAVES_MAX: usize = 16;
 /// Maximum simulated time.
-const HORIZON: Duration = Duration::from_secs(12 * 3600);
+const SIMULATED_TIME_MAX: Duration = Duration::from_secs(12 * 3600);
 
 pub(super) struct Simulation {
     state: State,
@@ -45,7 +45,7 @@ impl Simulation {
         for node in
             state.nodes().filter(|node| matches!(node.status, NodeStatus::Ready | NodeStatus::Suspect))
         {
-            heartbeats.beat(node.id, now.after(HORIZON * 1000));
+            heartbeats.beat(node.id, now.after(SIMULATED_TIME_MAX * 1000));
         }
         Self {
             state: state.clone(),
@@ -74,7 +74,7 @@ impl Simulation {
     }
 
     pub(super) fn commit(&mut self, mut changes: Vec<Change>) -> Result<(), Stale> {
-        // The outcome of a release would be examined in each turn, and is not shown.
+        // The outcome of a release would be examined in each reconcile pass, and is not shown.
         changes.retain(|change| !matches!(change, Change::AddRelease(_)));
         let opens =
             |change: &Change| matches!(change, Change::StartService { .. } | Change::SetPending { .. });
@@ -97,12 +97,12 @@ impl Simulation {
         self.state.apply(self.state.index() + 1, &proposal)?;
         for node in self.touched_since(&before) {
             let now = reserved(&self.state, node);
-            let (_, most) = self.peaks.entry(node).or_insert_with(|| {
+            let (_, max) = self.peaks.entry(node).or_insert_with(|| {
                 let first = reserved(&before, node);
                 (first, first)
             });
-            most.nano_cpus = most.nano_cpus.max(now.nano_cpus);
-            most.memory_bytes = most.memory_bytes.max(now.memory_bytes);
+            max.nano_cpus = max.nano_cpus.max(now.nano_cpus);
+            max.memory_bytes = max.memory_bytes.max(now.memory_bytes);
         }
         Ok(())
     }
@@ -114,22 +114,22 @@ impl Simulation {
         }
     }
 
-    /// Runs turns until nothing is left to do. Returns whether that point was reached.
-    pub(super) fn play(&mut self) -> bool {
-        let end = self.began.after(HORIZON);
-        for _ in 0..TURNS_MAX {
+    /// Runs reconcile passes until nothing is left to do. Returns whether that point was reached.
+    pub(super) fn run_to_completion(&mut self) -> bool {
+        let end = self.began.after(SIMULATED_TIME_MAX);
+        for _ in 0..RECONCILE_PASSES_MAX {
             if self.waves > WAVES_MAX {
                 self.open_gates(|_, _| true);
             }
             let plan = self.control_loop.turn(&self.state, &self.heartbeats, self.now);
-            let work = if plan.changes.is_empty() { self.carry_out() } else { plan.changes };
+            let work = if plan.changes.is_empty() { self.simulate_reports() } else { plan.changes };
             if !work.is_empty() {
                 if self.commit(work).is_err() {
                     return false;
                 }
                 continue;
             }
-            // The end of a job is not simulated, so services that wait for one proceed after its beginning.
+            // A job's completion is not simulated, so services that wait for one proceed once it has started.
             if self.open_gates(orchestrator::waits_only_for_jobs) {
                 continue;
             }
@@ -157,8 +157,8 @@ impl Simulation {
         has_opened
     }
 
-    /// The reports of nodes that carry out their orders at once.
-    fn carry_out(&self) -> Vec<Change> {
+    /// The reports of simulated nodes, whose tasks reach their desired state at once.
+    fn simulate_reports(&self) -> Vec<Change> {
         let mut reports = Vec::new();
         for task in self.state.tasks().filter(|task| task.is_live()) {
             let observed = match task.desired {
@@ -192,12 +192,12 @@ impl Simulation {
 
     /// The reservations on each node on which they changed.
     pub(super) fn peaks(&self) -> Vec<PeakReservation> {
-        let peak = |(id, (before, most)): (&NodeId, &(Resources, Resources))| {
+        let peak = |(id, (before, max)): (&NodeId, &(Resources, Resources))| {
             let node = self.state.node(*id)?;
-            let (before, most, after) = (*before, *most, reserved(&self.state, *id));
+            let (before, max, after) = (*before, *max, reserved(&self.state, *id));
             let capacity = node.description.capacity;
-            let peak = PeakReservation { node: node.hostname.clone(), before, most, after, capacity };
-            (before != most || before != after).then_some(peak)
+            let peak = PeakReservation { node: node.hostname.clone(), before, most: max, after, capacity };
+            (before != max || before != after).then_some(peak)
         };
         let mut peaks: Vec<PeakReservation> = self.peaks.iter().filter_map(peak).collect();
         peaks.sort_by(|one, other| one.node.cmp(&other.node));

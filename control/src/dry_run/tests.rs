@@ -7,7 +7,7 @@ fn words(outcome: &Outcome) -> Vec<String> {
     outcome
         .places
         .iter()
-        .map(|place| format!("{} {}→{} {:?}", place.name, place.before, place.after, place.fate))
+        .map(|placement| format!("{} {}→{} {:?}", placement.name, placement.before, placement.after, placement.fate))
         .collect()
 }
 
@@ -70,7 +70,7 @@ fn a_dry_run_changes_nothing_and_repeats_its_result() {
     let (again, _) = simulate(&testbed.state, &ask, testbed.now).expect("valid");
     assert_eq!(once, again);
     assert_eq!(testbed.state, before);
-    assert_eq!(once.places.iter().filter(|place| place.fate == SlotChange::Stops).count(), 2);
+    assert_eq!(once.places.iter().filter(|placement| placement.fate == SlotChange::Stops).count(), 2);
     assert!(once.settled);
     assert_eq!(once.moved(&again), None);
 }
@@ -129,7 +129,7 @@ fn a_plan_names_changes_made_since() {
     assert_eq!(planned.moved(&now), None);
     // The node on which the task would have been placed is paused.
     let goes =
-        planned.places.iter().find(|place| place.fate == SlotChange::Starts).expect("one more").after.clone();
+        planned.places.iter().find(|placement| placement.fate == SlotChange::Starts).expect("one more").after.clone();
     let availability = Some(Availability::Pause);
     testbed
         .ask(&Request::UpdateNode(NodeUpdate { node: goes.clone(), availability, ..NodeUpdate::default() }))
@@ -137,7 +137,7 @@ fn a_plan_names_changes_made_since() {
     let (now, _) = simulate(&testbed.state, &ask, testbed.now).expect("valid");
     let moved = planned.moved(&now).expect("it matters");
     assert!(
-        moved.starts_with("web.3 would come to n") && moved.ends_with(&format!("not to {goes}")),
+        moved.starts_with("web.3 would be placed on n") && moved.ends_with(&format!("instead of {goes}")),
         "{moved}"
     );
     // Another user has scaled the service.

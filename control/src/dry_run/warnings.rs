@@ -1,21 +1,21 @@
-//! The warnings that would come with the answer to a request.
+//! The warnings that would come with the response to a request.
 
 use crate::admission::{DeclaredSet, Request, admit, set_warnings};
 use crate::service_warnings;
 use crate::state::{Proposal, State};
 use crate::time::Timestamp;
 
-/// Warnings about the services that a request creates or changes. A request that is refused has none.
+/// Warnings about the services that a request creates or changes. A rejected request has none.
 pub fn warnings(state: &State, request: &Request, now: Timestamp) -> Vec<String> {
     let Ok((changes, _)) = admit(state, request, now) else { return Vec::new() };
-    let mut asked = state.clone();
-    if asked.apply(state.index() + 1, &Proposal { changes, at: now }).is_err() {
+    let mut requested = state.clone();
+    if requested.apply(state.index() + 1, &Proposal { changes, at: now }).is_err() {
         return Vec::new();
     }
-    let is_changed = |id: &_| super::spec(state, *id) != super::spec(&asked, *id);
+    let is_changed = |id: &_| super::spec(state, *id) != super::spec(&requested, *id);
     let of_services =
-        asked.service_ids().into_iter().filter(is_changed).flat_map(|id| service_warnings(&asked, id));
-    set(request).map(|set| set_warnings(&asked, set)).into_iter().flatten().chain(of_services).collect()
+        requested.service_ids().into_iter().filter(is_changed).flat_map(|id| service_warnings(&requested, id));
+    set(request).map(|set| set_warnings(&requested, set)).into_iter().flatten().chain(of_services).collect()
 }
 
 fn set(request: &Request) -> Option<&DeclaredSet> {

@@ -16,10 +16,10 @@ declare! {
     }
 }
 
-/// The error for a text that is not an entry of an allow list.
+/// The error for an invalid allow list entry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` names no service and port; write SERVICE, SERVICE:PORT or SERVICE:PORT/udp")]
-pub struct NotAllow(String);
+#[error("invalid allow list entry `{0}`: expected SERVICE, SERVICE:PORT or SERVICE:PORT/udp")]
+pub struct ParseAllowError(String);
 
 impl Allow {
     /// Whether the entry allows connections to this port.
@@ -29,10 +29,10 @@ impl Allow {
 }
 
 impl FromStr for Allow {
-    type Err = NotAllow;
+    type Err = ParseAllowError;
 
-    fn from_str(text: &str) -> Result<Self, NotAllow> {
-        let wrong = || NotAllow(shown(text));
+    fn from_str(text: &str) -> Result<Self, ParseAllowError> {
+        let wrong = || ParseAllowError(shown(text));
         let (from, port) = match text.split_once(':') {
             None => (text, None),
             Some((from, port)) => (from, Some(parse_port(port).ok_or_else(wrong)?)),

@@ -1,25 +1,25 @@
-//! The socket at which a container finds Docker's API. A container that mounts the socket of its node's Docker gets one
-//! of its own instead, where it has a role in the cluster.
+//! The Docker API socket inside a container. A container that mounts its node's Docker socket gets a dedicated socket
+//! instead, which grants it a role in the cluster.
 
 use super::{ContainerSpec, Labels, Mount};
 
 /// The label of a service, or of its containers, with the name of an [`ApiSocket`].
 pub const API_LABEL: &str = "rswarm.api";
 
-/// The places of the socket of a node's own Docker.
+/// The paths of the node's Docker socket.
 const DOCKER_SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
 const SOCKET_NAME: &str = "docker.sock";
 
 declare! {
-    /// The socket that a container gets where it mounts Docker's.
+    /// The socket that a container gets when it mounts the Docker socket.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub enum ApiSocket [level 6] {
-        /// That of the node's own Docker, if one runs there.
+        /// The socket of the node's Docker daemon, if one is running.
         #[default]
         Node [level 0],
-        /// A socket of its own, at which it may only look.
+        /// A dedicated socket with read-only access.
         Viewer,
-        /// A socket of its own, at which it may do everything.
+        /// A dedicated socket with full access.
         Admin,
     }
 }
@@ -42,7 +42,7 @@ impl ApiSocket {
         Self::ALL.into_iter().find(|kind| kind.name() == name)
     }
 
-    /// The name that the labels of a service and of one of its containers give; that of the service counts.
+    /// The role name in the labels of a service or one of its containers. The service's label takes precedence.
     pub fn label<'a>(service: &'a Labels, container: &'a Labels) -> Option<&'a str> {
         service.get(API_LABEL).or_else(|| container.get(API_LABEL)).map(String::as_str)
     }

@@ -1,19 +1,19 @@
-//! Certificates that the cluster orders by itself, one for each host, from an authority that speaks ACME (RFC 8555).
+//! Certificates that the cluster obtains automatically, one per host, from an ACME CA (RFC 8555).
 
 use crate::ids::{ContentId, PayloadId};
 use crate::time::Timestamp;
 use std::time::Duration;
 
-/// The label of a secret with a certificate that the cluster has ordered. Its value is the host.
+/// The label of a secret with a certificate that the cluster obtained through ACME. Its value is the host.
 pub const ORDERED_LABEL: &str = "rswarm.acme";
 
 declare! {
-    /// The authority from which the cluster orders certificates.
+    /// The ACME CA from which the cluster obtains certificates.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct Acme [level 6] [wire Acme] {
-        /// The address to which the authority writes.
+        /// The contact address of the ACME account.
         pub email: String,
-        /// The URL of the authority's directory.
+        /// The ACME directory URL.
         pub server: String,
         /// The key id for external account binding (RFC 8555, section 7.3.4); empty without one.
         pub eab_kid: String [level 7],
@@ -51,7 +51,7 @@ declare! {
         pub failure: Option<OrderFailure>,
         /// The [CA](crate::certificates::Issuer::id) of the certificate; empty if that is not known.
         pub issuer: String [level 7],
-        /// Whether an administrator has asked for a new certificate.
+        /// Whether an administrator has requested a new certificate.
         pub is_requested: bool [level 7],
     }
 }
@@ -60,11 +60,11 @@ declare! {
     /// An order in progress.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct CertificateOrder [level 6] [wire store::CertificateOrder] {
-        /// The order's URL; empty until the authority has given it one.
+        /// The order's URL; empty until the CA has assigned one.
         pub url: String,
         /// The private key of the new certificate.
         pub key: PayloadId,
-        /// The answers that the authority looks for.
+        /// The challenge responses that the CA validates.
         pub answers: Vec<ChallengeAnswer>,
         /// The CA of the order; empty if that is not known.
         pub issuer: String [level 7],
@@ -72,16 +72,16 @@ declare! {
 }
 
 declare! {
-    /// The answer by which the cluster proves to an authority that a host leads here. It is no secret.
+    /// The response to an ACME challenge, which proves that the cluster controls a host. It is not secret.
     #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
     pub struct ChallengeAnswer [level 6] [wire ChallengeAnswer] {
         /// The host.
         pub host: String,
-        /// The name under which the authority asks.
+        /// The challenge token.
         pub token: String,
-        /// The answer.
+        /// The response.
         pub text: String,
-        /// Whether the authority asks in a TLS handshake (TLS-ALPN-01), and not over HTTP (HTTP-01).
+        /// Whether the challenge is TLS-ALPN-01 rather than HTTP-01.
         pub by_tls: bool,
     }
 }
@@ -96,13 +96,13 @@ declare! {
         pub at: Timestamp [wire at_ms],
         /// Number of failures since the last certificate was issued.
         pub count: u32,
-        /// The reason for the last one, for people.
+        /// The error message of the last failure.
         pub words: String,
         /// No attempt is made before this time. The next one may be [later](Self::next_at).
         pub retry_at: Timestamp [wire retry_at_ms],
-        /// Whether the authority wants no orders for any host before that time.
+        /// Whether the CA rejects orders for all hosts until that time.
         pub for_all: bool,
-        /// Whether the CA has asked for the wait, so that not even an administrator may skip it.
+        /// Whether the CA imposed the wait, so that not even an administrator may skip it.
         pub is_rate_limit: bool [level 7],
     }
 }

@@ -11,14 +11,14 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 declare! {
-    /// The objects of which a cluster has exactly one.
+    /// The cluster-wide singleton object.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct Cluster [level 1] {
         /// The cluster's id, derived from the seed like every other id.
         pub id: ClusterId,
         /// Version and age.
         pub meta: Meta,
-        /// The cluster's name, for people; never used for lookups.
+        /// The cluster's display name; never used for lookups.
         pub name: String,
         /// The random seed from `init` that makes the ids of two clusters differ.
         pub id_seed: u64,
@@ -33,10 +33,10 @@ declare! {
         pub settings: Settings,
         /// The network of services that name none.
         pub default_network: NetworkId,
-        /// Counts the cluster's incarnations. Raised when the cluster is rebuilt from a backup or from one
-        /// manager, so that nodes notice.
+        /// The cluster epoch. Incremented when the cluster is rebuilt from a backup or from one manager, so that nodes
+        /// notice.
         pub incarnation: u64,
-        /// The level that all managers understand. See [`crate::level`].
+        /// The feature level that all managers support. See [`crate::level`].
         pub level: u32,
         /// The rotation to the next root certificate, while it is in progress. See [`crate::authority`].
         pub rotation: Option<Box<Rotation>> [level 5],
@@ -55,12 +55,11 @@ declare! {
         pub key_pem: Secret,
         /// The digest of the next root's certificate, by which nodes identify it.
         pub digest: String,
-        /// The next root's key and name, certified by the current root, so that nodes that only know the current
-        /// one trust it.
+        /// The next root, cross-signed by the current one, so that nodes that only know the current root trust it.
         pub cross_pem: String,
         /// The join tokens that take effect when the rotation ends.
         pub tokens: JoinTokens,
-        /// The roots of rotations that this one overtook: some nodes may still have certificates of them.
+        /// The roots of rotations that this one superseded; some nodes may still have certificates from them.
         pub former: Vec<String>,
         /// Whether the next root signs certificates. It does once the nodes trust it.
         pub signs: bool,
@@ -86,22 +85,22 @@ declare! {
     /// Cluster-wide settings.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct Settings [level 1] [wire store::Settings] {
-        /// Number of ended tasks kept for each slot.
+        /// Number of stopped tasks retained for each slot.
         pub task_history_limit: u32,
         /// Validity of a node's certificate.
         pub cert_expiry: Duration [wire cert_expiry_ns],
         /// Pools from which networks get their subnets, unless a user chooses one.
         pub address_pools: Vec<Subnet>,
-        /// Prefix length of the subnets cut from the pools.
+        /// Prefix length of the subnets allocated from the pools.
         pub address_pool_prefix: u8 [max 32],
-        /// How nodes are filled with tasks of services that do not specify it.
+        /// The placement strategy for services that do not specify one.
         pub placement: Filling,
-        /// `None` if services are not rebalanced automatically. Otherwise they are when a node returns after this
-        /// time; earlier returns have been dealt with.
+        /// `None` if automatic rebalancing is off. Otherwise services are rebalanced when a node returns after this
+        /// time; earlier returns have been handled.
         pub rebalance_since: Option<Timestamp> [level 3] [wire rebalance_since_ms],
         /// Whether Traefik's labels of services are [routes](crate::http).
         pub http_labels: bool [level 6],
-        /// The authority from which hosts of routes get certificates; `None` if the cluster orders none.
+        /// The ACME CA that issues certificates for the hosts of routes; `None` if ACME is off.
         pub acme: Option<Acme> [level 6],
         /// The settings of all gateways.
         pub gateways: GatewaySettings [level 6],
@@ -127,7 +126,7 @@ impl Default for Settings {
     }
 }
 
-/// A text that `Debug` does not print.
+/// A string that is redacted in `Debug` output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(pub String);
 

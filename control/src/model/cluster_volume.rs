@@ -42,7 +42,7 @@ declare! {
         pub failure: String,
         /// When the last move failed.
         pub failed_at: Timestamp [wire failed_at_ms],
-        /// Stale copies whose fate is decided.
+        /// Stale copies for which it has been decided whether to keep or delete them.
         pub stale: Vec<StaleCopy>,
         /// Describes data that was abandoned, until a user dismisses it.
         pub notice: String,
@@ -50,7 +50,7 @@ declare! {
 }
 
 impl Volume {
-    /// A volume about which nothing is decided yet.
+    /// A new, unplaced volume.
     pub fn new(name: &str, kind: VolumeKind) -> Self {
         Self {
             name: name.to_owned(),
@@ -164,7 +164,7 @@ declare! {
         Unstamped,
         /// An empty one.
         Empty,
-        /// The node's copy of an earlier generation, or the one that a move has brought.
+        /// The node's copy of an earlier generation, or the one that a move has transferred.
         Copy,
         /// The home has confirmed that it has the copy, so it is never created again.
         Stored,
@@ -250,7 +250,7 @@ declare! {
         Stale,
         /// A move is writing it.
         Incoming,
-        /// Nowhere: a user has removed it, and the managers have yet to take note.
+        /// A user has removed it, and the managers have not acknowledged that yet.
         Removed,
     }
 }

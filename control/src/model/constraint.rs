@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// A condition on the node that a task may run on. Values compare without regard to case.
+/// A condition on the node that a task may run on. Values are compared case-insensitively.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Constraint {
     /// The property of the node.
@@ -43,25 +43,25 @@ pub enum ConstraintOp {
     NotEqual,
 }
 
-/// The error for a text that is not a constraint.
+/// The error for an invalid constraint.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages say it")]
-pub enum NotAConstraint {
-    #[error("constraint `{0}` has no operator; write KEY==VALUE, KEY!=VALUE or KEY in (VALUE, …)")]
+#[allow(missing_docs, reason = "the messages are self-explanatory")]
+pub enum ParseConstraintError {
+    #[error("constraint `{0}` has no operator; expected KEY==VALUE, KEY!=VALUE or KEY in (VALUE, …)")]
     NoOperator(String),
     #[error(
-        "constraint key `{0}` is not known; known are node.id, node.hostname, node.role, node.labels.KEY, \
+        "unknown constraint key `{0}`; valid keys are node.id, node.hostname, node.role, node.labels.KEY, \
          engine.labels.KEY, node.platform.os and node.platform.arch"
     )]
     UnknownKey(String),
-    #[error("constraint `{0}` compares with a value that cannot be: {1}")]
+    #[error("constraint `{0}` has an invalid value: {1}")]
     BadValue(String, &'static str),
 }
 
 impl FromStr for ConstraintKey {
-    type Err = NotAConstraint;
+    type Err = ParseConstraintError;
 
-    fn from_str(text: &str) -> Result<Self, NotAConstraint> {
+    fn from_str(text: &str) -> Result<Self, ParseConstraintError> {
         let text = text.trim();
         let after = |prefix: &str| {
             let label = text.get(prefix.len()..).filter(|label| !label.is_empty())?;
@@ -77,14 +77,13 @@ impl FromStr for ConstraintKey {
             _ => match (after(LABELS), after(ENGINE_LABELS)) {
                 (Some(label), _) => Self::Label(label),
                 (None, Some(label)) => Self::EngineLabel(label),
-                (None, None) => return Err(NotAConstraint::UnknownKey(lower)),
+                (None, None) => return Err(ParseConstraintError::UnknownKey(lower)),
             },
         })
     }
 }
 
-/// The operators as they are written. The first one in a text counts; of two at the same position, the longer
-/// one.
+/// The operator syntax. The first operator in a string wins; of two at the same position, the longer one.
 const OPERATORS: [(&str, ConstraintOp, bool); 4] = [
     ("==", ConstraintOp::Equal, false),
     ("!=", ConstraintOp::NotEqual, false),
@@ -93,17 +92,17 @@ const OPERATORS: [(&str, ConstraintOp, bool); 4] = [
 ];
 
 impl FromStr for Constraint {
-    type Err = NotAConstraint;
+    type Err = ParseConstraintError;
 
-    fn from_str(text: &str) -> Result<Self, NotAConstraint> {
+    fn from_str(text: &str) -> Result<Self, ParseConstraintError> {
         let lower = text.to_ascii_lowercase();
         let (at, sign, op, list) = OPERATORS
             .into_iter()
             .filter_map(|(sign, op, list)| lower.find(sign).map(|at| (at, sign, op, list)))
             .min_by_key(|(at, _, _, _)| *at)
-            .ok_or_else(|| NotAConstraint::NoOperator(text.into()))?;
+            .ok_or_else(|| ParseConstraintError::NoOperator(text.into()))?;
         let (key, rest) = (&text[..at], text[at + sign.len()..].trim());
-        let bad = |why| Err(NotAConstraint::BadValue(text.into(), why));
+        let bad = |why| Err(ParseConstraintError::BadValue(text.into(), why));
         let key: ConstraintKey = key.parse()?;
         let values: Vec<String> = match (list, rest.strip_suffix(')')) {
             (false, _) => vec![rest.into()],
@@ -115,7 +114,7 @@ impl FromStr for Constraint {
         }
         let role = |value: &String| matches!(value.to_ascii_lowercase().as_str(), "worker" | "manager");
         if key == ConstraintKey::Role && !values.iter().all(role) {
-            return bad("a role is `worker` or `manager`");
+            return bad("the role must be `worker` or `manager`");
         }
         Ok(Self { key, op, values })
     }
@@ -177,11 +176,11 @@ mod tests {
     fn an_invalid_constraint_is_explained() {
         let case = |text: &str| text.parse::<Constraint>().expect_err(text).to_string();
         expect_test::expect![
-            "constraint `node.role=worker` has no operator; write KEY==VALUE, KEY!=VALUE or KEY in (VALUE, …)"
+            "constraint `node.role=worker` has no operator; expected KEY==VALUE, KEY!=VALUE or KEY in (VALUE, …)"
         ]
         .assert_eq(&case("node.role=worker"));
-        assert!(case("disk==ssd").contains("`disk` is not known"));
-        assert!(case("node.labels.==ssd").contains("is not known"));
+        assert!(case("disk==ssd").contains("unknown constraint key `disk`"));
+        assert!(case("node.labels.==ssd").contains("unknown constraint key"));
         assert!(case("node.labels.disk==").contains("it is empty"));
         assert!(case("node.labels.zone in (a, )").contains("it is empty"));
         assert!(case("node.labels.zone in (a").contains("closing"));

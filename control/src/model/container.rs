@@ -15,16 +15,16 @@ declare! {
             [json always "ContainerSpec" by main_container, "Sidecars" by sidecars],
         /// The resources of the task as a whole.
         pub resources: TaskResources [json "Resources"],
-        /// Whether and when an ended task is replaced.
+        /// Whether and when a task that has exited is replaced.
         pub restart: RestartPolicy [json always "RestartPolicy"],
         /// The nodes that may run the task.
         pub placement: Placement [json "Placement"],
         /// The networks that the task joins. Admission adds the default network if the user named none, unless the
         /// task [uses its node's own](TaskSpec::is_on_host).
         pub networks: Vec<NetworkId> [json "Networks" from networks],
-        /// A counter that is raised to replace all tasks although nothing else has changed.
+        /// A counter that is incremented to replace all tasks although nothing else has changed.
         pub force: u64 [json always "ForceUpdate"],
-        /// The treatment of the task's slot when its node is lost; for `None`, [`TaskSpec::node_loss`] decides.
+        /// What happens to the task's slot when its node is lost; for `None`, [`TaskSpec::node_loss`] decides.
         pub on_node_loss: Option<OnNodeLoss> [json "OnNodeLoss"],
         /// The task's static addresses. On other networks, it gets any free one.
         pub addresses: BTreeMap<NetworkId, Ipv4Addr> [level 7] [json elsewhere],
@@ -32,7 +32,7 @@ declare! {
 }
 
 declare! {
-    /// The treatment of a task's slot when the task's node is lost.
+    /// What happens to a task's slot when the task's node is lost.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
     pub enum OnNodeLoss [level 1] [wire OnNodeLoss] {
         /// The slot gets another task at once. If the node was only cut off, both tasks run for a while.
@@ -46,7 +46,7 @@ declare! {
 }
 
 impl TaskSpec {
-    /// The treatment of the task's slot when its node is lost. By default, a task with a local volume waits
+    /// What happens to the task's slot when its node is lost. By default, a task with a local volume waits
     /// for its node, since its data is nowhere else.
     pub fn node_loss(&self) -> OnNodeLoss {
         let local = self.volumes().next().is_some();
@@ -86,7 +86,7 @@ impl TaskSpec {
             } == *other
     }
 
-    /// The bytes that the task's files need.
+    /// The payloads of the task's secrets and configs.
     pub fn payloads(&self) -> impl Iterator<Item = PayloadId> {
         let files = self.containers.iter().flat_map(|container| container.profile.files());
         files.map(|(_, file)| file.payload)
@@ -97,12 +97,12 @@ impl TaskSpec {
         self.node_loss() == OnNodeLoss::Fence
     }
 
-    /// Whether the task uses its node's own network, and joins none of the cluster's.
+    /// Whether the task uses host networking instead of cluster networks.
     pub fn is_on_host(&self) -> bool {
         self.containers.iter().any(|container| container.profile.host_network)
     }
 
-    /// Makes the task use its node's own network, or no longer.
+    /// Turns host networking on or off.
     pub fn set_on_host(&mut self, is_on_host: bool) {
         for container in &mut self.containers {
             container.profile.host_network = is_on_host;
@@ -126,7 +126,7 @@ declare! {
         pub command: Vec<String> [json "Command"],
         /// Replaces the image's arguments, unless empty.
         pub args: Vec<String> [json "Args"],
-        /// Host name inside the container; by default the task's id.
+        /// Hostname inside the container; by default the task's id.
         pub hostname: Option<String> [json "Hostname"],
         /// Variables added to those of the image, in this order.
         pub env: Vec<EnvVar> [json "Env"],
@@ -144,7 +144,7 @@ declare! {
         pub read_only: bool [json "ReadOnly"],
         /// Volumes, directories and other file systems mounted into the container.
         pub mounts: Vec<Mount> [json "Mounts"],
-        /// Time between the stop signal and the killing of the container.
+        /// Time between the stop signal and SIGKILL.
         pub stop_grace: Duration [wire stop_grace_ns] [json always "StopGracePeriod"],
         /// The health check.
         pub health: HealthSpec [json "Healthcheck"],
@@ -153,7 +153,7 @@ declare! {
         pub keeps_unhealthy: bool [level 7] [json "KeepUnhealthy"],
         /// The readiness probe, which decides whether the container gets connections.
         pub readiness: Option<Readiness> [json "Readiness" by readiness],
-        /// All further options.
+        /// All other container options.
         pub profile: Profile [json flat],
     }
 }
@@ -208,7 +208,7 @@ declare! {
 declare! {
     /// A mount in a container, at the absolute path `target`.
     #[derive(Clone, Debug, PartialEq, Eq)]
-    #[allow(missing_docs, reason = "the names and types say it")]
+    #[allow(missing_docs, reason = "the names and types are self-explanatory")]
     pub enum Mount [level 1, and Self::level_of_source] [wire Mount, kind: mount::Kind] {
         /// A directory or file of the node.
         Bind {
@@ -233,7 +233,7 @@ declare! {
             spec: VolumeSpec [level 5] [wire labels, options],
             /// Whether each node has its own copy.
             scope: VolumeScope [level 7],
-            /// Files of the project. They are merged into a named volume, and are all that one without a name has.
+            /// Uploaded project files. They are merged into a named volume, and are the only content of an unnamed one.
             upload: Option<super::Upload> [level 7],
         },
         /// A file system in memory.
@@ -243,7 +243,7 @@ declare! {
             size_bytes: Option<u64>,
             /// Permission bits of the root directory; 0o1777 by default.
             mode: Option<u32>,
-            /// Whether programs in it can be executed.
+            /// Whether binaries in it can be executed.
             exec: bool [level 6],
             /// The owner of the root directory.
             uid: u32 [level 7],
@@ -254,7 +254,7 @@ declare! {
 }
 
 declare! {
-    /// How far a mount or unmount beneath a bind mount spreads while the container runs.
+    /// The mount propagation mode of a bind mount.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub enum Propagation [level 6] {
         /// Not at all.
@@ -322,7 +322,7 @@ impl Mount {
         }
     }
 
-    /// The source of a writable bind mount, unless it is a place that never holds an application's data.
+    /// The source of a writable bind mount, unless it is a system path that never holds application data.
     pub fn data_path(&self) -> Option<&str> {
         self.application_path(false)
     }
@@ -347,7 +347,7 @@ impl Mount {
         }
     }
 
-    /// Volumes without a name came later than others.
+    /// Anonymous volumes require a higher feature level than named ones.
     fn level_of_source(&self) -> u32 {
         if matches!(self, Self::Volume { source, .. } if source.is_empty()) { 6 } else { 0 }
     }
@@ -357,7 +357,7 @@ declare! {
     /// An amount of a node's basic resources.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
     pub struct Resources [level 1] [json "Resources"] {
-        /// Billionths of a processor.
+        /// Billionths of a CPU.
         pub nano_cpus: u64 [json "NanoCPUs"],
         /// Bytes of memory.
         pub memory_bytes: u64 [json "MemoryBytes"],
@@ -368,7 +368,7 @@ declare! {
     /// The limits and reservations of a task. Zero means no limit, or no reservation.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct TaskResources [level 1] [wire TaskResources, or default] [json "ResourceRequirements"] {
-        /// The most that the task may use.
+        /// The maximum that the task may use.
         pub limits: Resources [json "Limits" from limits],
         /// The amount that the scheduler reserves for the task.
         pub reservations: Resources [json "Reservations" from reservations],
@@ -381,14 +381,14 @@ declare! {
 
 impl TaskResources {
     /// Whether a running task with these resources can be changed to the others in place. Its generic
-    /// resources, which were given to it by name, and the limit of its own files must stay the same.
+    /// resources, which were assigned by name, and its writable layer limit must stay the same.
     pub fn can_become(&self, other: &Self) -> bool {
         self.generic == other.generic && self.bounds.layer_bytes == other.bounds.layer_bytes
     }
 }
 
 declare! {
-    /// Limits of a task for which nothing is reserved.
+    /// Task limits that have no corresponding reservation.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct Bounds [level 3] [wire Bounds, unless default] [json "Bounds"] {
         /// Maximum number of processes and threads; zero means unlimited, `None` the node's default.
@@ -403,7 +403,7 @@ declare! {
         /// limit.
         pub huge_pages: BTreeMap<u64, u64> [level 5] [json "HugepageLimits" by huge_page_limits],
         /// Maximum number of bytes that a container may write into its own layer, excluding mounts; `None` means
-        /// as much as there is room for. It cannot be changed while a task runs.
+        /// no limit. It cannot be changed while a task runs.
         pub layer_bytes: Option<u64> [level 5] [json "StorageBytes"],
     }
 }
@@ -436,16 +436,16 @@ declare! {
 }
 
 declare! {
-    /// Whether and when an ended task is replaced. A task lost with its node is always replaced, at once.
+    /// Whether and when a task that has exited is replaced. A task lost with its node is always replaced, at once.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct RestartPolicy [level 1] [wire RestartPolicy, or default] [json "RestartPolicy"] {
-        /// The kinds of ending after which a task is replaced.
+        /// The kinds of exit after which a task is replaced.
         pub condition: RestartCondition [json always "Condition"],
         /// Delay before the first restart; doubles up to five minutes while the task keeps failing.
         pub delay: Duration [wire delay_ns] [json always "Delay"],
-        /// Number of restarts after which a slot is given up; `None` never gives up.
+        /// Number of restarts after which a slot is no longer restarted; `None` means unlimited.
         pub max_attempts: Option<u32> [json always "MaxAttempts" by or_zero],
-        /// Period in which restarts are counted; zero counts all that are remembered.
+        /// Period in which restarts are counted; zero counts all recorded restarts.
         pub window: Duration [wire window_ns] [json "Window"],
     }
 }
@@ -458,14 +458,14 @@ impl Default for RestartPolicy {
 }
 
 declare! {
-    /// The kinds of ending after which a task is replaced.
+    /// The kinds of exit after which a task is replaced.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub enum RestartCondition [level 1] [wire RestartCondition] {
-        /// Every ending.
+        /// Any exit.
         Any,
-        /// Every ending except exit code 0.
+        /// Any exit except with code 0.
         OnFailure,
-        /// No ending.
+        /// Never.
         None,
     }
 }

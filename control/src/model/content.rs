@@ -1,8 +1,7 @@
-//! Contents: secrets, configs and credentials for registries. Each is a name whose bytes have versions.
+//! Secrets, configs and registry credentials, collectively called contents. Each is a name with versioned data.
 //!
-//! The bytes are payloads of their own: they are added to the log first, and contents refer to them. A task's spec
-//! names the version of each of its files, so a new version is an update like any other, and a rollback returns
-//! to the earlier one.
+//! The data is stored in separate payloads, which are added to the log first and then referenced. A task's spec pins
+//! the version of each of its files, so a new version is an ordinary update, and a rollback restores the earlier one.
 
 use super::{Declaration, Labels, Meta};
 use crate::ids::{ContentId, PayloadId};
@@ -18,7 +17,7 @@ declare! {
         /// Clients may read it.
         #[default]
         Config = "config",
-        /// No client gets it back, and nodes keep it in memory.
+        /// Clients cannot read it back, and nodes keep it in memory.
         Secret = "secret",
         /// The credentials for a registry, named by the registry's host. Nodes that pull from it get them.
         Credential = "credential",
@@ -35,13 +34,13 @@ impl ContentKind {
     }
 }
 
-/// The label of a secret that is a certificate with its key. Gateways answer with it for the hosts that it names.
+/// The label of a secret that is a certificate with its key. Gateways serve it for the hosts that it names.
 pub const CERTIFICATE_LABEL: &str = "rswarm.certificate";
 
 declare! {
     /// A secret, a config or a credential.
     #[derive(Clone, Debug, PartialEq, Eq)]
-    #[allow(missing_docs, reason = "the names and types say it")]
+    #[allow(missing_docs, reason = "the names and types are self-explanatory")]
     pub struct Content [level 6] [wire Content] {
         /// The content's id; never reused.
         pub id: ContentId,
@@ -52,7 +51,7 @@ declare! {
         pub labels: Labels,
         /// Whether nodes fill in the placeholders in the bytes, such as `{{.Node.Hostname}}`, for each task.
         pub template: bool,
-        /// The versions that are kept, by number from 1. There is at least one; the last is the current.
+        /// The retained versions, numbered from 1. There is at least one; the last is the current.
         pub versions: BTreeMap<u64, ContentVersion>,
         /// The set to which the content belongs, if it belongs to one.
         pub declaration: Option<Declaration>,
@@ -73,7 +72,7 @@ impl Content {
 }
 
 declare! {
-    /// The bytes of a content during some time.
+    /// One version of a secret, config or credential.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct ContentVersion [level 6] [wire ContentVersion] [json "ContentVersion"] {
         /// The bytes.
@@ -86,7 +85,7 @@ declare! {
 }
 
 declare! {
-    /// Bytes that contents refer to.
+    /// The data of a secret, config or credential.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct Payload [level 6] [wire Payload] {
         /// The payload's id; never reused.
@@ -100,7 +99,7 @@ declare! {
     }
 }
 
-/// Bytes that are never printed.
+/// Bytes that are redacted in `Debug` output.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Opaque(pub Arc<[u8]>);
 
@@ -113,9 +112,9 @@ impl fmt::Debug for Opaque {
 declare! {
     /// A secret or a config as a file in a container.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
-    #[allow(missing_docs, reason = "the names and types say it")]
+    #[allow(missing_docs, reason = "the names and types are self-explanatory")]
     pub struct ContentFile [level 6] [wire ContentFile] {
-        /// The content. In a request, zero finds it by its name.
+        /// The secret or config. In a request, zero means that it is looked up by name.
         pub content: ContentId,
         /// The content's name.
         pub name: String,
@@ -123,7 +122,7 @@ declare! {
         pub version: u64,
         /// The version's bytes. In a request, zero.
         pub payload: PayloadId,
-        /// Path in the container: absolute, or a name in the [usual directory](ContentFile::path) of the kind. Empty:
+        /// Path in the container: absolute, or a name in the [default directory](ContentFile::path) of the kind. Empty:
         /// the content's name.
         pub target: String,
         pub uid: u32,

@@ -7,14 +7,14 @@ use std::collections::BTreeSet;
 pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 
 declare! {
-    /// The set through which an object was last declared. An object belongs to one owner at most.
+    /// The apply set through which an object was last declared. An object belongs to one owner at most.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct Declaration [level 6] [wire Declaration] {
         /// The name under which the set's objects belong together, such as that of a stack.
         pub owner: String,
-        /// The source of the object's current form, for people: a file or a commit.
+        /// A human-readable source of the object's current form: a file or a commit.
         pub origin: String,
-        /// The fields of a service that the set declares. All others belong to nobody, and stay as users set them.
+        /// The service fields that the set declares. All others are unmanaged, and stay as users set them.
         pub fields: BTreeSet<String>,
         /// Whether the set no longer names the object, which is removed as soon as nothing uses it.
         pub abandoned: bool,
@@ -32,7 +32,7 @@ declare! {
         pub node: Option<NodeId>,
         /// The host paths that are created at their first placement.
         pub create_paths: BTreeSet<String>,
-        /// Raised to give a service new anonymous volumes. In a set, any value but 0 asks for that.
+        /// Incremented to give a service new anonymous volumes. In a set, any nonzero value requests that.
         pub anonymous_generation: u32,
     }
 }

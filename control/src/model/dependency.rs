@@ -15,12 +15,12 @@ declare! {
         Started = "service_started",
         /// All its tasks run, are healthy and are ready for connections.
         Healthy = "service_healthy",
-        /// It is a job that has completed, or each of its tasks has ended successfully.
+        /// It is a job that has completed, or each of its tasks has exited successfully.
         Completed = "service_completed_successfully",
     }
 }
 
-/// The shortest way from a service through its dependencies back to itself: `a → b → a`.
+/// The shortest dependency cycle through a service: `a → b → a`.
 pub fn circle_through<'a>(
     start: &str,
     dependencies: impl Fn(&str) -> Option<&'a Dependencies>,
@@ -36,8 +36,8 @@ pub fn circle_through<'a>(
                 path.reverse();
                 return Some(path.join(" → "));
             }
-            if let Entry::Vacant(place) = reached.entry(dependency) {
-                place.insert(name);
+            if let Entry::Vacant(entry) = reached.entry(dependency) {
+                entry.insert(name);
                 next.push_back(dependency);
             }
         }

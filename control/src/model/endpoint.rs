@@ -18,10 +18,10 @@ declare! {
         /// The services whose tasks may connect to tasks of this one. If empty, all on the same network may,
         /// unless the network is isolated.
         pub allow: Vec<Allow> [level 4] [json "AllowFrom"],
-        /// Further names of the service on networks that it joins. Services may share an alias, which then
+        /// Additional names of the service on networks that it joins. Services may share an alias, which then
         /// resolves to all of them.
         pub aliases: BTreeMap<NetworkId, BTreeSet<String>> [level 5] [json elsewhere],
-        /// The requests over HTTP that the service answers on every node.
+        /// The service's HTTP routes, served on every node.
         pub http: Vec<HttpRoute> [level 6] [json "Http"],
     }
 }
@@ -46,12 +46,11 @@ declare! {
         pub protocol: Protocol [json always "Protocol"],
         /// Port in the container.
         pub target: u16 [json always "TargetPort"],
-        /// Port on the nodes; `None` takes a free one of 30000 to 32767.
+        /// Port on the nodes; `None` allocates a free one between 30000 and 32767.
         pub published: Option<u16> [json "PublishedPort" by or_zero],
-        /// Whether every node answers on the port, or only those with a task.
+        /// Whether every node listens on the port, or only those with a task.
         pub mode: PortMode [json always "PublishMode"],
-        /// Whether each connection begins with a header of the PROXY protocol, version 2, that contains the
-        /// client's address.
+        /// Whether each connection begins with a PROXY protocol v2 header that contains the client's address.
         pub proxy_protocol: bool [level 4] [json "ProxyProtocol" by proxy_version],
         /// The only address on which nodes listen; `None` means all.
         pub host_ip: Option<IpAddr> [level 7] [json "HostIP"],
@@ -61,7 +60,7 @@ declare! {
 declare! {
     /// A transport protocol.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-    #[allow(missing_docs, reason = "the names say it")]
+    #[allow(missing_docs, reason = "the names are self-explanatory")]
     pub enum Protocol [level 1] [wire Protocol] {
         Tcp = "tcp",
         Udp = "udp",
@@ -69,7 +68,7 @@ declare! {
 }
 
 declare! {
-    /// The nodes that answer on a published port.
+    /// The nodes that listen on a published port.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
     pub enum PortMode [level 1] [wire PortMode] {
         /// Every node, for any of the service's tasks.
@@ -100,10 +99,9 @@ declare! {
         pub target: u16,
         /// TCP or UDP.
         pub protocol: Protocol,
-        /// Whether every node answers on the port, or only those with a task.
+        /// Whether every node listens on the port, or only those with a task.
         pub mode: PortMode,
-        /// Whether each connection begins with a header of the PROXY protocol, version 2, that contains the
-        /// client's address.
+        /// Whether each connection begins with a PROXY protocol v2 header that contains the client's address.
         pub proxy_protocol: bool [level 4],
         /// The only address on which nodes listen; `None` means all.
         pub host_ip: Option<IpAddr> [level 7],

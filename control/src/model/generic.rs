@@ -1,20 +1,20 @@
-//! Generic resources: things that nodes have and tasks use, of kinds that only administrators know: `gpu=2`,
-//! or `nic=eth1`.
+//! Generic resources: administrator-defined resources that nodes offer and tasks reserve, such as `gpu=2` or
+//! `nic=eth1`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// A node's stock of one kind.
+/// A node's inventory of one kind of generic resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stock {
-    /// A number of interchangeable things.
+    /// A number of interchangeable units.
     Count(u64),
-    /// Named things, each of which is given to one task at a time.
+    /// Named units, each of which is assigned to one task at a time.
     Named(BTreeSet<String>),
 }
 
 impl Stock {
-    /// The number of things.
+    /// The number of units.
     pub fn len(&self) -> u64 {
         match self {
             Self::Count(count) => *count,
@@ -22,7 +22,7 @@ impl Stock {
         }
     }
 
-    /// Whether the stock is empty.
+    /// Whether there are no units.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -34,37 +34,37 @@ pub type Stocks = BTreeMap<String, Stock>;
 /// The named generic resources that a task was given, by kind.
 pub type Claims = BTreeMap<String, BTreeSet<String>>;
 
-/// The error for a text that is not a generic resource.
+/// The error for an invalid generic resource.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages say it")]
-pub enum NotGeneric {
-    #[error("`{0}` is no generic resource; write KIND=NUMBER, for example gpu=2, or KIND=NAME")]
+#[allow(missing_docs, reason = "the messages are self-explanatory")]
+pub enum ParseGenericResourceError {
+    #[error("invalid generic resource `{0}`: expected KIND=NUMBER, for example gpu=2, or KIND=NAME")]
     Malformed(String),
-    #[error("generic resource `{0}` is both counted and named; it can be one of them only")]
+    #[error("generic resource `{0}` cannot be both counted and named")]
     Mixed(String),
     #[error("generic resource `{0}` is counted twice")]
     Twice(String),
-    #[error("`{0}` names what the task needs; say only how many: KIND=NUMBER, for example gpu=1")]
+    #[error("`{0}`: a task cannot request a generic resource by name; use KIND=NUMBER, for example gpu=1")]
     Named(String),
 }
 
 /// Maximum number of kinds, and of names of a kind.
 const KINDS_MAX: usize = 1_000;
 
-fn split(text: &str) -> Result<(String, &str), NotGeneric> {
-    let malformed = || NotGeneric::Malformed(text.chars().take(80).collect());
+fn split(text: &str) -> Result<(String, &str), ParseGenericResourceError> {
+    let malformed = || ParseGenericResourceError::Malformed(text.chars().take(80).collect());
     let (kind, value) = text.split_once('=').ok_or_else(malformed)?;
     let (kind, value) = (kind.trim(), value.trim());
-    let sound = |text: &str| {
+    let is_valid = |text: &str| {
         !text.is_empty()
             && text.len() <= 255
             && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:/".contains(c))
     };
-    if sound(kind) && sound(value) { Ok((kind.into(), value)) } else { Err(malformed()) }
+    if is_valid(kind) && is_valid(value) { Ok((kind.into(), value)) } else { Err(malformed()) }
 }
 
 /// Parses a node's generic resources, each written as `gpu=4` or `nic=eth1`.
-pub fn stocks<T: AsRef<str>>(texts: &[T]) -> Result<Stocks, NotGeneric> {
+pub fn stocks<T: AsRef<str>>(texts: &[T]) -> Result<Stocks, ParseGenericResourceError> {
     let mut stocks = Stocks::new();
     for text in texts {
         let (kind, value) = split(text.as_ref())?;
@@ -73,17 +73,17 @@ pub fn stocks<T: AsRef<str>>(texts: &[T]) -> Result<Stocks, NotGeneric> {
             (None, Some(count)) => drop(stocks.insert(kind, Stock::Count(count))),
             (None, None) => drop(stocks.insert(kind, Stock::Named(BTreeSet::from([value.into()])))),
             (Some(Stock::Named(names)), None) if names.len() < KINDS_MAX => drop(names.insert(value.into())),
-            (Some(Stock::Count(_)), Some(_)) => return Err(NotGeneric::Twice(kind)),
-            (Some(_), _) => return Err(NotGeneric::Mixed(kind)),
+            (Some(Stock::Count(_)), Some(_)) => return Err(ParseGenericResourceError::Twice(kind)),
+            (Some(_), _) => return Err(ParseGenericResourceError::Mixed(kind)),
         }
         if stocks.len() > KINDS_MAX {
-            return Err(NotGeneric::Malformed(format!("more than {KINDS_MAX} kinds")));
+            return Err(ParseGenericResourceError::Malformed(format!("more than {KINDS_MAX} kinds")));
         }
     }
     Ok(stocks)
 }
 
-/// The texts that [`stocks`] parses, sorted.
+/// Formats generic resources as the strings that [`stocks`] parses, sorted.
 pub fn stock_texts(stocks: &Stocks) -> Vec<String> {
     let texts = stocks.iter().flat_map(|(kind, stock)| match stock {
         Stock::Count(count) => vec![format!("{kind}={count}")],
@@ -92,7 +92,7 @@ pub fn stock_texts(stocks: &Stocks) -> Vec<String> {
     texts.collect()
 }
 
-/// A task's request for things of one kind.
+/// A task's request for one kind of generic resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Need {
     /// The kind.
@@ -102,14 +102,14 @@ pub struct Need {
 }
 
 impl std::str::FromStr for Need {
-    type Err = NotGeneric;
+    type Err = ParseGenericResourceError;
 
-    fn from_str(text: &str) -> Result<Self, NotGeneric> {
+    fn from_str(text: &str) -> Result<Self, ParseGenericResourceError> {
         let (kind, value) = split(text)?;
         match value.parse::<u64>() {
-            Ok(0) => Err(NotGeneric::Malformed(text.into())),
+            Ok(0) => Err(ParseGenericResourceError::Malformed(text.into())),
             Ok(count) => Ok(Self { kind, count }),
-            Err(_) => Err(NotGeneric::Named(text.into())),
+            Err(_) => Err(ParseGenericResourceError::Named(text.into())),
         }
     }
 }
@@ -139,7 +139,7 @@ mod tests {
         assert!(why(&["gpu"]).contains("KIND=NUMBER"));
         assert!(why(&["gpu=1", "gpu=2"]).contains("counted twice"));
         assert!(why(&["gpu=1", "gpu=a"]).contains("both counted and named"));
-        assert!("gpu=a".parse::<Need>().expect_err("a name").to_string().contains("only how many"));
+        assert!("gpu=a".parse::<Need>().expect_err("a name").to_string().contains("cannot request a generic resource by name"));
         assert!("gpu=0".parse::<Need>().is_err());
     }
 }

@@ -8,11 +8,11 @@ declare! {
     /// A way to check a container.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub enum Probe [level 1] {
-        /// Succeeds if this program, run in the container, exits with 0.
+        /// Succeeds if this command, run in the container, exits with 0.
         Command(args: Vec<String>),
         /// Succeeds if this line, run in the container by the image's shell, exits with 0.
         Shell(line: String),
-        /// Succeeds if a GET request is answered in time with a status from 200 to 399.
+        /// Succeeds if a GET request gets a timely response with a status from 200 to 399.
         Http(request: HttpProbe),
         /// Succeeds if the container accepts connections on this port of its loopback device.
         Tcp(port: u16),
@@ -34,11 +34,11 @@ impl FromStr for HttpProbe {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let how = || format!("`{text}` is not PATH:PORT, for example /healthz:8080");
-        let (path, port) = text.rsplit_once(':').ok_or_else(how)?;
-        let port = port.parse::<u16>().ok().filter(|port| *port > 0).ok_or_else(how)?;
+        let invalid = || format!("`{text}` is not PATH:PORT, for example /healthz:8080");
+        let (path, port) = text.rsplit_once(':').ok_or_else(invalid)?;
+        let port = port.parse::<u16>().ok().filter(|port| *port > 0).ok_or_else(invalid)?;
         if !path.starts_with('/') {
-            return Err(how());
+            return Err(invalid());
         }
         Ok(Self { path: path.into(), port })
     }
@@ -112,13 +112,13 @@ declare! {
         pub start_period: Duration [wire start_period_ns],
         /// As `interval`, but during the start period.
         pub start_interval: Duration [wire start_interval_ns],
-        /// Whether the checks go on after the container has become unhealthy, so that it can recover.
+        /// Whether the checks continue after the container has become unhealthy, so that it can recover.
         pub recovers: bool [level 7],
     }
 }
 
 impl HealthCheck {
-    /// A check with Docker's default times.
+    /// A check with Docker's default timings.
     pub fn new(probe: Probe) -> Self {
         let seconds = Duration::from_secs;
         Self {
@@ -138,16 +138,16 @@ impl HealthSpec {
     pub fn over(&self, image: &Self) -> Option<HealthCheck> {
         let test = if self.test == HealthTest::Image { &image.test } else { &self.test };
         let HealthTest::Probe(probe) = test else { return None };
-        // As in Docker, the image's times also apply to a check of the service's own.
-        let known = HealthCheck::new(probe.clone());
-        let time = |own: Option<Duration>, image: Option<Duration>, known| own.or(image).unwrap_or(known);
+        // As in Docker, the image's timings also apply to a check that the service defines.
+        let default = HealthCheck::new(probe.clone());
+        let time = |own: Option<Duration>, image: Option<Duration>, default| own.or(image).unwrap_or(default);
         Some(HealthCheck {
-            interval: time(self.interval, image.interval, known.interval),
-            timeout: time(self.timeout, image.timeout, known.timeout),
-            retries: self.retries.or(image.retries).unwrap_or(known.retries).max(1),
-            start_period: time(self.start_period, image.start_period, known.start_period),
-            start_interval: time(self.start_interval, image.start_interval, known.start_interval),
-            ..known
+            interval: time(self.interval, image.interval, default.interval),
+            timeout: time(self.timeout, image.timeout, default.timeout),
+            retries: self.retries.or(image.retries).unwrap_or(default.retries).max(1),
+            start_period: time(self.start_period, image.start_period, default.start_period),
+            start_interval: time(self.start_interval, image.start_interval, default.start_interval),
+            ..default
         })
     }
 }
@@ -170,7 +170,7 @@ declare! {
 }
 
 impl Readiness {
-    /// Default times, shorter than those of a health check, since a wrong result costs less.
+    /// Default timings, shorter than those of a health check, since a wrong result costs less.
     pub fn new(probe: Probe) -> Self {
         Self { probe, interval: Duration::from_secs(2), timeout: Duration::from_secs(2), retries: 2 }
     }

@@ -23,7 +23,7 @@ declare! {
     /// `https://example.com/admin,basic-auth=users`.
     #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
     pub struct HttpRoute [level 6] [wire HttpRoute] {
-        /// The host, and the beginning of the paths unless all belong to the service. A scheme may stand before it.
+        /// The host and an optional path prefix, optionally preceded by a scheme.
         pub address: String,
         /// The port in the containers.
         pub port: u16,
@@ -74,24 +74,24 @@ pub enum HttpReference {
     File(ContentKind, String),
 }
 
-/// The error for a text that is not a route.
+/// The error for an invalid route.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct NotAnHttpRoute(String);
+pub struct ParseHttpRouteError(String);
 
 impl HttpRoute {
     /// The port of a route that names none.
     pub const PORT: u16 = 80;
 
-    /// The host and the paths, by which routes differ.
+    /// The address without its scheme, which identifies the route.
     pub fn place(&self) -> &str {
         self.address.strip_prefix(self.scheme()).unwrap_or(&self.address)
     }
 
     /// The route for gateways.
-    pub fn route(&self) -> Result<Route, NotAnHttpRoute> {
+    pub fn route(&self) -> Result<Route, ParseHttpRouteError> {
         let mut route = self.without_options()?;
-        let invalid = |reason| NotAnHttpRoute(format!("route {}: {reason}", self.place()));
+        let invalid = |reason| ParseHttpRouteError(format!("route {}: {reason}", self.place()));
         options::apply(&self.options, &mut route).map_err(invalid)?;
         Ok(route)
     }
@@ -124,8 +124,8 @@ impl HttpRoute {
         [HTTPS, GRPC].into_iter().find(|scheme| self.address.starts_with(scheme)).unwrap_or_default()
     }
 
-    fn without_options(&self) -> Result<Route, NotAnHttpRoute> {
-        let rule = self.place().parse::<Rule>().map_err(|error| NotAnHttpRoute(error.to_string()))?;
+    fn without_options(&self) -> Result<Route, ParseHttpRouteError> {
+        let rule = self.place().parse::<Rule>().map_err(|error| ParseHttpRouteError(error.to_string()))?;
         let mut route = Route::new(rule, self.port);
         match self.scheme() {
             HTTPS => route.middlewares.push(Middleware::https_redirect()),
@@ -160,12 +160,12 @@ pub fn auth_host(url: &str) -> Option<String> {
 }
 
 impl FromStr for HttpRoute {
-    type Err = NotAnHttpRoute;
+    type Err = ParseHttpRouteError;
 
-    fn from_str(text: &str) -> Result<Self, NotAnHttpRoute> {
+    fn from_str(text: &str) -> Result<Self, ParseHttpRouteError> {
         let (target, options) = match text.match_indices(',').find(|(at, _)| begins_options(&text[at + 1..]))
         {
-            Some((at, _)) => (&text[..at], csv::fields(&text[at + 1..]).map_err(NotAnHttpRoute)?),
+            Some((at, _)) => (&text[..at], csv::fields(&text[at + 1..]).map_err(ParseHttpRouteError)?),
             None => (text, Vec::new()),
         };
         // A path may contain a `=` of its own.
@@ -173,7 +173,7 @@ impl FromStr for HttpRoute {
             None => (target, Self::PORT),
             Some((address, port)) => match port.parse() {
                 Ok(port) if port != 0 => (address, port),
-                _ => return Err(NotAnHttpRoute(format!("`{text}` is no route: {port} is not a port"))),
+                _ => return Err(ParseHttpRouteError(format!("invalid route `{text}`: {port} is not a port"))),
             },
         };
         let options = options.iter().map(|option| option.trim().to_owned()).collect();
@@ -233,7 +233,7 @@ mod tests {
         }
         for text in ["", "=80", "a.test=0", "a.test=70000", "http://a.test", "https://", "a.test:80"] {
             let error = text.parse::<HttpRoute>().expect_err(text);
-            assert!(error.to_string().contains("is no route"), "{error}");
+            assert!(error.to_string().contains("invalid route"), "{error}");
         }
     }
 

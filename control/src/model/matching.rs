@@ -1,13 +1,13 @@
 //! Evaluates constraints, preferences and taints on a node.
 
-use super::{Constraint, ConstraintKey, ConstraintOp, Effect, Node, Placement, Taint, one_arch};
+use super::{Constraint, ConstraintKey, ConstraintOp, Effect, Node, Placement, Taint, canonical_arch};
 use std::borrow::Cow;
 
 /// Whether `node` meets `constraint`. Comparisons ignore case.
 pub fn holds(constraint: &Constraint, node: &Node) -> bool {
     let value = value(&constraint.key, node);
     let equal = constraint.values.iter().any(|wanted| match constraint.key {
-        ConstraintKey::PlatformArch => value == one_arch(wanted),
+        ConstraintKey::PlatformArch => value == canonical_arch(wanted),
         _ => value.eq_ignore_ascii_case(wanted),
     });
     match constraint.op {
@@ -26,7 +26,7 @@ pub fn value<'a>(key: &ConstraintKey, node: &'a Node) -> Cow<'a, str> {
         ConstraintKey::Label(key) => label(&node.labels, key).into(),
         ConstraintKey::EngineLabel(key) => label(&node.description.labels, key).into(),
         ConstraintKey::PlatformOs => node.description.os.as_str().into(),
-        ConstraintKey::PlatformArch => one_arch(&node.description.arch).into(),
+        ConstraintKey::PlatformArch => canonical_arch(&node.description.arch).into(),
     }
 }
 

@@ -33,7 +33,7 @@ mod update;
 mod upload;
 mod volume;
 
-pub use access::{Allow, NotAllow};
+pub use access::{Allow, ParseAllowError};
 pub use api_socket::{API_LABEL, ApiSocket};
 pub use certificate::{
     Acme, CertificateOrder, ChallengeAnswer, HostCertificate, ORDERED_LABEL, OrderFailure,
@@ -43,7 +43,7 @@ pub use cluster_volume::{
     CopyLocation, MoveStage, StaleCopy, Volume, VolumeCopy, VolumeKind, VolumeMove, VolumeOrigin,
     VolumeReport, VolumeScope, VolumeState,
 };
-pub use constraint::{Constraint, ConstraintKey, ConstraintOp, NotAConstraint};
+pub use constraint::{Constraint, ConstraintKey, ConstraintOp, ParseConstraintError};
 pub use container::{
     Bounds, ContainerSpec, EnvVar, IoBound, Mount, Propagation, Resources, RestartCondition, Swap,
 };
@@ -54,13 +54,13 @@ pub use content::{
 pub use declaration::{ComposeProject, Declaration, STACK_LABEL};
 pub use dependency::{Condition, Dependencies, circle_through, dependency_order};
 pub use endpoint::{Endpoint, EndpointMode, EndpointSpec, PortMode, PortSpec, Protocol, PublishedPort};
-pub use generic::{Claims, Need, NotGeneric, Stock, Stocks, stock_texts, stocks};
+pub use generic::{Claims, Need, ParseGenericResourceError, Stock, Stocks, stock_texts, stocks};
 pub use health::{Health, HealthCheck, HealthSpec, HealthTest, HttpProbe, Probe, Readiness};
-pub use http::{EXPOSE_LABEL, HttpReference, HttpRoute, HttpSettings, InternalCa, NotAnHttpRoute, auth_host};
+pub use http::{EXPOSE_LABEL, HttpReference, HttpRoute, HttpSettings, InternalCa, ParseHttpRouteError, auth_host};
 pub use network::{HOST_NETWORK, Network};
 pub use node::{Availability, Description, HTTP_LABEL, Node, NodeCondition, NodeStatus, Role};
-pub(crate) use placement::one_arch;
-pub use placement::{Affinity, AffinityRule, Effect, Filling, NotPlacement, Placement, Platform, Preference};
+pub(crate) use placement::canonical_arch;
+pub use placement::{Affinity, AffinityRule, Effect, Filling, ParsePlacementError, Placement, Platform, Preference};
 pub use placement::{Taint, Toleration, WEIGHT_MAX};
 pub use profile::{
     Device, DnsConfig, LOG_DRIVERS, LogDriver, OWN_NODE, Profile, Seccomp, Ulimit, Userns, cdi_name,
@@ -72,7 +72,7 @@ pub use service::{Mode, Rebalance, Revision, Service, ServiceSpec};
 pub use set::{ContentSpec, DeclaredService, DeclaredSet, Joined, NetworkSpec, Release};
 pub use signal::signal_number;
 pub use spelling::Spelling;
-pub use subnet::{NotASubnet, Subnet};
+pub use subnet::{ParseSubnetError, Subnet};
 pub use task::{Desired, Observed, Slot, Task, TaskStatus};
 pub use transition::{Actor, Step, Transition};
 pub use update::{FailureAction, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus};
@@ -105,7 +105,7 @@ macro_rules! each_declared {
     ($use:ident: $($type:ident)+) => { $($crate::$type!($use);)+ };
 }
 
-// Messages hold most of these as one text, which a daemon refuses if it does not know all of it.
+// Protobuf messages store most of these as one string, which a daemon rejects unless it can parse all of it.
 values!(Affinity, Constraint, Opaque, Preference, Secret, Stock, Subnet, Taint, Toleration);
 values!(with default: GatewaySettings);
 values!(LabelSettings);

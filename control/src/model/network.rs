@@ -4,7 +4,7 @@ use super::{Declaration, Labels, Meta, Subnet};
 use crate::ids::NetworkId;
 use std::net::Ipv4Addr;
 
-/// The name that stands for each node's own network, unless a network of the cluster has it.
+/// The name that selects host networking, unless a cluster network has this name.
 pub const HOST_NETWORK: &str = "host";
 
 declare! {
@@ -26,13 +26,13 @@ declare! {
         pub gateway: Ipv4Addr,
         /// Largest packet that a container may send, in bytes.
         pub mtu: u32,
-        /// Labels, for people and tools.
+        /// User-defined labels.
         pub labels: Labels,
         /// Whether containers outside services may join.
         pub attachable: bool,
         /// Whether containers are cut off from networks outside the cluster.
         pub internal: bool,
-        /// Whether tasks take connections only from services that theirs allows.
+        /// Whether tasks accept connections only from services on their service's allow list.
         pub isolated: bool [level 4],
         /// The set to which the network belongs, if it belongs to one.
         pub declaration: Option<Declaration> [level 6],

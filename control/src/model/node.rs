@@ -13,14 +13,14 @@ declare! {
         pub id: NodeId,
         /// Version and age.
         pub meta: Meta,
-        /// The machine's own host name; not unique.
+        /// The machine's hostname; not unique.
         pub hostname: String,
         /// The address at which other nodes reach it, `ip:port`.
         pub addr: String,
         /// The role that the node should have. For a running manager, a change takes effect once the Raft group
         /// has followed.
         pub role: Role,
-        /// The node's seat in the Raft group, while it is a manager.
+        /// The node's Raft member ID, while it is a manager.
         pub raft: Option<RaftId> [wire raft_id],
         /// Whether the node accepts tasks.
         pub availability: Availability,
@@ -32,7 +32,7 @@ declare! {
         pub status: NodeStatus,
         /// When the node's status last changed.
         pub status_since: Timestamp [wire status_since_ms],
-        /// The reason for the status, for people; may be empty.
+        /// The human-readable reason for the status; may be empty.
         pub message: String,
         /// The machine's description of itself.
         pub description: Description,
@@ -60,7 +60,7 @@ declare! {
     }
 }
 
-/// The label of a node that says whether it answers HTTP: all do that do not say `false`.
+/// The node label that controls whether it serves HTTP: it does unless the value is `false`.
 pub const HTTP_LABEL: &str = "rswarm.http";
 
 impl Node {
@@ -71,19 +71,19 @@ impl Node {
             && !self.description.shutting_down
     }
 
-    /// Whether the node answers HTTP for the services of the cluster.
+    /// Whether the node serves HTTP for the services of the cluster.
     pub fn answers_http(&self) -> bool {
         self.labels.get(HTTP_LABEL).is_none_or(|answer| answer != "false")
     }
 }
 
 declare! {
-    /// The function of a node.
+    /// The role of a node.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
     pub enum Role [level 1] [wire Role] {
         /// Runs tasks.
         Worker = "worker",
-        /// Runs tasks and keeps the cluster's state.
+        /// Runs tasks and stores the cluster's state.
         Manager = "manager",
     }
 }
@@ -109,9 +109,9 @@ declare! {
         Unknown,
         /// The node sends heartbeats.
         Ready,
-        /// The node has been silent for so long that its tasks get no new connections.
+        /// The node has been unresponsive for so long that its tasks get no new connections.
         Suspect,
-        /// The node has been silent for so long that its tasks are replaced.
+        /// The node has been unresponsive for so long that its tasks are replaced.
         Down,
         /// The node has left the cluster.
         Left,
@@ -136,13 +136,13 @@ declare! {
         pub capacity: Resources,
         /// The operating system: `linux`.
         pub os: String,
-        /// The processor architecture: `x86_64`, `aarch64`, …
+        /// The CPU architecture: `x86_64`, `aarch64`, …
         pub arch: String,
         /// Kernel release.
         pub kernel: String,
         /// Version of the daemon.
         pub engine_version: String,
-        /// Features that the machine lacks, for people: for example memory limits.
+        /// Human-readable warnings about missing features, for example memory limits.
         pub warnings: Vec<String>,
         /// Labels from the daemon's configuration, which constraints read as `engine.labels.KEY`.
         pub labels: Labels,
@@ -150,12 +150,12 @@ declare! {
         pub generic: Stocks,
         /// The names of devices in the machine's CDI files, as `KIND=NAME`.
         pub devices: BTreeSet<String>,
-        /// The highest level of the log that the daemon understands; 0 if it does not report one. See
+        /// The highest feature level that the daemon supports; 0 if it does not report one. See
         /// [`crate::level`].
         pub level: u32,
         /// The largest packet of a container that the machine's link to other nodes carries, in bytes; 0 if not
         /// reported. Nodes of every version must be able to join, so it needs no level: without it, new networks
-        /// get the usual size.
+        /// get the default MTU.
         pub packet_max: u32 [level 0],
         /// Whether the machine is shutting down, or was when its last session ended. See [`crate::shutdown`].
         pub shutting_down: bool [level 7],

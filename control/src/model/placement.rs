@@ -1,6 +1,6 @@
 //! Placement rules: which nodes may run a task, and which of them are preferred.
 
-use super::{Constraint, ConstraintKey, NotAConstraint};
+use super::{Constraint, ConstraintKey, ParseConstraintError};
 use std::fmt;
 use std::str::FromStr;
 
@@ -16,17 +16,17 @@ declare! {
         pub max_per_node: u32 [json "MaxReplicas"],
         /// The platforms that the task's image was built for; empty means any.
         pub platforms: Vec<Platform> [json "Platforms"],
-        /// Services whose tasks should be near or far.
+        /// Affinity and anti-affinity rules.
         pub affinities: Vec<Affinity> [json "Affinities" by together, "AntiAffinities" by apart],
         /// Taints that the task tolerates.
         pub tolerations: Vec<Toleration> [json "Tolerations"],
-        /// How equally good nodes are filled; `None` uses the cluster's setting.
+        /// The placement strategy among equally good nodes; `None` uses the cluster's setting.
         pub filling: Option<Filling> [json "Filling"],
     }
 }
 
 declare! {
-    /// An operating system and a processor architecture; an empty text means any.
+    /// An operating system and a CPU architecture; an empty string means any.
     #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
     pub struct Platform [level 1] {
         /// `linux`
@@ -39,7 +39,7 @@ declare! {
 impl Platform {
     /// Whether an image built for this platform runs on a machine with this description.
     pub fn runs_on(&self, os: &str, arch: &str) -> bool {
-        let any_arch = self.arch.is_empty() || one_arch(&self.arch) == one_arch(arch);
+        let any_arch = self.arch.is_empty() || canonical_arch(&self.arch) == canonical_arch(arch);
         any_arch && (self.os.is_empty() || self.os.eq_ignore_ascii_case(os))
     }
 }
@@ -50,8 +50,8 @@ impl fmt::Display for Platform {
     }
 }
 
-/// The canonical name of a processor architecture, in lower case.
-pub(crate) fn one_arch(name: &str) -> String {
+/// The canonical name of a CPU architecture, in lower case.
+pub(crate) fn canonical_arch(name: &str) -> String {
     match name.to_ascii_lowercase().as_str() {
         "amd64" | "x86-64" => "x86_64".into(),
         "arm64" => "aarch64".into(),
@@ -60,7 +60,7 @@ pub(crate) fn one_arch(name: &str) -> String {
 }
 
 declare! {
-    /// The order in which equally good nodes are filled.
+    /// The placement strategy among equally good nodes.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
     pub enum Filling [level 1] [wire Filling, or default] {
         /// Prefers the node with the fewest tasks of the service, then with the fewest tasks in total.
@@ -89,37 +89,37 @@ pub enum Preference {
 /// Largest absolute value of a weight.
 pub const WEIGHT_MAX: i32 = 100;
 
-/// The error for a text that is not a preference, a taint, a toleration or an affinity.
+/// The error for an invalid preference, taint, toleration or affinity.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages say it")]
-pub enum NotPlacement {
+#[allow(missing_docs, reason = "the messages are self-explanatory")]
+pub enum ParsePlacementError {
     #[error(
-        "`{0}` is no placement preference; write spread=node.labels.KEY, or prefer=KEY==VALUE,weight=1 to 100"
+        "invalid placement preference `{0}`: expected spread=node.labels.KEY, or prefer=KEY==VALUE,weight=1 to 100"
     )]
     Preference(String),
     #[error(transparent)]
-    Constraint(#[from] NotAConstraint),
-    #[error("`{0}` is no weight; it is a number from 1 to 100, or from -1 to -100 to keep away")]
+    Constraint(#[from] ParseConstraintError),
+    #[error("invalid weight `{0}`: expected a number from 1 to 100, or from -1 to -100 to avoid nodes")]
     Weight(String),
-    #[error("`{0}` is no taint; write KEY[=VALUE]:no-schedule, :prefer-no-schedule or :no-execute")]
+    #[error("invalid taint `{0}`: expected KEY[=VALUE]:no-schedule, :prefer-no-schedule or :no-execute")]
     Taint(String),
-    #[error("`{0}` is no effect of a taint; there are no-schedule, prefer-no-schedule and no-execute")]
+    #[error("invalid taint effect `{0}`: expected no-schedule, prefer-no-schedule or no-execute")]
     Effect(String),
-    #[error("`{0}` means nothing here; write SERVICE[,over=node.labels.KEY][,weight=1 to 100]")]
+    #[error("invalid affinity `{0}`: expected SERVICE[,over=node.labels.KEY][,weight=1 to 100]")]
     Affinity(String),
 }
 
-fn weight(text: &str) -> Result<i32, NotPlacement> {
+fn weight(text: &str) -> Result<i32, ParsePlacementError> {
     let number = text.trim().parse::<i32>().ok();
     number
         .filter(|weight| *weight != 0 && weight.abs() <= WEIGHT_MAX)
-        .ok_or_else(|| NotPlacement::Weight(text.into()))
+        .ok_or_else(|| ParsePlacementError::Weight(text.into()))
 }
 
 impl FromStr for Preference {
-    type Err = NotPlacement;
+    type Err = ParsePlacementError;
 
-    fn from_str(text: &str) -> Result<Self, NotPlacement> {
+    fn from_str(text: &str) -> Result<Self, ParsePlacementError> {
         match text.split_once('=') {
             Some((kind, key)) if kind.trim().eq_ignore_ascii_case("spread") => Ok(Self::Spread(key.parse()?)),
             Some((kind, rest)) if kind.trim().eq_ignore_ascii_case("prefer") => {
@@ -129,7 +129,7 @@ impl FromStr for Preference {
                 };
                 Ok(Self::Weighted { when: when.parse()?, weight })
             }
-            _ => Err(NotPlacement::Preference(text.into())),
+            _ => Err(ParsePlacementError::Preference(text.into())),
         }
     }
 }
@@ -151,7 +151,7 @@ pub struct Affinity {
     pub service: String,
     /// Near the service's tasks, or far from them.
     pub rule: AffinityRule,
-    /// The node property that must be equal for two nodes to count as near; `None` means the same node.
+    /// The topology key: nodes with equal values count as near. `None` means the same node.
     pub over: Option<ConstraintKey>,
     /// The weight of the preference, 1 to 100; `None` makes the rule mandatory.
     pub weight: Option<i32>,
@@ -171,11 +171,11 @@ declare! {
 
 impl Affinity {
     /// Reads `SERVICE[,over=KEY][,weight=N]`.
-    pub fn parse(rule: AffinityRule, text: &str) -> Result<Self, NotPlacement> {
+    pub fn parse(rule: AffinityRule, text: &str) -> Result<Self, ParsePlacementError> {
         let mut parts = text.split(',');
         let service = parts.next().unwrap_or_default().trim();
         if service.is_empty() || service.contains('=') {
-            return Err(NotPlacement::Affinity(text.into()));
+            return Err(ParsePlacementError::Affinity(text.into()));
         }
         let mut affinity = Self { service: service.into(), rule, over: None, weight: None };
         for part in parts {
@@ -185,11 +185,11 @@ impl Affinity {
                 Some(("weight", number)) => {
                     let weight = weight(number)?;
                     if weight < 0 {
-                        return Err(NotPlacement::Weight(number.into()));
+                        return Err(ParsePlacementError::Weight(number.into()));
                     }
                     affinity.weight = Some(weight);
                 }
-                _ => return Err(NotPlacement::Affinity(part.into())),
+                _ => return Err(ParsePlacementError::Affinity(part.into())),
             }
         }
         Ok(affinity)
@@ -233,31 +233,31 @@ words! {
 }
 
 impl FromStr for Effect {
-    type Err = NotPlacement;
+    type Err = ParsePlacementError;
 
-    fn from_str(text: &str) -> Result<Self, NotPlacement> {
+    fn from_str(text: &str) -> Result<Self, ParsePlacementError> {
         match text.to_ascii_lowercase().replace('-', "").as_str() {
             "noschedule" => Ok(Self::NoSchedule),
             "prefernoschedule" => Ok(Self::PreferNoSchedule),
             "noexecute" => Ok(Self::NoExecute),
-            _ => Err(NotPlacement::Effect(text.into())),
+            _ => Err(ParsePlacementError::Effect(text.into())),
         }
     }
 }
 
 /// Checks a taint's key: it has no spaces and none of the characters that separate its parts.
-fn taint_key(key: &str, whole: &str) -> Result<String, NotPlacement> {
-    let sound = !key.is_empty()
+fn taint_key(key: &str, whole: &str) -> Result<String, ParsePlacementError> {
+    let is_valid = !key.is_empty()
         && key.len() <= 255
         && key.chars().all(|c| c.is_ascii_alphanumeric() || "-_./".contains(c));
-    if sound { Ok(key.into()) } else { Err(NotPlacement::Taint(whole.into())) }
+    if is_valid { Ok(key.into()) } else { Err(ParsePlacementError::Taint(whole.into())) }
 }
 
 impl FromStr for Taint {
-    type Err = NotPlacement;
+    type Err = ParsePlacementError;
 
-    fn from_str(text: &str) -> Result<Self, NotPlacement> {
-        let (what, effect) = text.rsplit_once(':').ok_or_else(|| NotPlacement::Taint(text.into()))?;
+    fn from_str(text: &str) -> Result<Self, ParsePlacementError> {
+        let (what, effect) = text.rsplit_once(':').ok_or_else(|| ParsePlacementError::Taint(text.into()))?;
         let (key, value) = what.split_once('=').unwrap_or((what, ""));
         Ok(Self { key: taint_key(key, text)?, value: value.into(), effect: effect.parse()? })
     }
@@ -294,9 +294,9 @@ impl Toleration {
 }
 
 impl FromStr for Toleration {
-    type Err = NotPlacement;
+    type Err = ParsePlacementError;
 
-    fn from_str(text: &str) -> Result<Self, NotPlacement> {
+    fn from_str(text: &str) -> Result<Self, ParsePlacementError> {
         let (what, effect) = match text.rsplit_once(':') {
             Some((what, effect)) => (what, Some(effect.parse()?)),
             None => (text, None),
@@ -348,13 +348,13 @@ mod tests {
 
     #[test]
     fn an_invalid_placement_rule_is_explained() {
-        let why = |error: Option<NotPlacement>| error.expect("it is refused").to_string();
-        assert!(why("zone".parse::<Preference>().err()).contains("write spread="));
-        assert!(why("spread=zone".parse::<Preference>().err()).contains("`zone` is not known"));
+        let why = |error: Option<ParsePlacementError>| error.expect("it is refused").to_string();
+        assert!(why("zone".parse::<Preference>().err()).contains("expected spread="));
+        assert!(why("spread=zone".parse::<Preference>().err()).contains("unknown constraint key `zone`"));
         assert!(why("prefer=node.id==a,weight=0".parse::<Preference>().err()).contains("1 to 100"));
         assert!(why("gpu".parse::<Taint>().err()).contains("KEY[=VALUE]:no-schedule"));
         assert!(why("gpu:never".parse::<Taint>().err()).contains("`never`"));
-        assert!(why("=:no-execute".parse::<Toleration>().err()).contains("is no taint"));
+        assert!(why("=:no-execute".parse::<Toleration>().err()).contains("invalid taint"));
         assert!(why(Affinity::parse(AffinityRule::Together, "db,near").err()).contains("`near`"));
         assert!(why(Affinity::parse(AffinityRule::Together, "db,weight=-3").err()).contains("`-3`"));
     }

@@ -3,11 +3,11 @@
 words! {
     /// The kinds of problems. Their names are stable, as scripts and metrics rely on them.
     Kind {
-        /// A problem with the managers, the log or the membership of the node that answers the request.
+        /// A problem with the managers, the log or the membership of the node that serves the request.
         Membership = "membership",
         /// A node is lost.
         NodeLost = "node-lost",
-        /// Many nodes became silent at once, and replacement is held back for a moment.
+        /// Many nodes became unresponsive at once, and rescheduling is briefly paused.
         ManySilent = "many-silent",
         /// Tasks wait for the node that has their volume.
         VolumeAway = "volume-away",
@@ -17,15 +17,15 @@ words! {
         PlaceKept = "place-kept",
         /// An image is not available, or a task could not be prepared for another reason.
         Rejected = "rejected",
-        /// Tasks end again and again.
+        /// Tasks are crash-looping.
         CrashLoop = "crash-loop",
         /// Tasks have failed and are not restarted.
         GivenUp = "given-up",
-        /// Tasks find no node, or no addresses.
+        /// Tasks are unschedulable, or have no free addresses.
         NoPlace = "no-place",
         /// Tasks run, but are unhealthy or not ready.
         Unhealthy = "unhealthy",
-        /// Tasks take long to start.
+        /// Tasks are slow to start.
         Slow = "slow",
         /// Running tasks have hit a limit.
         Limit = "limit",
@@ -35,13 +35,13 @@ words! {
         RolledBack = "rolled-back",
         /// A certificate expires soon, or has expired.
         Certificate = "certificate",
-        /// Visitors of an HTTP route get an error.
+        /// Clients of an HTTP route get an error.
         Route = "route",
         /// A service has more access to the cluster than its role allows.
         Access = "access",
         /// The rotation of the root certificate waits for absent nodes.
         Rotation = "rotation",
-        /// A node is silent, but not lost yet.
+        /// A node is unresponsive, but not lost yet.
         NodeSilent = "node-silent",
         /// A manager has no vote.
         NoVote = "no-vote",

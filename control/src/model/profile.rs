@@ -1,4 +1,4 @@
-//! Further options of a container: groups, names, capabilities, kernel settings, devices, streams and log.
+//! Container options: groups, names, capabilities, sysctls, devices, streams and logging.
 
 use super::{ApiSocket, ContentFile, ContentKind};
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr};
 pub const OWN_NODE: IpAddr = IpAddr::V4(Ipv4Addr::BROADCAST);
 
 declare! {
-    /// The options of a container besides its program; none by default.
+    /// The options of a container other than its image and command; none by default.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct Profile [level 3, and Self::level_of_hosts] [wire Profile, unless default] [json "Profile"] {
         /// Groups of the container's process besides those of its user, by name or number.
@@ -20,7 +20,7 @@ declare! {
         pub hosts: Vec<(String, IpAddr)> [json "Hosts" by hosts],
         /// How names outside the cluster are resolved.
         pub dns: DnsConfig [wire dns_servers, dns_search, dns_options] [json "DNSConfig"],
-        /// Kernel settings of the container's own namespaces, by name.
+        /// Namespaced sysctls, by name.
         pub sysctls: BTreeMap<String, String> [json "Sysctls"],
         /// Capabilities in addition to the default ones, without `CAP_`; `ALL` means all.
         pub cap_add: Vec<String> [json "CapabilityAdd" by capabilities],
@@ -37,17 +37,17 @@ declare! {
         pub oom_score_adj: i32 [json "OomScoreAdj"],
         /// The user namespace of the container.
         pub userns: Userns [wire userns_auto] [json "UsernsMode"],
-        /// Domain that completes the container's host name; empty for none.
+        /// Domain that completes the container's hostname; empty for none.
         pub domainname: String [level 6] [json "Domainname"],
-        /// The filter of the container's system calls.
+        /// The container's seccomp filter.
         pub seccomp: Seccomp [level 6] [json "Privileges" from privileges],
-        /// Whether programs in the container may gain privileges by being executed, as `sudo` does.
+        /// Whether processes in the container may gain privileges on exec, as `sudo` does.
         pub new_privileges: bool [level 6] [json "NewPrivileges"],
         /// The container's AppArmor profile: empty for the default, `unconfined`, or one that is loaded on the node.
         pub apparmor: String [level 7] [json "AppArmorProfile" by apparmor_profile],
         /// Whether the container has all capabilities and devices of its node, and is not confined.
         pub privileged: bool [level 7] [json "Privileged"],
-        /// Whether the container shares its node's process ids.
+        /// Whether the container shares its node's PID namespace.
         pub host_pid: bool [level 7] [json "HostPID"],
         /// Whether the container shares its node's System V IPC objects, message queues and `/dev/shm`.
         pub host_ipc: bool [level 7] [json "HostIPC"],
@@ -57,16 +57,15 @@ declare! {
         pub configs: Vec<ContentFile> [level 6] [json "Configs" by config_files],
         /// The destination of the container's output.
         pub log: LogDriver [json elsewhere],
-        /// Whether a user runs the container by hand, outside a service: it joins attachable networks
-        /// only.
+        /// Whether this is a standalone container rather than part of a service. It joins attachable networks only.
         pub standalone: bool [json elsewhere],
         /// Whether the container's output waits, for ten seconds at most, for the first client that
         /// attaches. That client receives all of it, however slowly it reads.
         pub awaits_listener: bool [json elsewhere],
-        /// Whether the container uses its node's own network, which `inspect` shows among the networks.
+        /// Whether the container uses host networking, which `inspect` shows among the networks.
         pub host_network: bool [level 6] [json elsewhere],
-        /// The socket that the container gets where it mounts that of Docker. `inspect` shows the label that
-        /// asks for it.
+        /// The socket that the container gets when it mounts the Docker socket. `inspect` shows the label that
+        /// requests it.
         pub api: ApiSocket [level 6] [wire api_admin] [json elsewhere],
         /// Whether that socket also replaces other mounts of a file named `docker.sock`, such as that of rswarm.
         pub replaces_any_socket: bool [level 7] [json elsewhere],
@@ -100,7 +99,7 @@ impl Profile {
             && Self { secrets, configs, ..self.clone() } == *other
     }
 
-    /// Names of the container's own node came later than other lines of `/etc/hosts`.
+    /// `host-gateway` entries require a higher feature level than other entries of `/etc/hosts`.
     fn level_of_hosts(&self) -> u32 {
         if self.hosts.iter().any(|(_, at)| *at == OWN_NODE) { 6 } else { 0 }
     }
@@ -110,17 +109,17 @@ declare! {
     /// The user namespace of a container.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub enum Userns [level 3] {
-        /// The node's: the container's root is the node's root, with fewer rights.
+        /// The host's: the container's root is the node's root, with fewer privileges.
         #[default]
         Host [level 0],
         /// The container's own, with a range of the node's ids that the node chooses: outside the container, its
-        /// root has no rights.
+        /// root has no privileges.
         Auto,
     }
 }
 
 declare! {
-    /// The filter of a container's system calls.
+    /// The seccomp filter of a container.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub enum Seccomp [level 6] {
         /// Docker's default filter, with the calls that belong to the container's capabilities.
@@ -134,7 +133,7 @@ declare! {
 }
 
 impl Seccomp {
-    /// The longest text of a profile, in bytes. It is stored with each version of a service.
+    /// Maximum size of a seccomp profile, in bytes. It is stored with each version of a service.
     pub const TEXT_MAX: usize = 64 << 10;
 }
 
@@ -142,9 +141,9 @@ declare! {
     /// How a container resolves names outside the cluster. Names in the cluster are always resolved.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct DnsConfig [level 3] [json "DNSConfig"] {
-        /// Name servers, asked in this order instead of the node's own.
+        /// DNS servers, queried in this order instead of the node's own.
         pub servers: Vec<IpAddr> [json "Nameservers"],
-        /// Domains that complete short names.
+        /// Search domains.
         pub search: Vec<String> [json "Search"],
         /// Options as in `resolv.conf`.
         pub options: Vec<String> [json "Options"],
@@ -215,14 +214,14 @@ impl Device {
 pub fn cdi_name(text: &str) -> Option<(&str, &str)> {
     let (kind, name) = text.split_once('=')?;
     let (vendor, class) = kind.split_once('/')?;
-    let sound = |text: &str, more: &str, begins: fn(&char) -> bool| {
-        let known = |c: char| c.is_ascii_alphanumeric() || more.contains(c);
-        text.len() <= 128 && text.chars().next().is_some_and(|c| begins(&c)) && text.chars().all(known)
+    let is_valid = |text: &str, more: &str, begins: fn(&char) -> bool| {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || more.contains(c);
+        text.len() <= 128 && text.chars().next().is_some_and(|c| begins(&c)) && text.chars().all(is_allowed)
     };
-    let sound = sound(vendor, "_-.", char::is_ascii_alphabetic)
-        && sound(class, "_-", char::is_ascii_alphabetic)
-        && sound(name, "_-.:", char::is_ascii_alphanumeric);
-    sound.then_some((kind, name))
+    let is_valid = is_valid(vendor, "_-.", char::is_ascii_alphabetic)
+        && is_valid(class, "_-", char::is_ascii_alphabetic)
+        && is_valid(name, "_-.:", char::is_ascii_alphanumeric);
+    is_valid.then_some((kind, name))
 }
 
 declare! {
@@ -239,8 +238,7 @@ declare! {
 /// The known log drivers. `json-file` is Docker's name for its default, and means `local`.
 pub const LOG_DRIVERS: [&str; 4] = ["local", "json-file", "journald", "none"];
 
-/// Whether a kernel setting belongs to a container's own namespaces, so that changing it affects nothing
-/// else.
+/// Whether a sysctl is namespaced, so that changing it affects only the container.
 pub fn is_namespaced(sysctl: &str) -> bool {
     const OWN: [&str; 9] = [
         "kernel.domainname",
@@ -254,9 +252,9 @@ pub fn is_namespaced(sysctl: &str) -> bool {
         "kernel.shm_rmid_forced",
     ];
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '/');
-    let climbs = sysctl.split(['.', '/']).any(str::is_empty);
+    let has_empty_component = sysctl.split(['.', '/']).any(str::is_empty);
     let own = OWN.contains(&sysctl) || sysctl.starts_with("net.") || sysctl.starts_with("fs.mqueue.");
-    own && !climbs && sysctl.chars().all(plain)
+    own && !has_empty_component && sysctl.chars().all(plain)
 }
 
 impl LogDriver {

@@ -22,7 +22,7 @@ declare! {
     pub struct PendingSpec [level 7] [wire PendingSpec] {
         /// The spec.
         pub spec: ServiceSpec,
-        /// The author of the deployment, as the client gave the name.
+        /// The author of the deployment, as reported by the client.
         pub author: String,
         /// Whether tasks may start without data that the spec's constraints leave behind.
         pub abandons_data: bool,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 declare! {
-    /// A service: a number of equal tasks behind one name.
+    /// A service: a number of identical tasks behind one name.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct Service [level 1] [wire Service] {
         /// The service's id; never reused.
@@ -18,7 +18,7 @@ declare! {
         pub meta: Meta,
         /// The current spec.
         pub spec: ServiceSpec,
-        /// The author of the current spec, as the client gave the name; for people.
+        /// The author of the current spec, as reported by the client; informational only.
         pub author: String,
         /// When the current spec was set.
         pub spec_since: Timestamp [wire spec_since_ms],
@@ -60,12 +60,12 @@ declare! {
     pub struct Rebalance [level 3] [wire Rebalance] {
         /// When the rebalance began.
         pub since: Timestamp [wire since_ms],
-        /// The author of the request, as the client gave the name.
+        /// The author of the request, as reported by the client.
         pub author: String,
         /// Number of tasks that may still be moved, so that a rebalance ends even if placement rules contradict
         /// each other.
         pub left: u32,
-        /// Whether the cluster began the rebalance by itself: it then moves one task at a time, and one service
+        /// Whether the rebalance is automatic: it then moves one task at a time, and one service
         /// after another.
         pub gentle: bool,
         /// The tasks that are being moved now, with the reasons.
@@ -153,7 +153,7 @@ declare! {
     pub struct Revision [level 1] [wire Revision] {
         /// The spec's number, see [`Service::revision`].
         pub number: u64,
-        /// The author of the spec, as the client gave the name.
+        /// The author of the spec, as reported by the client.
         pub author: String,
         /// When the spec was set.
         pub since: Timestamp [wire since_ms],
@@ -172,7 +172,7 @@ declare! {
     pub struct ServiceSpec [level 1] [wire ServiceSpec] [json "ServiceSpec"] {
         /// The service's name: a DNS label, unique among services.
         pub name: String [json always "Name"],
-        /// Labels, for people and tools. Changing them restarts nothing.
+        /// User-defined labels. Changing them restarts nothing.
         pub labels: Labels [json always "Labels"],
         /// The spec of each task.
         pub task: Arc<TaskSpec> [json always "TaskTemplate" from task_template],
@@ -189,13 +189,13 @@ declare! {
         pub depends_on: Dependencies [level 6] [json "DependsOn"],
         /// Those of them that it stops waiting for when they fail.
         pub optional_dependencies: BTreeSet<String> [level 7] [json "OptionalDependencies"],
-        /// How the last client of Docker's API wrote the spec.
+        /// The form in which the last Docker API client submitted the spec.
         pub spelling: Option<Spelling> [level 7] [json elsewhere],
     }
 }
 
 impl ServiceSpec {
-    /// Whether a container of the service has the content as a file.
+    /// Whether a container of the service mounts this secret or config.
     pub fn uses(&self, content: ContentId) -> bool {
         let mut files = self.task.containers.iter().flat_map(|container| container.profile.files());
         files.any(|(_, file)| file.content == content)
@@ -231,7 +231,7 @@ impl ServiceSpec {
 declare! {
     /// The number of a service's tasks, and how they are distributed.
     #[derive(Clone, Debug, PartialEq, Eq)]
-    #[allow(missing_docs, reason = "the names and types say it")]
+    #[allow(missing_docs, reason = "the names and types are self-explanatory")]
     pub enum Mode [level 1] [wire Mode, kind: mode::Kind] {
         /// A fixed number of tasks, on any nodes.
         Replicated { replicas: u32 },

@@ -1,4 +1,4 @@
-//! Sets of objects that are declared together, and the releases that record them.
+//! Apply sets (objects that are declared together), and the releases that record them.
 
 use super::{ComposeProject, ContentKind, Labels, ReleaseOutcome, ServiceSpec, Subnet};
 use crate::ids::PayloadId;
@@ -12,11 +12,11 @@ declare! {
     pub struct DeclaredSet [level 6] [wire DeclaredSet] {
         /// The name under which the objects belong together, such as that of a stack.
         pub owner: String,
-        /// The source of the declaration, for people: a file or a commit.
+        /// A human-readable source of the declaration: a file or a commit.
         pub origin: String,
         /// The networks. Those that exist already stay as they are, apart from their labels and their isolation.
         pub networks: Vec<NetworkSpec>,
-        /// The secrets and configs. Those that exist already get the declared bytes.
+        /// The secrets and configs. Those that already exist get the declared data.
         pub contents: Vec<ContentSpec>,
         /// The services.
         pub services: Vec<DeclaredService>,
@@ -37,7 +37,7 @@ declare! {
     /// A service in a set.
     #[derive(Clone, Debug, PartialEq)]
     pub struct DeclaredService [level 6] [wire DeclaredService] {
-        /// The spec. Fields that are not declared count only if the service is new.
+        /// The spec. Fields that are not declared apply only if the service is new.
         pub spec: ServiceSpec,
         /// The names of the declared fields, out of [`field_names`](crate::admission::field_names).
         pub fields: BTreeSet<String>,
@@ -52,7 +52,7 @@ declare! {
     pub struct Joined [level 6] [wire declared_service::Joined] {
         /// The network's name.
         pub network: String,
-        /// Further names of the service on that network.
+        /// Additional names of the service on that network.
         pub aliases: BTreeSet<String>,
         /// The static address of the service's task on that network.
         pub address: Option<Ipv4Addr> [level 7],
@@ -65,7 +65,7 @@ declare! {
     pub struct NetworkSpec [level 1] [wire CreateNetworkRequest] {
         /// The name, unique among networks.
         pub name: String,
-        /// Labels, for people and tools.
+        /// User-defined labels.
         pub labels: Labels,
         /// `None` takes the next free subnet of the cluster's address pools.
         pub subnet: Option<Subnet>,
@@ -80,7 +80,7 @@ declare! {
         pub attachable: bool,
         /// Whether containers are cut off from networks outside the cluster.
         pub internal: bool,
-        /// Whether tasks take connections only from services that theirs allows.
+        /// Whether tasks accept connections only from services on their service's allow list.
         pub isolated: bool [level 4],
         /// The part of the subnet from which addresses are allocated; `None` is all of it.
         pub ip_range: Option<Subnet> [level 7],
@@ -108,16 +108,16 @@ impl NetworkSpec {
 }
 
 declare! {
-    /// A content, as a user or a set declares it.
+    /// A secret, config or credential, as a user or a set declares it.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
-    #[allow(missing_docs, reason = "the names and types say it")]
+    #[allow(missing_docs, reason = "the names and types are self-explanatory")]
     pub struct ContentSpec [level 6] [wire CreateContentRequest] {
         pub kind: ContentKind,
         pub name: String,
         pub labels: Labels,
         /// See [`Content::template`](super::Content::template).
         pub template: bool,
-        /// The bytes, which were added before.
+        /// The payload, which must have been added before.
         pub payload: PayloadId,
     }
 }
@@ -130,9 +130,9 @@ declare! {
         pub number: u64,
         /// When the set was applied.
         pub at: Timestamp [wire at_ms],
-        /// The author of the request, as the client gave the name.
+        /// The author of the request, as reported by the client.
         pub author: String,
-        /// The release to which this one returned, if it is a rollback.
+        /// The release that this one rolled back to, if it is a rollback.
         pub rollback_to: Option<u64>,
         /// The set. Services name the version of each secret and config that the set does not declare itself.
         pub set: DeclaredSet,
@@ -140,11 +140,11 @@ declare! {
         pub index: u64 [level 7],
         /// The outcome of its rollout; `None` if it was recorded at an earlier level.
         pub outcome: Option<ReleaseOutcome> [level 7],
-        /// Why the release has not succeeded, for people.
+        /// The human-readable reason why the release has not succeeded.
         pub reason: String [level 7],
         /// The change to each object: `service shop_web` was `updated`.
         pub changes: BTreeMap<String, String> [level 7],
-        /// The services of `set` that the deployment did not name. They do not count for the outcome.
+        /// The services of `set` that the deployment did not name. They do not affect the outcome.
         pub unnamed: BTreeSet<String> [level 7],
     }
 }
@@ -153,7 +153,7 @@ impl Release {
     /// Maximum number of releases that are kept for each owner.
     pub const KEPT_MAX: usize = 10;
 
-    /// The bytes that a return to this release needs.
+    /// The payloads that a rollback to this release needs.
     pub fn payloads(&self) -> impl Iterator<Item = PayloadId> {
         let of_services = self.set.services.iter().flat_map(|service| service.spec.task.payloads());
         of_services.chain(self.set.contents.iter().map(|content| content.payload))

@@ -1,5 +1,5 @@
-//! How a client of Docker's API wrote a service. Tools such as Terraform and Ansible compare what they read with what they
-//! sent, so that API returns their spelling wherever it means the same as the model. It has no effect on tasks.
+//! The form in which a Docker API client submitted a service. Tools such as Terraform and Ansible compare what they
+//! read with what they sent, so the API returns their form wherever it is equivalent. It has no effect on tasks.
 
 declare! {
     /// The differences between a request to Docker's API and the service's spec.

@@ -11,17 +11,17 @@ pub struct Subnet {
     prefix: u8,
 }
 
-/// The error for a text or pair that is not a subnet.
+/// The error for an invalid subnet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a subnet is written A.B.C.D/PREFIX, with no bit set beyond the prefix, for example 10.1.0.0/24")]
-pub struct NotASubnet;
+#[error("invalid subnet: expected A.B.C.D/PREFIX with no host bits set, for example 10.1.0.0/24")]
+pub struct ParseSubnetError;
 
 impl Subnet {
     /// # Errors
     /// If `prefix` exceeds 32 or `base` has bits beyond it.
-    pub fn new(base: Ipv4Addr, prefix: u8) -> Result<Self, NotASubnet> {
+    pub fn new(base: Ipv4Addr, prefix: u8) -> Result<Self, ParseSubnetError> {
         let aligned = prefix <= 32 && u64::from(u32::from(base)).is_multiple_of(1u64 << (32 - prefix));
-        if aligned { Ok(Self { base, prefix }) } else { Err(NotASubnet) }
+        if aligned { Ok(Self { base, prefix }) } else { Err(ParseSubnetError) }
     }
 
     /// The first address, which identifies the block.
@@ -71,11 +71,11 @@ impl fmt::Debug for Subnet {
 }
 
 impl FromStr for Subnet {
-    type Err = NotASubnet;
+    type Err = ParseSubnetError;
 
-    fn from_str(text: &str) -> Result<Self, NotASubnet> {
-        let (base, prefix) = text.split_once('/').ok_or(NotASubnet)?;
-        Self::new(base.parse().map_err(|_| NotASubnet)?, prefix.parse().map_err(|_| NotASubnet)?)
+    fn from_str(text: &str) -> Result<Self, ParseSubnetError> {
+        let (base, prefix) = text.split_once('/').ok_or(ParseSubnetError)?;
+        Self::new(base.parse().map_err(|_| ParseSubnetError)?, prefix.parse().map_err(|_| ParseSubnetError)?)
     }
 }
 
@@ -89,7 +89,7 @@ mod tests {
             assert_eq!(text.parse::<Subnet>().expect(text).to_string(), text);
         }
         for text in ["", "10.0.0.0", "10.0.0.1/24", "10.0.0.0/33", "10.0.0/8", "a/b"] {
-            assert_eq!(text.parse::<Subnet>(), Err(NotASubnet), "{text}");
+            assert_eq!(text.parse::<Subnet>(), Err(ParseSubnetError), "{text}");
         }
     }
 

@@ -11,7 +11,7 @@ declare! {
     /// One attempt to run one slot of a service. A task is placed once and never restarted; its successor in the
     /// slot is another task.
     #[derive(Clone, Debug, PartialEq, Eq)]
-    #[allow(missing_docs, reason = "the names and types say it")]
+    #[allow(missing_docs, reason = "the names and types are self-explanatory")]
     pub struct Task [level 1] {
         /// The task's id; never reused.
         pub id: TaskId,
@@ -40,7 +40,7 @@ declare! {
         /// Number of restarts of the slot with this `spec_version` before this task; counted against
         /// [`RestartPolicy::max_attempts`](super::RestartPolicy::max_attempts).
         pub restarts: u32,
-        /// Number of consecutive tasks of the slot that ended by themselves before this one; lengthens the
+        /// Number of consecutive tasks of the slot that exited on their own before this one; lengthens the
         /// restart delay.
         pub failures: u32,
         /// The task's state changes, oldest first.
@@ -49,7 +49,7 @@ declare! {
 }
 
 impl Task {
-    /// A task's status in words: why it waits, what failed, or what it does.
+    /// A task's status message: why it is waiting, what failed, or what it is doing.
     pub fn status_text(&self) -> String {
         let status = &self.status;
         if !self.note.is_empty() {
@@ -104,7 +104,7 @@ impl Task {
 }
 
 declare! {
-    /// A slot: a place in a service, filled by one task at a time.
+    /// A slot: a position in a service, filled by one task at a time.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
     pub enum Slot [level 1] {
         /// A replica's slot; numbers start at 1.
@@ -134,22 +134,22 @@ impl fmt::Display for Slot {
 }
 
 declare! {
-    /// The state of a task that the managers want. Only moves forward.
+    /// The desired state of a task. Only moves forward.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
     pub enum Desired [level 1] [wire Desired] {
         /// Prepare, and wait.
         Ready = "ready",
         /// Run.
         Running = "running",
-        /// End, and stay as history.
+        /// Stop, and stay in the history.
         Shutdown = "shutdown",
-        /// End, and be forgotten.
+        /// Stop, and be deleted.
         Remove = "remove",
     }
 }
 
 declare! {
-    /// The state of a task that was observed. Only moves forward; the last five states are final.
+    /// The observed state of a task. Only moves forward; the last five states are final.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
     pub enum Observed [level 1] [wire Observed] {
         /// The task has no addresses yet.
@@ -170,13 +170,13 @@ declare! {
         Running = "running",
         /// The task exited by itself with code 0.
         Completed = "completed",
-        /// The task ended because it was told to.
+        /// The task was stopped on request.
         Shutdown = "shutdown",
         /// The task exited with another code, or could not be started.
         Failed = "failed",
         /// The task could not be prepared.
         Rejected = "rejected",
-        /// It will never be known how the task ended: its node was removed, or was away for too long.
+        /// The task's outcome will never be known: its node was removed, or was unreachable for too long.
         Orphaned = "orphaned",
     }
 }
@@ -197,21 +197,21 @@ declare! {
         /// When the task started to run, if it did. With a health check, that is when it became healthy; with a
         /// readiness probe, when it was ready as well.
         pub running_at: Option<Timestamp> [wire running_at_ms],
-        /// The current activity, for people.
+        /// A human-readable description of the current activity.
         pub message: String,
-        /// The error, for people; empty if there was none.
+        /// The error message; empty if there was no error.
         pub error: String,
-        /// The exit code of the (first) container, if it has ended: 0 to 255, 128 + n for signal n.
+        /// The exit code of the (first) container, if it has exited: 0 to 255, 128 + n for signal n.
         pub exit_code: Option<i32>,
         /// The process id of the (first) container on its node, while it runs.
         pub pid: Option<u32>,
         /// The result of the health check.
         pub health: Health,
-        /// Whether the readiness probe keeps connections away.
+        /// Whether the task gets no connections because of its readiness probe.
         pub unready: bool,
         /// The lowest TCP port that the image exposes; 0 without one.
         pub exposed_port: u16 [level 7],
-        /// The ports to which routes lead, and on which the task does not listen.
+        /// The ports that routes target but the task does not listen on.
         pub closed_ports: Vec<u16> [level 7],
     }
 }

@@ -15,7 +15,7 @@ declare! {
         pub index: u64,
         /// The origin of the change.
         pub by: Actor [wire by_node],
-        /// The reason, for people; often empty. At most [`Transition::WHY_MAX`] characters.
+        /// The human-readable reason; often empty. At most [`Transition::WHY_MAX`] characters.
         pub why: Box<str>,
     }
 }

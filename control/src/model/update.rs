@@ -14,7 +14,7 @@ declare! {
         pub delay: Duration [wire delay_ns] [json "Delay"],
         /// The action when new tasks fail.
         pub failure_action: FailureAction [json always "FailureAction"],
-        /// A new task that ends within this time has failed. The first slots of an update are observed for this
+        /// A new task that exits within this time has failed. The first slots of an update are observed for this
         /// long before any other is replaced, and so are the last before the update is complete.
         pub monitor: Duration [wire monitor_ns] [json always "Monitor"],
         /// Share of the replaced slots, in thousandths, that may fail before the failure action.
@@ -55,7 +55,7 @@ declare! {
     /// The order of an old task and its successor.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub enum UpdateOrder [level 1] [wire UpdateOrder] {
-        /// The old task has ended before the new one starts.
+        /// The old task stops before the new one starts.
         StopFirst,
         /// The new task runs before the old one is stopped.
         StartFirst,
@@ -87,13 +87,13 @@ declare! {
         pub since: Timestamp [wire since_ms] [json elsewhere],
         /// When the update was completed, if it was.
         pub completed_at: Option<Timestamp> [wire completed_at_ms] [json "CompletedAt"],
-        /// A message for people.
+        /// A human-readable message.
         pub message: String [json always "Message"],
         /// Whether the update is paused because it made no progress within its deadline.
         pub timed_out: bool [json "TimedOut"],
         /// The new task whose failure caused the pause or the automatic rollback.
         pub failed_task: Option<TaskId> [json "FailedTask"],
-        /// Whether the cluster began this rollback by itself.
+        /// Whether this rollback was started automatically.
         pub automatic: bool [json elsewhere],
     }
 }

@@ -12,7 +12,7 @@ declare! {
         pub bytes: u64,
         /// Whether the mount is a single file, which the manifest lists as [`Upload::FILE`].
         pub is_file: bool,
-        /// The treatment of files that have changed both in the project and in the volume.
+        /// What happens to files that have changed both in the project and in the volume.
         pub on_conflict: OnConflict,
         /// Orders the uploads that services have for one volume; the highest is merged. Assigned by the leader.
         pub sequence: u64,
@@ -23,7 +23,7 @@ impl Upload {
     /// The name of a single file in its manifest and in its volume.
     pub const FILE: &str = "file";
 
-    /// Whether a volume has the name of a relative bind mount's.
+    /// Whether a volume's name marks it as backing a relative bind mount.
     pub fn is_volume(name: &str) -> bool {
         name.contains("_path.") || name.contains("_file.")
     }
@@ -35,7 +35,7 @@ impl Upload {
 }
 
 declare! {
-    /// The treatment of a file that has changed both in the project and in the volume.
+    /// What happens to a file that has changed both in the project and in the volume.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub enum OnConflict [level 7] [wire OnConflict, or default] {
         /// Nothing is merged.

@@ -26,7 +26,7 @@ declare! {
     /// The properties of a named volume, applied when it is created.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct VolumeSpec [level 5] {
-        /// Labels, for people and tools.
+        /// User-defined labels.
         pub labels: Labels,
         /// The options of Docker's `local` driver: `type`, `device` and `o` of the mount. Without any, the files
         /// are in a directory of the volume's own on the node.
@@ -56,23 +56,23 @@ impl VolumeSpec {
         }
         if let Some(key) = self.options.keys().find(|key| !["type", "device", "o"].contains(&key.as_str())) {
             return Err(format!(
-                "`{}` is no option of a volume: there are type, device and o",
+                "unknown volume option `{}`; valid options: type, device and o",
                 key.escape_debug()
             ));
         }
-        let said = |key| self.options.get(key).map_or("", String::as_str);
-        let (kind, device, options) = (said("type"), said("device"), said("o"));
+        let option_value = |key| self.options.get(key).map_or("", String::as_str);
+        let (kind, device, options) = (option_value("type"), option_value("device"), option_value("o"));
         if kind.is_empty() || device.is_empty() {
             return Err(
-                "a volume with options needs its type and its device, as in type=nfs and device=:/export"
+                "a volume with options needs both a type and a device, as in type=nfs and device=:/export"
                     .into(),
             );
         }
         if device.len() > DEVICE_MAX || options.len() > OPTIONS_MAX {
-            return Err("the device or the options of a volume are longer than 4095 bytes".into());
+            return Err("the device and the options of a volume must not exceed 4095 bytes".into());
         }
         if [kind, device, options].iter().any(|text| text.contains('\0')) {
-            return Err("the options of a volume hold a NUL".into());
+            return Err("the options of a volume must not contain NUL".into());
         }
         let options = options.split(',').filter(|option| !option.is_empty()).collect();
         let files = FileSystem { kind, device, options };
@@ -120,12 +120,12 @@ impl FileSystem<'_> {
         if !self.is_remote() {
             return None;
         }
-        let said = self.options.iter().find_map(|option| option.strip_prefix("addr="));
+        let option_value = self.options.iter().find_map(|option| option.strip_prefix("addr="));
         let of_device = || match self.kind {
             "nfs" | "nfs4" => self.device.split_once(":/").map(|(server, _)| server),
             _ => self.device.strip_prefix("//")?.split('/').next(),
         };
-        let server = said.or_else(of_device)?.trim_start_matches('[').trim_end_matches(']');
+        let server = option_value.or_else(of_device)?.trim_start_matches('[').trim_end_matches(']');
         Some(server).filter(|server| !server.is_empty())
     }
 }
@@ -166,14 +166,14 @@ mod tests {
     #[test]
     fn options_that_cannot_be_mounted_are_refused_with_a_reason() {
         for (options, why) in [
-            (&[("type", "nfs")][..], "needs its type and its device"),
-            (&[("o", "addr=1.2.3.4")], "needs its type and its device"),
-            (&[("size", "10g")], "`size` is no option of a volume"),
+            (&[("type", "nfs")][..], "needs both a type and a device"),
+            (&[("o", "addr=1.2.3.4")], "needs both a type and a device"),
+            (&[("size", "10g")], "unknown volume option `size`"),
             (&[("type", "nfs"), ("device", ":/x"), ("o", "ro")], "o=addr=192.0.2.1"),
             (&[("type", "cifs"), ("device", "team")], "a volume of type cifs needs its server's address"),
             (&[("type", "none"), ("device", "/srv")], "add o=bind"),
             (&[("type", "none"), ("device", "srv"), ("o", "bind")], "not the absolute path"),
-            (&[("type", "nfs\0"), ("device", ":/x")], "a NUL"),
+            (&[("type", "nfs\0"), ("device", ":/x")], "contain NUL"),
         ] {
             let error = told(options).file_system().expect_err(why);
             assert!(error.contains(why), "{options:?}: {error}");

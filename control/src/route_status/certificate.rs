@@ -1,4 +1,4 @@
-//! The certificate that a visitor gets for a host, or why there is none.
+//! The certificate that a client gets for a host, or why there is none.
 
 use super::Inspector;
 use crate::certificates::{self, NoIssuer};
@@ -13,7 +13,7 @@ use std::ops::Range;
 pub struct HostsCertificate {
     /// The name of its secret.
     pub secret: String,
-    /// Its hosts, and its domains behind `*.`.
+    /// Its hosts and wildcard domains.
     pub hosts: Vec<String>,
     /// When it is valid, in seconds since the epoch.
     pub valid: Range<u64>,
@@ -28,7 +28,7 @@ pub struct CertificateStatus<'a> {
     pub served: Option<&'a HostsCertificate>,
     /// The record of its orders, if the cluster manages it.
     pub managed: Option<&'a HostCertificate>,
-    /// Why visitors cannot use HTTPS.
+    /// Why clients cannot use HTTPS.
     pub problem: Option<String>,
 }
 

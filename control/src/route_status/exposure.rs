@@ -83,7 +83,7 @@ fn is_gap(guard: &Route, open: &Route, router: &Router<(&Service, &Route)>) -> b
     guard.condition().is_none() && guard.rule.path.matches(&path) && ports.any(wins)
 }
 
-/// The ways in which a route keeps visitors out, by the names of the native options.
+/// A route's access restrictions, by the names of the native options.
 fn protections(route: &Route) -> BTreeSet<&'static str> {
     let names = route.middlewares.iter().filter_map(|middleware| match middleware {
         Middleware::IpAllowList(_) => Some("allow"),

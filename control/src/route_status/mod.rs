@@ -1,5 +1,5 @@
-//! The status of each route as a visitor experiences it: whether it is blocked or outranked, has a certificate, and leads to a task that
-//! listens. `rswarm http ls`, `http why`, `status` and deployments all report from here.
+//! The status of each route as a client sees it: whether it is blocked or outranked, has a certificate, and reaches a
+//! task that listens. `rswarm http ls`, `http why`, `status` and deployments all report from here.
 
 mod certificate;
 mod exposure;
@@ -56,7 +56,7 @@ pub enum RouteProblem {
     /// Its certificate is missing or has expired.
     #[error("{0}")]
     Certificate(String),
-    /// A service keeps the gateways' port.
+    /// A service publishes the gateways' port.
     #[error("service {0} publishes port {1}, so no route is served there")]
     PortTaken(String, u16),
     /// Its redirect leads nowhere.
@@ -67,7 +67,7 @@ pub enum RouteProblem {
     Maintenance,
 }
 
-/// The way of one request.
+/// How one request is routed.
 #[derive(Clone, Debug)]
 pub struct Explanation<'a> {
     /// The service that gets it.
@@ -78,7 +78,7 @@ pub struct Explanation<'a> {
     pub uses_tls: bool,
     /// Whether something other than this route redirects it to HTTPS first.
     pub is_redirected: bool,
-    /// The error that it meets.
+    /// The error that it runs into.
     pub problem: Option<RouteProblem>,
 }
 
@@ -178,7 +178,7 @@ impl<'a> Inspector<'a> {
             .then_some(RouteProblem::Maintenance)
     }
 
-    /// The problem of a route that loses even its plainest requests to another, on all of its ports.
+    /// The problem of a route that loses even its simplest requests to another, on all of its ports.
     fn ranking_problem(&self, service: &Service, route: &Route) -> Option<RouteProblem> {
         let (host, path) = sample_request(route)?;
         let priority =

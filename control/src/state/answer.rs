@@ -1,12 +1,12 @@
-//! Answers to requests, which the state remembers for retries.
+//! Responses to requests, which the state stores for retries.
 
 use crate::ids::{ContentId, NetworkId, NodeId, PayloadId, ServiceId};
 
 declare! {
-    /// The answer to a request, valid once its changes are applied.
+    /// The response to a request, valid once its changes are applied.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub enum Answer [level 2] {
-        /// The request is fulfilled; without changes, it already was.
+        /// The request succeeded, or needed no changes.
         Done,
         /// The service that was created or changed.
         Service(id: ServiceId),
@@ -14,7 +14,7 @@ declare! {
         Network(id: NetworkId),
         /// The secret, config or credential that was created or changed.
         Content(id: ContentId) [level 6],
-        /// The bytes that were added, or were there already.
+        /// The payload that was added, or already existed.
         Payload(id: PayloadId) [level 6],
         /// The node that was created or changed.
         Node(id: NodeId),

@@ -1,4 +1,4 @@
-//! The certificates that the cluster orders, in the state.
+//! State accessors for the certificates that the cluster manages.
 
 use super::State;
 use crate::ids::PayloadId;
@@ -11,7 +11,7 @@ impl State {
         self.certificates.get(host)
     }
 
-    /// The keys of certificates that an authority has yet to issue.
+    /// The private keys of certificates that a CA has yet to issue.
     pub(super) fn ordered_keys(&self) -> impl Iterator<Item = PayloadId> {
         self.certificates().filter_map(|certificate| Some(certificate.order.as_ref()?.key))
     }

@@ -32,10 +32,10 @@ pub struct Proposal {
 declare! {
     /// One fact. A `version` is that of the object on which the decision was based, and a `spec_version` that of the
     /// service's task spec; if it has changed since, the proposal is stale. Other preconditions are documented with the
-    /// variants. `was` and `lost` must still be the present value. Labels and taints are complete, and messages are for
-    /// people.
+    /// variants. `was` and `lost` must still be the current value. Labels and taints are complete lists, and messages are
+    /// human-readable.
     #[derive(Clone, Debug, PartialEq)]
-    #[allow(missing_docs, reason = "the names and types say it")]
+    #[allow(missing_docs, reason = "the names and types are self-explanatory")]
     pub enum Change [level 1] [wire store::Change, what: change::What] {
         /// Creates the cluster. This is always the first change; `id` must be derived from the seed.
         Init(cluster: Box<Cluster>),
@@ -67,21 +67,21 @@ declare! {
         /// exists.
         NoteHost { node: NodeId, routes: Vec<Subnet>, conditions: Vec<NodeCondition> } [level 7],
 
-        /// Raises the cluster's level to one that all managers understand. From then on no manager may report a
+        /// Raises the cluster's feature level to one that all managers support. From then on no manager may report a
         /// lower one.
         SetLevel { version: u64, level: u32 },
         /// Sets the cluster's time back to that of the proposal, because it came from a clock that was ahead. Later
-        /// times in the state become that time, and what was still to come keeps its distance. Never stale.
+        /// timestamps in the state become that time, and pending deadlines keep their remaining time. Never stale.
         SetClockBack [level 6],
-        /// Marks the proposal as the result of a request that may be retried, and then gets the same answer. Stale if
-        /// the request was carried out before.
+        /// Records an idempotency key, so that a retry of the request gets the same response. Stale if the request was
+        /// already applied.
         Once { request: RequestId, answer: Answer } [level 2],
 
         /// Adds a machine that joined. Its number must be the next, and its id must be derived from that. `apply`
         /// sets a manager's `raft` and the metadata except for the number, whatever their values here.
         CreateNode(node: Box<Node>),
-        /// Changes a node on an administrator's request. A worker that becomes a manager gets a seat, and a
-        /// manager that becomes a worker loses it.
+        /// Changes a node on an administrator's request. A promoted worker gets a Raft member ID, and a demoted
+        /// manager loses it.
         UpdateNode {
             node: NodeId,
             version: u64,
@@ -97,11 +97,11 @@ declare! {
         /// Removes a node from the cluster. Its certificate is no longer accepted, and its tasks are orphaned.
         RemoveNode { node: NodeId, version: u64 },
 
-        /// Continues with one manager, at its current address, after the loss of a quorum. The incarnation must be
-        /// greater than the cluster's. The other managers keep their role and lose their seats, until they rejoin
+        /// Continues with one manager, at its current address, after the loss of a quorum. The epoch `incarnation` must be
+        /// greater than the cluster's. The other managers keep their role and lose their Raft membership, until they rejoin
         /// without their old log.
         StartAnew { incarnation: u64, node: NodeId, addr: String },
-        /// Gives a new seat to a manager that has none, or whose log is lost: with the old seat it may have cast
+        /// Gives a new Raft member ID to a manager that has none, or whose log is lost: under the old ID it may have cast
         /// votes that are no longer recorded.
         Reseat { node: NodeId, lost: Option<RaftId> },
 
@@ -113,7 +113,7 @@ declare! {
             version: u64,
             spec: Box<ServiceSpec>,
             endpoint: Endpoint,
-            /// The author of the request, as the client gave the name.
+            /// The author of the request, as reported by the client.
             author: String,
             /// The reason, if this is a rollback to an earlier spec.
             rollback: Option<Rollback>,
@@ -140,13 +140,13 @@ declare! {
         /// Removes a service, with its name, addresses and ports, at once; its tasks are marked for removal.
         RemoveService { service: ServiceId, version: u64 },
 
-        /// Gives the tasks of a service that are stopping less time. Never stale: the service may be gone, and so may
-        /// its tasks.
+        /// Shortens the grace period of a service's tasks that are stopping. Never stale: the service may be gone, and so
+        /// may its tasks.
         ShortenStop { service: ServiceId, stop_grace: Duration [wire stop_grace_ns] } [level 6],
 
         /// Creates a network. Its number must be the next, and its name, VNI and subnet must be free.
         CreateNetwork(network: Box<Network>),
-        /// Changes whether tasks on a network take connections only from services that theirs allows.
+        /// Changes whether tasks on a network accept connections only from services on their allow list.
         UpdateNetwork { network: NetworkId, version: u64, isolated: bool } [level 4],
         /// Removes a network that nothing uses.
         RemoveNetwork { network: NetworkId },
@@ -156,16 +156,16 @@ declare! {
         /// task may take it later.
         SetGateway { node: NodeId, network: NetworkId, address: Option<Ipv4Addr> } [level 6],
 
-        /// Adds bytes for a version of a content. Its number must be the next.
+        /// Adds a payload for a version of a secret, config or credential. Its number must be the next.
         AddPayload(payload: Box<Payload>) [level 6],
-        /// Creates a content. Its number must be the next, its name must be free, and the bytes of its one version must
-        /// have been added.
+        /// Creates a secret, config or credential. Its number must be the next, its name must be free, and its payload
+        /// must have been added.
         CreateContent(content: Box<Content>) [level 6],
-        /// Changes a content's labels, and gives it a new version if there are new bytes.
+        /// Updates the labels of a secret, config or credential, and adds a version if there is a new payload.
         UpdateContent { content: ContentId, version: u64, labels: Labels, payload: Option<PayloadId> } [level 6],
-        /// Removes a content that no service uses.
+        /// Removes a secret, config or credential that no service uses.
         RemoveContent { content: ContentId, version: u64 } [level 6],
-        /// Drops versions of contents that nothing needs, and bytes to which no content refers in time.
+        /// Garbage-collects unused versions, and payloads that were not referenced in time.
         DropPayloads [level 6],
         /// Records the progress of a host's certificate, or forgets the host. Stale if that has changed since; the
         /// version is 0 if nothing was recorded.
@@ -190,18 +190,18 @@ declare! {
         /// Assigns a pending task to a node, which must be ready and active. No other task may hold the named
         /// resources that it claims there.
         Assign { task: TaskId, node: NodeId, claims: Claims },
-        /// Records why a task waits, for people; the note is empty if nothing holds the task up.
+        /// Records why a task is waiting; the note is empty if nothing blocks the task.
         Note { task: TaskId, note: String },
         /// Changes the desired state of a task. Moving backwards is stale.
         SetDesired { task: TaskId, desired: Desired },
-        /// Gives a running task the current spec of its service, which differs only in resource amounts.
+        /// Updates a running task in place to its service's current spec, which differs only in resource amounts.
         Retune { task: TaskId, spec_version: u64 } [level 3],
         /// Records a node's report about a task. Never stale: ignored if it contains nothing new, or comes from
         /// another node than the task's.
         Report(report: Report),
-        /// Ends a task that has no node, or whose node will never report its end. The observed state must be terminal.
+        /// Terminates a task that has no node, or whose node will never report its exit. The state must be terminal.
         EndTask { task: TaskId, observed: Observed, message: String },
-        /// Forgets a task that has ended.
+        /// Deletes a task that has stopped.
         RemoveTask { task: TaskId },
     }
 }
@@ -248,11 +248,11 @@ declare! {
     /// The reason for a rollback to an earlier spec.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct Rollback [level 1] [wire store::change::Rollback] {
-        /// The message, for people.
+        /// A human-readable message.
         pub message: String,
         /// The task whose failure caused it, if there was one.
         pub failed_task: Option<TaskId>,
-        /// Whether the cluster began it by itself.
+        /// Whether it was started automatically.
         pub automatic: bool,
     }
 }
@@ -260,7 +260,7 @@ declare! {
 declare! {
     /// A new task. All other fields are taken from its service.
     #[derive(Clone, Debug, PartialEq, Eq)]
-    #[allow(missing_docs, reason = "the names and types say it")]
+    #[allow(missing_docs, reason = "the names and types are self-explanatory")]
     pub struct NewTask [level 1] [wire store::change::CreateTask] {
         /// The task's id, derived from `number`.
         pub id: TaskId,
@@ -284,16 +284,16 @@ declare! {
 declare! {
     /// A node's report about a task.
     #[derive(Clone, Debug, PartialEq, Eq)]
-    #[allow(missing_docs, reason = "the names and types say it")]
+    #[allow(missing_docs, reason = "the names and types are self-explanatory")]
     pub struct Report [level 1] [wire store::change::Report] {
         pub task: TaskId,
         /// The node that sent the report; ignored unless it is the task's own.
         pub node: NodeId,
         pub observed: Observed,
         pub message: String,
-        /// The error, for people; empty if there was none.
+        /// The error message; empty if there was no error.
         pub error: String,
-        /// The exit code of the (first) container, if it has ended.
+        /// The exit code of the (first) container, if it has exited.
         pub exit_code: Option<i32>,
         /// The process id of the (first) container, while it runs.
         pub pid: Option<u32>,

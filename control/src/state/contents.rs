@@ -1,4 +1,4 @@
-//! Secrets, configs and credentials in the state, and which of their bytes are still needed.
+//! Secrets, configs and credentials in the state, and garbage collection of their payloads.
 
 use super::State;
 use crate::ids::{ContentId, PayloadId};
@@ -9,21 +9,21 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Time in which a content must refer to new bytes; they are dropped after that.
+/// How long a new payload may stay unreferenced before it is dropped.
 pub const UNNAMED_FOR: Duration = Duration::from_secs(600);
 
-/// Maximum size of all bytes to which no content refers yet; the oldest are dropped early. Each manager holds them in
-/// memory, also those of requests that were refused.
-const UNNAMED_BYTES_MAX: usize = 64 << 20;
+/// Maximum total size of unreferenced payloads; the oldest are dropped early. Each manager holds them in memory,
+/// including those of rejected requests.
+const UNREFERENCED_BYTES_MAX: usize = 64 << 20;
 
-/// Versions and bytes that nothing needs.
+/// Unused versions and payloads.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Unused {
-    /// Earlier versions of contents.
+    /// Earlier versions of secrets, configs and credentials.
     pub(crate) versions: Vec<(ContentId, u64)>,
-    /// Bytes of these versions, and bytes that were never referred to.
+    /// The payloads of these versions, and payloads that were never referenced.
     pub(crate) payloads: Vec<PayloadId>,
-    /// When the next bytes without any reference are old enough.
+    /// When the next unreferenced payload expires.
     pub(crate) next: Option<Timestamp>,
 }
 
@@ -51,7 +51,7 @@ impl State {
         from.take_while(move |((of, _), _)| *of == kind).filter_map(|(_, id)| self.contents.get(id))
     }
 
-    /// The bytes of a version.
+    /// One payload.
     pub fn payload(&self, id: PayloadId) -> Option<&Arc<Payload>> {
         self.payloads.get(&id)
     }
@@ -76,7 +76,7 @@ impl State {
     }
 
     /// Whether the two states certainly have the same contents, payloads, orders, releases, services and tasks, so that
-    /// the same bytes are needed. The comparison only looks at pointers, so `false` may be wrong.
+    /// the same payloads are needed. The comparison only looks at pointers, so `false` may be wrong.
     pub(crate) fn needs_the_same_payloads(&self, other: &Self) -> bool {
         self.contents.ptr_eq(&other.contents)
             && self.payloads.ptr_eq(&other.payloads)
@@ -86,19 +86,19 @@ impl State {
             && self.tasks.ptr_eq(&other.tasks)
     }
 
-    /// Whether a service, one of its revisions or a live task has a file with these bytes.
+    /// Whether a service, one of its revisions or a live task has a file with this payload.
     pub(crate) fn needs_payload(&self, id: PayloadId) -> bool {
         self.needed_payloads().contains(&id)
     }
 
-    /// The versions and bytes that neither a service, one of its revisions nor a live task needs. Current versions
-    /// are always needed. Of several versions with the same bytes, only the last is.
+    /// The versions and payloads that no service, revision or live task needs. Current versions are always needed. Of
+    /// several versions with the same payload, only the last is.
     pub(crate) fn unused_payloads(&self, now: Timestamp) -> Unused {
         let mut unused = Unused::default();
-        let mut kept: BTreeSet<PayloadId> =
+        let mut retained: BTreeSet<PayloadId> =
             self.contents().map(|content| content.current().1.payload).collect();
         let has_one = |content: &Arc<Content>| content.versions.len() == 1;
-        if self.contents().all(has_one) && self.payloads.keys().all(|payload| kept.contains(payload)) {
+        if self.contents().all(has_one) && self.payloads.keys().all(|payload| retained.contains(payload)) {
             return unused;
         }
         let needed = self.needed_payloads();
@@ -112,17 +112,17 @@ impl State {
                 }
             }
         }
-        kept.extend(needed);
-        let mut unnamed: Vec<&Arc<Payload>> =
-            self.payloads().filter(|payload| !kept.contains(&payload.id)).collect();
-        unnamed.sort_by_key(|payload| Reverse(payload.number));
-        let mut room = UNNAMED_BYTES_MAX;
-        for payload in unnamed {
+        retained.extend(needed);
+        let mut unreferenced: Vec<&Arc<Payload>> =
+            self.payloads().filter(|payload| !retained.contains(&payload.id)).collect();
+        unreferenced.sort_by_key(|payload| Reverse(payload.number));
+        let mut remaining_bytes = UNREFERENCED_BYTES_MAX;
+        for payload in unreferenced {
             let due = payload.added_at.after(UNNAMED_FOR);
             let waits = due > now && !dropped.contains(&payload.id);
-            match room.checked_sub(payload.bytes.0.len()).filter(|_| waits) {
+            match remaining_bytes.checked_sub(payload.bytes.0.len()).filter(|_| waits) {
                 Some(left) => {
-                    room = left;
+                    remaining_bytes = left;
                     unused.next = Some(unused.next.map_or(due, |next| next.min(due)));
                 }
                 None => unused.payloads.push(payload.id),

@@ -32,7 +32,7 @@ pub struct Event {
 
 /// The object of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names and types say it")]
+#[allow(missing_docs, reason = "the names and types are self-explanatory")]
 pub enum Subject {
     /// The cluster itself.
     Swarm,
@@ -68,13 +68,13 @@ words! {
         Shutdown = "shutdown",
         /// A task could not be prepared or started.
         Reject = "reject",
-        /// A task was lost with its node, so it will never be known how it ended.
+        /// A task was lost with its node, so its outcome will never be known.
         Orphan = "orphan",
         /// A container was started.
         Start = "start",
-        /// A container has ended.
+        /// A container has exited.
         Die = "die",
-        /// An ended container was forgotten.
+        /// An exited container was deleted.
         Destroy = "destroy",
         /// A container's health check succeeded.
         Healthy = "health_status: healthy",
@@ -84,7 +84,7 @@ words! {
 }
 
 impl Event {
-    /// Docker's word for the kind of object. An event of a task belongs to its `container` or to the `task`,
+    /// Docker's name for the kind of object. An event of a task belongs to its `container` or to the `task`,
     /// depending on the action.
     pub fn kind(&self) -> &'static str {
         match (self.subject, self.action) {
@@ -109,8 +109,8 @@ impl Event {
 
 /// The events caused by one entry of the log.
 pub(crate) fn between(before: &State, after: &State, applied: &Applied, at: Timestamp) -> Vec<Event> {
-    let tells_health = after.level() >= level::HEALTH_EVENTS;
-    let mut found = Found { index: applied.index, at, tells_health, events: Vec::new() };
+    let reports_health = after.level() >= level::HEALTH_EVENTS;
+    let mut found = EventCollector { index: applied.index, at, reports_health, events: Vec::new() };
     let mut seen = BTreeSet::new();
     for object in applied.events.iter().map(|event| event.object) {
         if !seen.insert(object) {
@@ -133,19 +133,19 @@ pub(crate) fn between(before: &State, after: &State, applied: &Applied, at: Time
                     found.add(Subject::Network(id), Action::Remove, &network.name, vec![])
                 }
                 (Some(old), Some(new)) if old.isolated != new.isolated => {
-                    let told = |when: &str, is| (format!("isolated.{when}"), format!("{is}"));
-                    let attributes = vec![told("new", new.isolated), told("old", old.isolated)];
+                    let attribute = |when: &str, is| (format!("isolated.{when}"), format!("{is}"));
+                    let attributes = vec![attribute("new", new.isolated), attribute("old", old.isolated)];
                     found.add(Subject::Network(id), Action::Update, &new.name, attributes)
                 }
                 _ => {}
             },
             Object::Content(id) => {
                 let (old, new) = (before.content(id), after.content(id));
-                let shown = |content: &Content| (content.current().0, content.labels.clone());
+                let visible = |content: &Content| (content.current().0, content.labels.clone());
                 let action = match (old, new) {
                     (None, Some(_)) => Action::Create,
                     (Some(_), None) => Action::Remove,
-                    (Some(old), Some(new)) if shown(old) != shown(new) => Action::Update,
+                    (Some(old), Some(new)) if visible(old) != visible(new) => Action::Update,
                     _ => continue,
                 };
                 if let Some(content) = new.or(old) {
@@ -161,17 +161,17 @@ pub(crate) fn between(before: &State, after: &State, applied: &Applied, at: Time
     found.events
 }
 
-struct Found {
+struct EventCollector {
     index: u64,
     at: Timestamp,
     /// Whether to report health events; managers of a lower level do not know these actions.
-    tells_health: bool,
+    reports_health: bool,
     events: Vec<Event>,
 }
 
 type Attributes = Vec<(String, String)>;
 
-impl Found {
+impl EventCollector {
     fn add(&mut self, subject: Subject, action: Action, name: &str, attributes: Attributes) {
         let (index, at, name) = (self.index, self.at, name.into());
         self.events.push(Event { index, at, subject, action, name, attributes });
@@ -185,7 +185,7 @@ impl Found {
             let failing = after.certificates().filter_map(|certificate| {
                 let failure = certificate.failure.as_ref().filter(|failure| failure.lasts())?;
                 let was_known = before.certificate(&certificate.host) == Some(certificate);
-                (!was_known).then(|| (format!("certificate.{}", certificate.host), cut(&failure.words)))
+                (!was_known).then(|| (format!("certificate.{}", certificate.host), truncate_error(&failure.words)))
             });
             attributes.extend(failing);
         }
@@ -203,26 +203,26 @@ impl Found {
             (Some(old), Some(new)) => (old, new),
             (None, None) => return,
         };
-        let mut moved = Attributes::new();
+        let mut changed = Attributes::new();
         let word = |value: &dyn std::fmt::Debug| format!("{value:?}").to_lowercase();
-        moves(&mut moved, "state", word(&old.status), word(&new.status));
-        moves(&mut moved, "availability", word(&old.availability), word(&new.availability));
-        moves(&mut moved, "role", old.role.to_string(), new.role.to_string());
-        moves(&mut moved, "addr", old.addr.clone(), new.addr.clone());
-        moves(&mut moved, "name", old.hostname.clone(), new.hostname.clone());
+        push_if_changed(&mut changed, "state", word(&old.status), word(&new.status));
+        push_if_changed(&mut changed, "availability", word(&old.availability), word(&new.availability));
+        push_if_changed(&mut changed, "role", old.role.to_string(), new.role.to_string());
+        push_if_changed(&mut changed, "addr", old.addr.clone(), new.addr.clone());
+        push_if_changed(&mut changed, "name", old.hostname.clone(), new.hostname.clone());
         let labels = |node: &Node| {
             let pairs = node.labels.iter().map(|(key, value)| format!("{key}={value}"));
             pairs.collect::<Vec<_>>().join(",")
         };
-        moves(&mut moved, "labels", labels(old), labels(new));
+        push_if_changed(&mut changed, "labels", labels(old), labels(new));
         let taints = |node: &Node| node.taints.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-        moves(&mut moved, "taints", taints(old), taints(new));
+        push_if_changed(&mut changed, "taints", taints(old), taints(new));
         if new.status != old.status && !new.message.is_empty() {
-            moved.push(("message".into(), new.message.clone()));
+            changed.push(("message".into(), new.message.clone()));
         }
         // A new session of a node that was present all along is not an event.
-        if !moved.is_empty() {
-            self.add(subject, Action::Update, &new.hostname, moved);
+        if !changed.is_empty() {
+            self.add(subject, Action::Update, &new.hostname, changed);
         }
     }
 
@@ -238,25 +238,25 @@ impl Found {
             (Some(old), Some(new)) => (old, new),
             (None, None) => return,
         };
-        let mut moved = Attributes::new();
+        let mut changed = Attributes::new();
         let image = |service: &Service| {
             service.spec.task.containers.first().map_or(String::new(), |container| container.image.clone())
         };
         let state = |service: &Service| {
             let status = service.update_status.as_ref();
-            status.map_or(String::new(), |status| snake(&format!("{:?}", status.state)))
+            status.map_or(String::new(), |status| to_snake_case(&format!("{:?}", status.state)))
         };
         let replicas = |service: &Service| {
             service.spec.mode.replicas().map_or(String::new(), |replicas| replicas.to_string())
         };
-        moves(&mut moved, "replicas", replicas(old), replicas(new));
-        moves(&mut moved, "image", image(old), image(new));
-        moves(&mut moved, "updatestate", state(old), state(new));
-        moves(&mut moved, "revision", old.revision.to_string(), new.revision.to_string());
+        push_if_changed(&mut changed, "replicas", replicas(old), replicas(new));
+        push_if_changed(&mut changed, "image", image(old), image(new));
+        push_if_changed(&mut changed, "updatestate", state(old), state(new));
+        push_if_changed(&mut changed, "revision", old.revision.to_string(), new.revision.to_string());
         if new.revision != old.revision {
-            moved.extend(by(new));
+            changed.extend(by(new));
         }
-        self.add(subject, Action::Update, &new.spec.name, moved);
+        self.add(subject, Action::Update, &new.spec.name, changed);
     }
 
     fn task(&mut self, before: Option<&Task>, after: Option<&Task>) {
@@ -268,8 +268,8 @@ impl Found {
             let action = if task.status.running_at.is_some() { Action::Destroy } else { Action::Remove };
             return self.add(subject, action, &name, Vec::new());
         };
-        let tells_health = self.tells_health;
-        let mut say = |action, attributes| self.add(subject, action, &name, attributes);
+        let reports_health = self.reports_health;
+        let mut emit = |action, attributes| self.add(subject, action, &name, attributes);
         let pair = |name: &str, value: String| (name.to_owned(), value);
         let image = after.spec.containers.first().map(|container| container.image.clone());
         let image = |mut more: Attributes| {
@@ -277,7 +277,7 @@ impl Found {
             more
         };
         if before.is_none_or(|task| task.node.is_none()) && after.node.is_some() {
-            say(Action::Assign, Vec::new());
+            emit(Action::Assign, Vec::new());
         }
         let reached = |observed: Observed| was < observed && after.observed >= observed;
         let ended = after.observed.is_terminal() && !was.is_terminal();
@@ -285,18 +285,18 @@ impl Found {
             || after.status.exit_code.is_some()
             || was == Observed::Starting;
         if reached(Observed::Ready) && (!after.observed.is_terminal() || began) {
-            say(Action::Create, image(Vec::new()));
+            emit(Action::Create, image(Vec::new()));
         }
         if reached(Observed::Running)
             && (after.observed == Observed::Running || after.status.running_at.is_some())
         {
-            say(Action::Start, image(Vec::new()));
+            emit(Action::Start, image(Vec::new()));
         }
         let health = before.map_or(Health::Unchecked, |task| task.status.health);
-        if tells_health && health != after.status.health {
+        if reports_health && health != after.status.health {
             match after.status.health {
-                Health::Healthy => say(Action::Healthy, image(Vec::new())),
-                Health::Unhealthy => say(Action::Unhealthy, image(Vec::new())),
+                Health::Healthy => emit(Action::Healthy, image(Vec::new())),
+                Health::Unhealthy => emit(Action::Unhealthy, image(Vec::new())),
                 Health::Unchecked | Health::Starting => {}
             }
         }
@@ -307,7 +307,7 @@ impl Found {
             });
             let why =
                 why.filter(|step| !step.why.is_empty()).map(|step| pair("reason", step.why.to_string()));
-            say(Action::Shutdown, why.into_iter().collect());
+            emit(Action::Shutdown, why.into_iter().collect());
         }
         if !ended {
             return;
@@ -316,26 +316,26 @@ impl Found {
         how.extend(after.status.exit_code.map(|code| pair("exitCode", code.to_string())));
         let error = Some(&after.status.error).filter(|error| !error.is_empty());
         let message = Some(&after.status.message).filter(|_| after.observed == Observed::Orphaned);
-        how.extend(error.or(message).map(|error| pair("error", cut(error))));
+        how.extend(error.or(message).map(|error| pair("error", truncate_error(error))));
         match after.observed {
-            Observed::Orphaned => say(Action::Orphan, how),
-            _ if began => say(Action::Die, image(how)),
+            Observed::Orphaned => emit(Action::Orphan, how),
+            _ if began => emit(Action::Die, image(how)),
             Observed::Shutdown => {}
-            _ => say(Action::Reject, image(how)),
+            _ => emit(Action::Reject, image(how)),
         }
     }
 }
 
 /// Adds the old and the new value of an attribute, if they differ.
-fn moves(moved: &mut Attributes, what: &str, old: String, new: String) {
+fn push_if_changed(changed: &mut Attributes, what: &str, old: String, new: String) {
     if old != new {
-        moved.push((format!("{what}.new"), new));
-        moved.push((format!("{what}.old"), old));
+        changed.push((format!("{what}.new"), new));
+        changed.push((format!("{what}.old"), old));
     }
 }
 
 /// Converts `RollbackStarted` to Docker's `rollback_started`.
-fn snake(camel: &str) -> String {
+fn to_snake_case(camel: &str) -> String {
     let mut text = String::new();
     for c in camel.chars() {
         if c.is_uppercase() && !text.is_empty() {
@@ -347,6 +347,6 @@ fn snake(camel: &str) -> String {
 }
 
 /// Shortens a long error; the task keeps the whole text.
-fn cut(text: &str) -> String {
+fn truncate_error(text: &str) -> String {
     text.chars().take(crate::model::Transition::WHY_MAX).collect()
 }

@@ -1,4 +1,4 @@
-//! The addresses of gateways, beside those of services and tasks, which may take them.
+//! The overlay addresses of gateways. Services and tasks may preempt them.
 
 use super::{Owner, State};
 use crate::ids::{NetworkId, NodeId};
@@ -59,7 +59,7 @@ impl State {
         self.addresses.insert((network, address), Owner::Gateway(node));
     }
 
-    /// Takes back the address of a node's gateway on a network, if it has one.
+    /// Releases the address of a node's gateway on a network, if it has one.
     pub(super) fn remove_gateway(&mut self, node: NodeId, network: NetworkId) {
         if let Some(address) = self.gateways.remove(&(node, network))
             && self.owner_of(network, address) == Some(Owner::Gateway(node))
@@ -68,9 +68,9 @@ impl State {
         }
     }
 
-    /// Takes back the addresses that `goes` selects.
-    pub(super) fn remove_gateways(&mut self, goes: impl Fn(NodeId, NetworkId) -> bool) {
-        let over: Vec<_> = self.gateways().filter(|(node, network, _)| goes(*node, *network)).collect();
+    /// Releases the addresses that `should_remove` selects.
+    pub(super) fn remove_gateways(&mut self, should_remove: impl Fn(NodeId, NetworkId) -> bool) {
+        let over: Vec<_> = self.gateways().filter(|(node, network, _)| should_remove(*node, *network)).collect();
         over.into_iter().for_each(|(node, network, _)| self.remove_gateway(node, network));
     }
 }

@@ -21,7 +21,7 @@ pub use answer::Answer;
 pub(crate) use apply::Turn;
 pub use change::{Change, NewTask, Proposal, Report, Rollback};
 pub use contents::UNNAMED_FOR;
-pub use requests::{NotARequestId, REMEMBERED_FOR, REMEMBERED_MAX, RequestId, Requests};
+pub use requests::{NotARequestId, REQUEST_RETENTION, RETAINED_REQUESTS_MAX, RequestId, Requests};
 pub use snapshot::Snapshot;
 
 use crate::ids::*;
@@ -162,27 +162,27 @@ impl State {
         self.next_number
     }
 
-    /// The cluster, once it is initialised.
+    /// The cluster, once it is initialized.
     pub fn cluster(&self) -> Option<&Arc<Cluster>> {
         self.cluster.as_ref()
     }
 
-    /// The level of the log that all managers understand. See [`crate::level`].
+    /// The feature level that all managers support. See [`crate::level`].
     pub fn level(&self) -> u32 {
         self.cluster.as_ref().map_or(crate::level::OLDEST, |cluster| cluster.level)
     }
 
-    /// The answer to a request, if it was carried out and is still remembered.
+    /// The response to a request, if it was applied and is still stored.
     pub fn answered(&self, request: RequestId) -> Option<Answer> {
         self.requests.answer(request).copied()
     }
 
-    /// When a request was carried out, if it is still remembered.
+    /// When a request was applied, if it is still stored.
     pub fn answered_at(&self, request: RequestId) -> Option<Timestamp> {
         self.requests.time(request)
     }
 
-    /// The seed of all ids; zero before the cluster is initialised.
+    /// The seed of all ids; zero before the cluster is initialized.
     pub fn id_seed(&self) -> u64 {
         self.cluster.as_ref().map_or(0, |cluster| cluster.id_seed)
     }
@@ -237,7 +237,7 @@ impl State {
         self.tasks.get(&id)
     }
 
-    /// The tasks of a service, including ended ones, by id.
+    /// The tasks of a service, including stopped ones, by id.
     pub fn tasks_of(&self, service: ServiceId) -> impl Iterator<Item = &Arc<Task>> {
         self.tasks_by_service.get(&service).into_iter().flat_map(TaskMap::values)
     }
@@ -262,7 +262,7 @@ impl State {
         self.unplaced.values()
     }
 
-    /// The tasks that were ever assigned to a node, including ended ones, by id.
+    /// The tasks that were ever assigned to a node, including stopped ones, by id.
     pub fn tasks_on(&self, node: NodeId) -> impl Iterator<Item = &Arc<Task>> {
         self.tasks_by_node.get(&node).into_iter().flatten().map(|id| &self.tasks[id])
     }
@@ -277,13 +277,13 @@ impl State {
         self.events.iter()
     }
 
-    /// The log index of the last event that is no longer kept; 0 if all are.
+    /// The log index of the last evicted event; 0 if none was evicted.
     pub fn forgotten(&self) -> u64 {
         self.forgotten
     }
 
-    fn keep_events(&mut self, news: Vec<events::Event>) {
-        self.events.extend(news.into_iter().map(Arc::new));
+    fn append_events(&mut self, new_events: Vec<events::Event>) {
+        self.events.extend(new_events.into_iter().map(Arc::new));
         while self.events.len() > events::EVENTS_MAX {
             self.forgotten = self.events.pop_front().map_or(self.forgotten, |event| event.index);
         }
@@ -318,7 +318,7 @@ impl State {
         !same
     }
 
-    /// Number of managers with a seat in the Raft group, or with one that is about to be added.
+    /// Number of managers that are Raft members, or are about to be added.
     pub fn managers(&self) -> usize {
         self.nodes().filter(|node| node.role == Role::Manager && node.raft.is_some()).count()
     }

@@ -19,11 +19,11 @@ impl State {
             share_specs(Arc::make_mut(&mut release), last);
         }
         self.releases.insert((owner.clone(), release.number), release);
-        self.keep_releases(&owner, Release::KEPT_MAX);
+        self.truncate_releases(&owner, Release::KEPT_MAX);
     }
 
     /// Drops all but the last releases of an owner.
-    pub(super) fn keep_releases(&mut self, owner: &str, count: usize) {
+    pub(super) fn truncate_releases(&mut self, owner: &str, count: usize) {
         let releases = self.releases_of(owner);
         let surplus: Vec<u64> = releases.iter().rev().skip(count).map(|release| release.number).collect();
         for number in surplus {
@@ -32,7 +32,7 @@ impl State {
     }
 }
 
-/// Lets services that two releases declare alike take their memory only once.
+/// Deduplicates the task specs that two releases have in common, to save memory.
 fn share_specs(release: &mut Release, last: &Release) {
     let former: BTreeMap<&str, _> = last.set.services.iter().map(|it| (it.spec.name.as_str(), it)).collect();
     for service in &mut release.set.services {

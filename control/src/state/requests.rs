@@ -1,4 +1,4 @@
-//! Remembers requests that were carried out, so that a retry after a lost answer does not repeat them.
+//! Deduplicates requests by ID, so that a retry after a lost response does not apply a request twice.
 
 use crate::time::Timestamp;
 use imbl::{OrdMap, Vector};
@@ -7,9 +7,9 @@ use std::str::FromStr;
 use std::time::Duration;
 
 /// Maximum number of remembered requests.
-pub const REMEMBERED_MAX: usize = 10_000;
+pub const RETAINED_REQUESTS_MAX: usize = 10_000;
 /// Maximum time for which a request is remembered: longer than any client retries.
-pub const REMEMBERED_FOR: Duration = Duration::from_secs(600);
+pub const REQUEST_RETENTION: Duration = Duration::from_secs(600);
 
 /// The id that a client gives to a request and to all its retries: 128 random bits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -27,9 +27,9 @@ impl fmt::Debug for RequestId {
     }
 }
 
-/// The error for a text that is not a request id.
+/// The error for an invalid request ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a request id is 32 hexadecimal digits")]
+#[error("a request ID must be 32 hexadecimal digits")]
 pub struct NotARequestId;
 
 impl FromStr for RequestId {
@@ -42,60 +42,60 @@ impl FromStr for RequestId {
     }
 }
 
-/// The last requests that were carried out, with their answers. Depends only on the calls of
+/// The most recently applied requests, with their responses. Depends only on the calls of
 /// [`Requests::note`] and their order.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Requests<A: Clone> {
-    answers: OrdMap<RequestId, A>,
+    responses: OrdMap<RequestId, A>,
     /// The requests in order, oldest first.
     order: Vector<(RequestId, Timestamp)>,
 }
 
 impl<A: Clone> Default for Requests<A> {
     fn default() -> Self {
-        Self { answers: OrdMap::new(), order: Vector::new() }
+        Self { responses: OrdMap::new(), order: Vector::new() }
     }
 }
 
 impl<A: Clone> Requests<A> {
-    /// The answer to a request, if it was carried out and is still remembered.
+    /// The response to a request, if it was applied and is still stored.
     pub fn answer(&self, request: RequestId) -> Option<&A> {
-        self.answers.get(&request)
+        self.responses.get(&request)
     }
 
-    /// When a request was carried out, if it is still remembered.
+    /// When a request was applied, if it is still stored.
     pub fn time(&self, request: RequestId) -> Option<Timestamp> {
-        self.order.iter().rev().find(|(known, _)| *known == request).map(|(_, at)| *at)
+        self.order.iter().rev().find(|(existing, _)| *existing == request).map(|(_, at)| *at)
     }
 
     /// Remembers a request, and forgets those that are too old or too many. Returns `false` and changes
     /// nothing if it is already known.
-    pub fn note(&mut self, request: RequestId, at: Timestamp, answer: A) -> bool {
-        if self.answers.contains_key(&request) {
+    pub fn note(&mut self, request: RequestId, at: Timestamp, response: A) -> bool {
+        if self.responses.contains_key(&request) {
             return false;
         }
-        self.answers.insert(request, answer);
+        self.responses.insert(request, response);
         self.order.push_back((request, at));
         while let Some((oldest, then)) = self.order.front().copied()
-            && (self.order.len() > REMEMBERED_MAX || then.after(REMEMBERED_FOR) < at)
+            && (self.order.len() > RETAINED_REQUESTS_MAX || then.after(REQUEST_RETENTION) < at)
         {
             self.order.pop_front();
-            self.answers.remove(&oldest);
+            self.responses.remove(&oldest);
         }
         true
     }
 
     /// All remembered requests, oldest first.
     pub fn iter(&self) -> impl Iterator<Item = (RequestId, Timestamp, &A)> {
-        self.order.iter().filter_map(|(request, at)| Some((*request, *at, self.answers.get(request)?)))
+        self.order.iter().filter_map(|(request, at)| Some((*request, *at, self.responses.get(request)?)))
     }
 }
 
 impl<A: Clone> FromIterator<(RequestId, Timestamp, A)> for Requests<A> {
     fn from_iter<I: IntoIterator<Item = (RequestId, Timestamp, A)>>(noted: I) -> Self {
         let mut requests = Self::default();
-        for (request, at, answer) in noted {
-            requests.note(request, at, answer);
+        for (request, at, response) in noted {
+            requests.note(request, at, response);
         }
         requests
     }
@@ -111,19 +111,19 @@ mod tests {
         assert!(requests.note(RequestId(7), Timestamp(1), "first"));
         assert!(!requests.note(RequestId(7), Timestamp(2), "second"));
         assert_eq!(requests.answer(RequestId(7)), Some(&"first"));
-        let again: Requests<_> = requests.iter().map(|(id, at, answer)| (id, at, *answer)).collect();
+        let again: Requests<_> = requests.iter().map(|(id, at, response)| (id, at, *response)).collect();
         assert_eq!(again, requests);
     }
 
     #[test]
     fn remembered_requests_are_bounded_in_number_and_time() {
         let mut requests = Requests::default();
-        for number in 0..REMEMBERED_MAX as u128 + 3 {
+        for number in 0..RETAINED_REQUESTS_MAX as u128 + 3 {
             assert!(requests.note(RequestId(number), Timestamp(1), number));
         }
-        assert_eq!(requests.iter().count(), REMEMBERED_MAX);
+        assert_eq!(requests.iter().count(), RETAINED_REQUESTS_MAX);
         assert_eq!((requests.answer(RequestId(2)), requests.answer(RequestId(3))), (None, Some(&3)));
-        let late = Timestamp(2).after(REMEMBERED_FOR);
+        let late = Timestamp(2).after(REQUEST_RETENTION);
         requests.note(RequestId(u128::MAX), late, 0);
         assert_eq!(requests.iter().count(), 1, "the others are too old");
     }

@@ -18,14 +18,14 @@ macro_rules! define {
         /// Everything needed to rebuild a [`State`]. Tasks with the same service and `spec_version` share one spec,
         /// which need only be written once.
         #[derive(Clone, Debug, Default, PartialEq)]
-        #[allow(missing_docs, reason = "the names and types say it")]
+        #[allow(missing_docs, reason = "the names and types are self-explanatory")]
         pub struct Snapshot {
             /// The index of the last applied log entry.
             pub index: u64,
             pub clock: Timestamp,
             /// The number of the next object.
             pub next_number: u64,
-            /// The last seat that a manager was given.
+            /// The last Raft member ID that was assigned.
             pub next_raft: u64,
             pub cluster: Option<Arc<Cluster>>,
             $($(#[$doc])+ pub $table: Vec<Arc<$kind>>,)+
@@ -34,7 +34,7 @@ macro_rules! define {
             /// Nodes with named volumes, with the volumes' names.
             pub volumes: Vec<(NodeId, Arc<BTreeSet<String>>)>,
             pub gateways: Vec<(NodeId, NetworkId, Ipv4Addr)>,
-            /// The last requests that were carried out, oldest first.
+            /// The most recently applied requests, oldest first.
             pub requests: Vec<(RequestId, Timestamp, Answer)>,
             /// The last events, oldest first.
             pub events: Vec<Arc<Event>>,
@@ -43,7 +43,7 @@ macro_rules! define {
         }
 
         impl Snapshot {
-            /// Visits each time in the snapshot.
+            /// Visits each timestamp in the snapshot.
             pub(super) fn times(&mut self, visit: &dyn Fn(&mut Timestamp)) {
                 visit(&mut self.clock);
                 self.cluster.times(visit);
@@ -67,7 +67,7 @@ macro_rules! define {
                     removed_nodes: self.removed_nodes.iter().map(|(id, at)| (*id, *at)).collect(),
                     volumes: self.volumes.iter().map(|(node, names)| (*node, names.clone())).collect(),
                     gateways: self.gateways().collect(),
-                    requests: self.requests.iter().map(|(id, at, answer)| (id, at, *answer)).collect(),
+                    requests: self.requests.iter().map(|(id, at, response)| (id, at, *response)).collect(),
                     events: self.events.iter().cloned().collect(),
                     forgotten: self.forgotten,
                 }

@@ -1,5 +1,5 @@
-//! The kinds of objects in the state. A kind is one row here. From it follow its table, the list of all its objects,
-//! its part of a snapshot in memory and on disk, and its values in property tests.
+//! The kinds of objects in the state, one per row. Each row generates the kind's table, its iterator, its part of a
+//! snapshot in memory and on disk, and its values in property tests.
 
 /// Lists the kinds for the macro `$use`, in the order in which a snapshot is written and restored.
 ///
@@ -15,7 +15,7 @@ macro_rules! each_table {
             nodes: NodeId => Node [record Node] [key id],
             /// All networks, by id.
             networks: NetworkId => Network [record Network] [put put_network],
-            /// The bytes of all versions of contents, and those that no content refers to yet, by id.
+            /// The payloads of all secrets, configs and credentials, and those that are not referenced yet, by id.
             payloads: PayloadId => Payload [record Payload] [key id],
             /// All secrets, configs and credentials, by id.
             contents: ContentId => Content [record Content] [put put_content],

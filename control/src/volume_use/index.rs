@@ -10,9 +10,9 @@ use crate::state::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The most slots that are assumed for a service that has no tasks yet.
+/// Maximum number of slots assumed for a service that has no tasks yet.
 const SLOTS_MAX: u32 = 100;
-/// The most names in one message.
+/// Maximum number of names in one message.
 const NAMES_MAX: usize = 5;
 
 /// The copies of one volume, with their nodes.
@@ -29,8 +29,8 @@ pub(crate) struct Unit {
 }
 
 impl Unit {
-    /// Whether the slot has or will have a task. That of a service with no replicas, or of a container that has
-    /// exited, has no say in where its volumes are.
+    /// Whether the slot has or will have a task. The slot of a service with no replicas, or of a container that has
+    /// exited, does not affect where its volumes are placed.
     pub(crate) fn is_active(&self) -> bool {
         match is_standalone(&self.service) && !self.tasks.is_empty() {
             true => self.tasks.iter().any(|task| task.is_live() && task.is_wanted()),
@@ -220,7 +220,7 @@ pub(crate) fn contradiction(state: &State, units: &[&Unit]) -> Option<String> {
         let is_excluded =
             |other: &&&str| *other != name && rules.iter().any(|rule| rule.is_exclusion_of(other));
         if let Some(other) = services.keys().find(is_excluded) {
-            return Some(format!("{name} must not run beside {other}"));
+            return Some(format!("{name} must not run on the same node as {other}"));
         }
         for port in unit.service.endpoint.ports.iter().filter(|port| port.mode == PortMode::Host) {
             if let Some(other) =

@@ -60,8 +60,8 @@ pub(crate) fn of_slot(state: &State, service: &Service, spec: &TaskSpec, slot: S
             Mount::Tmpfs { .. } => None,
         };
         let Some(found) = found else { continue };
-        match uses.iter_mut().find(|known| known.name == found.name) {
-            Some(known) if found.writes && !known.writes => *known = found,
+        match uses.iter_mut().find(|existing| existing.name == found.name) {
+            Some(existing) if found.writes && !existing.writes => *existing = found,
             Some(_) => {}
             None => uses.push(found),
         }
@@ -129,7 +129,7 @@ pub(crate) fn has_run(task: &Task) -> bool {
 }
 
 impl State {
-    /// The treatment of a task's slot when its node is lost, by the service's current spec.
+    /// What happens to a task's slot when its node is lost, according to the service's current spec.
     pub(crate) fn node_loss(&self, task: &Task) -> OnNodeLoss {
         let spec = self.service(task.service).map_or(&task.spec, |service| &service.spec.task);
         match spec.on_node_loss {
@@ -169,7 +169,7 @@ impl Volume {
         let holders = || list(state.nodes().filter(has_copy).map(|node| &node.hostname));
         match self.state {
             VolumeState::Undecided | VolumeState::Conflicted => format!(
-                "it is unknown which copy of {what} is current, of those on {}: compare them with `rswarm volume ls \
+                "cannot tell which copy of {what} is current, among those on {}: compare them with `rswarm volume ls \
                  --cluster`, and choose one with `rswarm volume adopt {name} --node NODE`",
                 holders()
             ),

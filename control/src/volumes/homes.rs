@@ -100,7 +100,7 @@ impl Facts<'_> {
         }
     }
 
-    /// Gives a volume with a copy on each node one current copy, once nothing speaks against it.
+    /// Converts a volume with a copy on each node to a single current copy, once that is safe.
     fn per_node(&self, mut volume: Volume) -> Volume {
         let writers = self.writers();
         let tasks = || writers.iter().flat_map(|unit| unit.tasks_with(self.state, self.name));
@@ -265,7 +265,7 @@ impl Facts<'_> {
             })
     }
 
-    /// Chooses the home from the copies alone. Their ages never decide.
+    /// Chooses the home from the copies alone, never by their age.
     fn by_copies(&self, volume: Volume) -> Volume {
         let is_eligible =
             |copy: &VolumeCopy| volume.origin != VolumeOrigin::Unstamped || copy.generation == 0;
@@ -293,7 +293,7 @@ impl Facts<'_> {
         }
     }
 
-    /// The node on which the disk of the volume's former home has turned up.
+    /// The node on which the disk of the volume's former home has reappeared.
     fn returned(&self, volume: &Volume) -> Option<NodeId> {
         let is_ready = |node: &&Arc<Node>| node.status == NodeStatus::Ready && Some(node.id) != volume.home;
         let is_current = |(node, copy): (&Arc<Node>, &VolumeCopy)| match copy.generation {
@@ -362,7 +362,7 @@ impl Facts<'_> {
             .map(|(unit, _)| unit)
     }
 
-    /// The members that write. Containers of `rswarm run` count only if no service does.
+    /// The members that write. Containers of `rswarm run` are included only if no service writes.
     fn writers(&self) -> Vec<&Unit> {
         let all =
             self.index.users(self.name).filter(|(_, used)| used.member && used.writes).map(|(unit, _)| unit);

@@ -142,7 +142,7 @@ pub(crate) fn find(state: &State, name: &str) -> Result<Listed, Refused> {
     })
 }
 
-/// The volumes that are named by services outside the set of `owner`, even by those without tasks.
+/// The volumes that services outside the set of `owner` reference, even services without tasks.
 pub fn needed_beside(state: &State, owner: &str) -> Vec<String> {
     let is_other = |name: &String| {
         state.service_named(name).is_some_and(|it| it.declaration.as_ref().is_none_or(|it| it.owner != owner))

@@ -25,28 +25,28 @@ use crate::state::{Change, State};
 use crate::volume_use::{self, Index};
 use std::collections::BTreeSet;
 
-/// The longest error of a move that is stored, in characters.
+/// Maximum length of a stored move error, in characters.
 const ERROR_CHARS_MAX: usize = 400;
-/// The most copies that are recorded for a node.
+/// Maximum number of copies recorded for a node.
 pub const COPIES_MAX: usize = 2 * VOLUMES_MAX;
 
 /// The change that records the volumes that a node reports, given as a complete list of names. `None` if the
 /// state already has them, or the cluster's level does not allow it yet.
-pub fn note<'a>(state: &State, node: NodeId, said: impl IntoIterator<Item = &'a str>) -> Option<Change> {
+pub fn note<'a>(state: &State, node: NodeId, reported: impl IntoIterator<Item = &'a str>) -> Option<Change> {
     if state.level() < level::VOLUME_PLACES || state.node(node).is_none() {
         return None;
     }
-    let said: BTreeSet<&str> = said.into_iter().filter(|name| is_volume_name(name)).collect();
-    let said: BTreeSet<&str> = said.into_iter().take(VOLUMES_MAX).collect();
+    let reported: BTreeSet<&str> = reported.into_iter().filter(|name| is_volume_name(name)).collect();
+    let reported: BTreeSet<&str> = reported.into_iter().take(VOLUMES_MAX).collect();
     let none = BTreeSet::new();
-    let known = state.volumes_on(node).unwrap_or(&none);
+    let existing = state.volumes_on(node).unwrap_or(&none);
     let gained: Vec<String> =
-        said.iter().filter(|name| !known.contains(**name)).map(|name| (*name).to_owned()).collect();
-    let lost: Vec<String> = known.iter().filter(|name| !said.contains(name.as_str())).cloned().collect();
+        reported.iter().filter(|name| !existing.contains(**name)).map(|name| (*name).to_owned()).collect();
+    let lost: Vec<String> = existing.iter().filter(|name| !reported.contains(name.as_str())).cloned().collect();
     (!gained.is_empty() || !lost.is_empty()).then_some(Change::NoteVolumes { node, gained, lost })
 }
 
-/// As [`note`], for the complete list of a node's copies. Both changes belong into one proposal.
+/// As [`note`], for the complete list of a node's copies. Both changes belong in one proposal.
 pub fn note_copies(state: &State, node: NodeId, mut copies: Vec<VolumeCopy>) -> Option<Change> {
     if state.level() < level::VOLUME_OBJECTS || state.node(node).is_none() {
         return None;
@@ -59,8 +59,8 @@ pub fn note_copies(state: &State, node: NodeId, mut copies: Vec<VolumeCopy>) -> 
         copy.error = copy.error.chars().filter(|c| !c.is_control()).take(ERROR_CHARS_MAX).collect();
     }
     copies.sort_by(|a, b| (&a.name, a.location, a.generation).cmp(&(&b.name, b.location, b.generation)));
-    let is_news = state.reported_copies(node) != copies;
-    is_news.then(|| Change::NoteVolumeCopies(Box::new(VolumeReport { node, copies })))
+    let has_changed = state.reported_copies(node) != copies;
+    has_changed.then(|| Change::NoteVolumeCopies(Box::new(VolumeReport { node, copies })))
 }
 
 /// Brings the volumes' records up to date. Returns the services whose slots may need changes as a result.
@@ -101,8 +101,8 @@ fn evicted(state: &State, index: &Index) -> BTreeSet<(ServiceId, TaskId)> {
         // A task of an earlier spec may use a volume that its service no longer names.
         let is_swapped = volume.is_finalizing() || volume.origin != VolumeOrigin::Stored;
         let at_home = volume.ends().filter(|_| is_swapped).flat_map(|node| state.tasks_on(node));
-        let known = index.users(&volume.name).flat_map(|(unit, _)| &unit.tasks);
-        for task in at_home.chain(known.filter_map(|task| state.task(task.id))).filter(|task| runs(task)) {
+        let existing = index.users(&volume.name).flat_map(|(unit, _)| &unit.tasks);
+        for task in at_home.chain(existing.filter_map(|task| state.task(task.id))).filter(|task| runs(task)) {
             // A reader on the target would keep the empty placeholder that it has mounted.
             let blocks_move = volume.is_finalizing()
                 && volume.ends().any(|node| task.node == Some(node))

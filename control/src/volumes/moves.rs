@@ -20,8 +20,8 @@ use std::time::Duration;
 
 /// How long the source keeps its copy after a move.
 const SOURCE_RETENTION: Duration = Duration::from_secs(24 * 3600);
-/// The pause before the cluster repeats a move of its own that has failed.
-const RETRY_AFTER: Duration = Duration::from_secs(30);
+/// The delay before a failed automatic move is retried.
+const RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// Takes each move to its next phase.
 pub(super) fn advance(builder: &mut PlanBuilder, index: &Index) {
@@ -74,7 +74,7 @@ pub(super) fn begin(builder: &mut PlanBuilder, index: &Index) {
         let volumes: Vec<&Arc<Volume>> = names.iter().filter_map(|name| state.volume(name)).collect();
         let failed = volumes.iter().filter(|volume| !volume.failure.is_empty());
         let retry_at =
-            failed.map(|volume| volume.failed_at.after(RETRY_AFTER)).max().filter(|at| *at > builder.now);
+            failed.map(|volume| volume.failed_at.after(RETRY_DELAY)).max().filter(|at| *at > builder.now);
         let is_wanted = homes.iter().any(|(_, other)| other.id != home.id || must_leave(&units, other));
         let planned =
             is_wanted.then(|| plan(state, index, &first.name, None, Duration::ZERO, builder.now).ok());
@@ -101,7 +101,7 @@ pub(crate) fn plan(
     let (units, names) = index.group(state, name);
     let volumes: Vec<&Arc<Volume>> = names.iter().filter_map(|name| state.volume(name)).collect();
     if let Some(busy) = volumes.iter().find(|volume| volume.transfer.is_some()) {
-        return Err(format!("{} is being moved already", busy.describe()));
+        return Err(format!("{} is already being moved", busy.describe()));
     }
     let volumes: Vec<_> =
         volumes.into_iter().filter(|volume| volume.state != VolumeState::Unplaced).collect();
@@ -115,7 +115,7 @@ pub(crate) fn plan(
     {
         return Err(why);
     }
-    if let Some(why) = unfit(state, &units, target).filter(|_| !moved.is_empty()) {
+    if let Some(why) = target_obstacle(state, &units, target).filter(|_| !moved.is_empty()) {
         return Err(why);
     }
     let generations = moved.iter().map(|volume| volume.next_generation(index.copies(&volume.name), now));
@@ -156,7 +156,7 @@ pub(crate) fn obstacle(state: &State, volume: &Volume) -> Option<String> {
 
 fn too_old(node: &Node) -> Option<String> {
     let is_old = level::of(&node.description) < level::VOLUME_OBJECTS;
-    is_old.then(|| format!("{} runs an rswarm that cannot move volumes; upgrade it first", node.hostname))
+    is_old.then(|| format!("{} runs an rswarm version that cannot move volumes; upgrade it first", node.hostname))
 }
 
 /// Why a volume cannot move yet.
@@ -169,11 +169,11 @@ fn delay(state: &State, index: &Index, volume: &Volume) -> Option<String> {
     match home.status {
         NodeStatus::Ready if has_copy || volume.origin == VolumeOrigin::Copy => None,
         NodeStatus::Ready => Some(format!("{} has no copy of {}", home.hostname, volume.describe())),
-        _ => Some(format!("{} is on {}, which does not respond", volume.describe(), home.hostname)),
+        _ => Some(format!("{} is on {}, which is not responding", volume.describe(), home.hostname)),
     }
 }
 
-fn unfit(state: &State, units: &[&Unit], target: &Arc<Node>) -> Option<String> {
+fn target_obstacle(state: &State, units: &[&Unit], target: &Arc<Node>) -> Option<String> {
     too_old(target).or_else(|| placement_group::obstacle(state, units, target))
 }
 
@@ -190,9 +190,9 @@ fn choose_target<'a>(
         let fixed = moved().filter(|volume| obstacle(state, volume).is_some()).count();
         (fixed, moved().count(), state.tasks_on(node.id).filter(|task| task.is_live()).count())
     };
-    let fitting = state.nodes().filter(is_candidate).filter(|node| unfit(state, units, node).is_none());
+    let fitting = state.nodes().filter(is_candidate).filter(|node| target_obstacle(state, units, node).is_none());
     fitting.min_by_key(cost).ok_or_else(|| {
-        let reasons = state.nodes().filter(is_candidate).filter_map(|node| unfit(state, units, node));
+        let reasons = state.nodes().filter(is_candidate).filter_map(|node| target_obstacle(state, units, node));
         match list(reasons) {
             reasons if reasons.is_empty() => "the cluster has no other node".to_owned(),
             reasons => format!("no other node can take it: {reasons}"),

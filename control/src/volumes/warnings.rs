@@ -15,7 +15,7 @@ use std::path::Path;
 
 /// Limits for warnings: the slots whose volumes are checked, and the volumes that are named.
 const SLOTS_MAX: u32 = 100;
-const TOLD_MAX: usize = 5;
+const WARNINGS_MAX: usize = 5;
 
 /// Warnings for the user of a service: volumes with files that its tasks will not find, or not soon, because
 /// the files are on nodes that the service may not use, or that are down. Warnings that also applied to the
@@ -24,8 +24,8 @@ pub fn missed(state: &State, spec: &ServiceSpec, before: Option<&ServiceSpec>) -
     if state.level() >= level::VOLUME_OBJECTS && follows_one_copy(spec) {
         return Vec::new();
     }
-    let known = before.map(|before| unfound(state, before)).unwrap_or_default();
-    unfound(state, spec).into_iter().filter(|volume| !known.contains(volume)).take(TOLD_MAX).collect()
+    let existing = before.map(|before| unreachable_volumes(state, before)).unwrap_or_default();
+    unreachable_volumes(state, spec).into_iter().filter(|volume| !existing.contains(volume)).take(WARNINGS_MAX).collect()
 }
 
 /// Warnings about the volumes and host paths of a service as it is now.
@@ -43,7 +43,7 @@ pub(crate) fn warnings(state: &State, id: ServiceId) -> Vec<String> {
         }
     }
     let mut seen = BTreeSet::new();
-    warnings.into_iter().filter(|warning| seen.insert(warning.clone())).take(TOLD_MAX).collect()
+    warnings.into_iter().filter(|warning| seen.insert(warning.clone())).take(WARNINGS_MAX).collect()
 }
 
 /// A service that mounts a directory above another one's host path is not placed with it, since it may span several.
@@ -152,7 +152,7 @@ fn follows_one_copy(spec: &ServiceSpec) -> bool {
     claims(&spec.task).all(|(source, claim)| !source.contains(".Node.") && (is_alone || claim == Claim::Owns))
 }
 
-fn unfound(state: &State, spec: &ServiceSpec) -> Vec<String> {
+fn unreachable_volumes(state: &State, spec: &ServiceSpec) -> Vec<String> {
     let slots = match spec.mode {
         Mode::Replicated { replicas } => 1..=replicas.min(SLOTS_MAX),
         Mode::ReplicatedJob { completions, .. } => 1..=completions.min(SLOTS_MAX),
@@ -170,15 +170,15 @@ fn unfound(state: &State, spec: &ServiceSpec) -> Vec<String> {
         let Some(node) = state.node(node).filter(|node| node.status != NodeStatus::Left) else { continue };
         let id = node.id.to_string();
         for slot in slots.clone().map(Slot::Replica) {
-            let words = Placeholders::to_be(&spec.name, slot, &id, &node.hostname);
-            let found = sources.iter().map(|(source, claim)| (words.fill(source), *claim));
+            let placeholders = Placeholders::to_be(&spec.name, slot, &id, &node.hostname);
+            let found = sources.iter().map(|(source, claim)| (placeholders.fill(source), *claim));
             for (name, claim) in found.filter(|(name, _)| names.contains(name)) {
                 let holders = volumes.entry(name).or_default();
                 match may_hold(&spec.task.placement, node) {
                     true => holders.allowed.insert(&node.hostname),
                     false => holders.excluded.insert(&node.hostname),
                 };
-                holders.is_there |=
+                holders.is_available |=
                     holders.allowed.contains(node.hostname.as_str()) && !node.status.is_lost();
                 holders.is_waited_for |= waits(claim);
             }
@@ -187,8 +187,8 @@ fn unfound(state: &State, spec: &ServiceSpec) -> Vec<String> {
             }
         }
     }
-    let missed = volumes.into_iter().filter(|(_, holders)| !holders.is_there);
-    let told = missed.map(|(volume, holders)| {
+    let missed = volumes.into_iter().filter(|(_, holders)| !holders.is_available);
+    let messages = missed.map(|(volume, holders)| {
         let Holders { allowed, excluded, is_waited_for, .. } = holders;
         let list = |nodes: BTreeSet<&str>| nodes.into_iter().collect::<Vec<_>>().join(", ");
         let name = &spec.name;
@@ -206,17 +206,17 @@ fn unfound(state: &State, spec: &ServiceSpec) -> Vec<String> {
             ),
         }
     });
-    told.collect()
+    messages.collect()
 }
 
-/// The nodes that have a volume, by host name.
+/// The nodes that have a volume, by hostname.
 #[derive(Default)]
 struct Holders<'a> {
     /// The nodes that the service may use.
     allowed: BTreeSet<&'a str>,
     excluded: BTreeSet<&'a str>,
     /// Whether at least one of the permitted nodes is not lost.
-    is_there: bool,
+    is_available: bool,
     /// Whether the service waits for one of the nodes.
     is_waited_for: bool,
 }

@@ -59,53 +59,53 @@ fn versions(testbed: &Testbed, name: &str) -> Vec<u64> {
 fn names_are_those_that_docker_allows() {
     let mut testbed = testbed();
     let payload = testbed.payload(b"hunter2");
-    let mut words = |kind, name: &str| testbed.words(&Request::CreateContent(described(kind, name, payload)));
+    let mut message = |kind, name: &str| testbed.words(&Request::CreateContent(described(kind, name, payload)));
     for name in ["a", "db.password", "A_b-c.9", &"x".repeat(64)] {
-        assert_eq!(words(SECRET, name), "done", "{name}");
+        assert_eq!(message(SECRET, name), "done", "{name}");
     }
     for name in ["", ".a", "a-", "a b", "a/b", "é", &"x".repeat(65)] {
-        let words = words(SECRET, name);
+        let message = message(SECRET, name);
         assert!(
-            words.starts_with("Invalid: `") && words.contains("cannot be the name of a secret"),
-            "{words}"
+            message.starts_with("Invalid: ") && message.contains("invalid secret name `"),
+            "{message}"
         );
     }
-    assert!(words(SECRET, "a").starts_with("AlreadyExists: a secret named a exists already ("));
-    assert_eq!(words(CONFIG, "a"), "done", "kinds have names of their own");
-    assert_eq!(words(ContentKind::Credential, "registry.example:5000"), "done");
-    assert!(words(ContentKind::Credential, "registry.example/app").contains("is not a registry"));
+    assert!(message(SECRET, "a").starts_with("AlreadyExists: a secret named a already exists ("));
+    assert_eq!(message(CONFIG, "a"), "done", "kinds have names of their own");
+    assert_eq!(message(ContentKind::Credential, "registry.example:5000"), "done");
+    assert!(message(ContentKind::Credential, "registry.example/app").contains("invalid registry"));
 }
 
 #[test]
 fn sizes_have_the_limits_of_docker() {
     let mut testbed = testbed();
-    for (kind, most) in [(SECRET, 500 * 1024 - 1), (CONFIG, 1000 * 1024 - 1)] {
-        let payload = testbed.payload(&vec![1; most]);
+    for (kind, max) in [(SECRET, 500 * 1024 - 1), (CONFIG, 1000 * 1024 - 1)] {
+        let payload = testbed.payload(&vec![1; max]);
         assert_eq!(testbed.words(&Request::CreateContent(described(kind, "most", payload))), "done");
     }
     let payload = testbed.payload(&[1; 500 * 1024]);
     assert_eq!(
         testbed.words(&Request::CreateContent(described(SECRET, "more", payload))),
-        "Invalid: secret more: it has 512000 bytes, and at most 511999 are possible"
+        "Invalid: secret more: the data is too large: 512000 bytes (maximum 511999)"
     );
     assert_eq!(
         testbed.words(&Request::AddPayload(Opaque(vec![1; 1000 * 1024].into()))),
-        "Invalid: 1024000 bytes are too many; at most 1023999 are possible"
+        "Invalid: the data is too large: 1024000 bytes (maximum 1023999)"
     );
     let payload = testbed.payload(b"");
-    let words = testbed.words(&Request::CreateContent(described(CONFIG, "none", payload)));
-    assert_eq!(words, "Invalid: config none: it is empty");
+    let message = testbed.words(&Request::CreateContent(described(CONFIG, "none", payload)));
+    assert_eq!(message, "Invalid: config none: the data is empty");
 }
 
 #[test]
 fn the_same_bytes_are_kept_once() {
     let mut testbed = testbed();
     create(&mut testbed, CONFIG, "app", "one");
-    let (changes, answer) =
+    let (changes, response) =
         admit(&testbed.state, &Request::AddPayload(Opaque(b"one".as_slice().into())), testbed.now)
             .expect("some bytes");
     let content = testbed.state.content_named(CONFIG, "app").expect("it exists");
-    assert_eq!((changes, answer), (Vec::new(), Answer::Payload(content.current().1.payload)));
+    assert_eq!((changes, response), (Vec::new(), Answer::Payload(content.current().1.payload)));
     let same = new_bytes(CONFIG, "app", content.current().1.payload);
     assert_eq!(admit(&testbed.state, &same, testbed.now).expect("it exists").0, []);
 }
@@ -113,8 +113,8 @@ fn the_same_bytes_are_kept_once() {
 #[test]
 fn an_old_manager_stores_no_contents() {
     let mut testbed = Testbed::new();
-    let words = testbed.words(&Request::AddPayload(Opaque(b"one".as_slice().into())));
-    assert!(words.contains("upgrade all managers first"), "{words}");
+    let message = testbed.words(&Request::AddPayload(Opaque(b"one".as_slice().into())));
+    assert!(message.contains("upgrade all managers first"), "{message}");
     assert_eq!(level::of_task(&with_config("web", 1, "app").task), level::CONTENTS);
 }
 
@@ -137,8 +137,8 @@ fn new_bytes_reach_all_services_that_use_them_in_one_entry() {
     assert_eq!(testbed.state.index(), index + 1);
     let now = ["web", "api", "db", "job"].map(|service| version(&testbed, service));
     assert_eq!(now, [2, 2, 1, 1], "a job would run once more");
-    let by_hand = with_task(spec("shell", 1), |task| task.containers[0].profile.standalone = true);
-    assert!(keeps_versions(&by_hand));
+    let is_standalone = with_task(spec("shell", 1), |task| task.containers[0].profile.standalone = true);
+    assert!(keeps_versions(&is_standalone));
 }
 
 #[test]
@@ -170,7 +170,7 @@ fn a_content_in_use_is_not_removed_and_a_removed_one_can_be_returned_to() {
     let remove = Request::RemoveContent { kind: CONFIG, content: "app".into() };
     assert_eq!(
         testbed.words(&remove),
-        "FailedPrecondition: config app is in use by service web; remove it there first"
+        "FailedPrecondition: config app is in use by service web; remove it from that service first"
     );
     testbed.update(spec("web", 1));
     assert_eq!(testbed.words(&remove), "done");
@@ -180,9 +180,9 @@ fn a_content_in_use_is_not_removed_and_a_removed_one_can_be_returned_to() {
     let current = testbed.state.service_named("web").expect("it exists").spec.clone();
     testbed.update(with_task(current, |task| task.force = 1));
     assert_eq!(version(&testbed, "web"), 1);
-    let words =
+    let message =
         testbed.words(&Request::CreateService { spec: with_config("new", 1, "app"), networks: vec![] });
-    assert_eq!(words, "NotFound: no such config: app");
+    assert_eq!(message, "NotFound: no such config: app");
 }
 
 #[test]
@@ -238,8 +238,8 @@ fn bytes_without_a_name_are_dropped_after_ten_minutes() {
     testbed.tick();
     let left: Vec<PayloadId> = testbed.state.payloads().map(|payload| payload.id).collect();
     assert_eq!(left, [second]);
-    let words = testbed.words(&Request::CreateContent(described(CONFIG, "app", first)));
-    assert!(words.starts_with("Conflict: the bytes of config app were dropped"), "{words}");
+    let message = testbed.words(&Request::CreateContent(described(CONFIG, "app", first)));
+    assert!(message.starts_with("Conflict: the uploaded data of config app has expired"), "{message}");
 }
 
 #[test]
@@ -266,8 +266,8 @@ fn contents_are_found_by_id_by_its_beginning_and_by_name() {
         let file = &service.spec.task.containers[0].profile.configs[0];
         assert_eq!((file.content, &file.name[..], file.version), (id, "app.conf", 1));
     }
-    let words = find_content(&testbed.state, SECRET, "app.conf").expect_err("it is a config").to_string();
-    assert_eq!(words, "no such secret: app.conf");
+    let message = find_content(&testbed.state, SECRET, "app.conf").expect_err("it is a config").to_string();
+    assert_eq!(message, "no such secret: app.conf");
 }
 
 #[test]

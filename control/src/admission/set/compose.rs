@@ -1,5 +1,5 @@
-//! The defaults in which `rswarm up` follows Docker Compose instead of Swarm. They apply to new services only, so that a
-//! project of an earlier version stays as it is.
+//! The defaults in which `rswarm up` follows Docker Compose instead of Swarm. They apply to new services only, so that
+//! a project deployed by an earlier version is unaffected.
 
 use crate::convergence::STABLE;
 use crate::model::{Declaration, DeclaredSet, Observed, RestartCondition, Service, ServiceSpec, Task};
@@ -28,9 +28,9 @@ pub(super) fn apply_defaults(
     }
 }
 
-/// Whether a deployment runs a failed service again although its spec is the same. Under Compose, that holds for all
-/// services that were given up, and for servers that have shut down. One that others wait for to complete is retried
-/// until it has.
+/// Whether a deployment reruns a failed service although its spec is unchanged. Under Compose, this applies to all
+/// services that are no longer restarted, and to servers that have shut down. A service whose completion others wait
+/// for is retried until it completes.
 pub(super) fn is_retried(state: &State, set: &DeclaredSet, service: &Service, is_awaited: bool) -> bool {
     if !is_awaited && set.compose.is_none() || service.spec.task.restart.condition == RestartCondition::Any {
         return false;

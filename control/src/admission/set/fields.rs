@@ -1,4 +1,4 @@
-//! The fields of a service that a set may declare, or leave as they are.
+//! The service fields that an apply set may declare or leave unchanged.
 
 use crate::model::{Service, ServiceSpec};
 use std::collections::BTreeSet;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 type Take = fn(from: &ServiceSpec, into: &mut ServiceSpec);
 
-/// A function that takes one field from another spec, found in the spec itself, its task or its container.
+/// Builds a function that copies one field from another spec: from the spec itself, its task or its container.
 macro_rules! take {
     (spec $($path:ident).+) => {
         |from, into| into.$($path).+.clone_from(&from.$($path).+)
@@ -81,7 +81,7 @@ const FIELDS: &[(&str, Take)] = &[
     ("secrets", take!(container profile.secrets)),
     ("configs", take!(container profile.configs)),
     ("profile", |from, into| {
-        // The node's own network belongs to the networks, and files are fields of their own.
+        // Host networking belongs to `networks`, and secrets and configs are separate fields.
         let declared = into.clone();
         let takes: [Take; 3] =
             [take!(container profile), take!(container profile.secrets), take!(container profile.configs)];
@@ -97,8 +97,8 @@ pub fn names() -> impl Iterator<Item = &'static str> {
     FIELDS.iter().map(|(name, _)| *name)
 }
 
-/// The declared spec, with the fields that neither this set nor the last one of its owner declares taken from
-/// the service as it is. A field that is no longer declared returns to its default.
+/// Three-way merge: fields that neither this set nor its owner's previous one declares keep the service's current
+/// values. A field that is no longer declared returns to its default.
 pub(super) fn merged(
     spec: &ServiceSpec,
     declared: &BTreeSet<String>,
@@ -112,7 +112,7 @@ pub(super) fn merged(
             take(service.desired(), &mut spec);
         }
     }
-    // The counter of forced updates is no wish: another value would replace all tasks.
+    // The force-update counter is not declarative: a different value would replace all tasks.
     Arc::make_mut(&mut spec.task).force = service.spec.task.force;
     spec.spelling.clone_from(&service.spec.spelling);
     spec

@@ -1,5 +1,5 @@
-//! Holds back the updates of a set whose dependencies are not met. The set is first admitted as if all of it took
-//! effect at once, so a deployment that is not possible is rejected before anything changes.
+//! Defers the updates in an apply set whose dependencies are not met. The set is first admitted as if all of it took
+//! effect at once, so an invalid deployment is rejected before anything changes.
 
 use super::super::{DataPolicy, Refused, data_guard, pending};
 use crate::ids::ServiceId;
@@ -59,18 +59,18 @@ pub(super) fn apply(
     }
     let mut changes = rewrite(changes, &next);
     changes.extend(starts);
-    let mut turn = Turn::new(before.clone(), before.index() + 1, now);
-    changes.iter().try_for_each(|change| turn.apply(change)).map_err(|stale| {
+    let mut transaction = Turn::new(before.clone(), before.index() + 1, now);
+    changes.iter().try_for_each(|change| transaction.apply(change)).map_err(|stale| {
         Refused::FailedPrecondition(format!(
             "some updates must wait for their dependencies, but other changes need them first ({})\nhelp: deploy the \
              changes in two steps",
             stale.0
         ))
     })?;
-    Ok((changes, turn.state))
+    Ok((changes, transaction.state))
 }
 
-/// Gives services their `next` pending specs in place of their updates, or drops those that they have.
+/// Replaces service updates with the pending specs in `next`, or drops existing pending specs.
 fn rewrite(changes: Vec<Change>, next: &BTreeMap<ServiceId, (&Service, Option<PendingSpec>)>) -> Vec<Change> {
     let waits = |id: &ServiceId| next.get(id).is_some_and(|(_, pending)| pending.is_some());
     let is_same = |id: &ServiceId| {

@@ -1,8 +1,8 @@
-//! Sets of objects that are declared together, such as a stack. A set is decided on one state and committed as
-//! one proposal, so the cluster gets all of it or nothing. A set that changes something is a release, to which the
-//! cluster can return.
+//! Apply sets: objects that are declared together, such as a stack. A set is admitted against one state and committed
+//! as one proposal, so it applies atomically. A set that changes something is recorded as a release, which the cluster
+//! can roll back to.
 //!
-//! The objects of a set refer to each other by name, also to those that the set itself creates.
+//! The objects of a set reference each other by name, including those that the set itself creates.
 
 mod compose;
 mod fields;
@@ -49,23 +49,23 @@ pub(super) fn apply(state: &State, set: &DeclaredSet, policy: DataPolicy, now: T
         false if has_rollouts => Gating::All(policy),
         false => Gating::NewServices,
     };
-    recorded(state, &set, None, gating, now)
+    plan_release(state, &set, None, gating, now)
 }
 
 /// Applies the set of an earlier release again. Fields that it does not declare stay as they are. Updates do not wait
 /// for dependencies: an older migration often fails on a newer database.
 pub(super) fn rollback(state: &State, owner: &str, to: Option<u64>, now: Timestamp) -> Admitted {
     let former = find_release(state, owner, to)?;
-    let mut set = super::uploads::undoing_set(state, release::undoing(state, former));
+    let mut set = super::uploads::rollback_set(state, release::for_rollback(state, former));
     if former.index == 0 && set.compose.is_none() {
-        // Earlier versions did not record whether `up` has made a release.
+        // Earlier versions did not record whether a release came from `up`.
         set.compose = Owned::of(state, owner).services.iter().find_map(|it| it.declaration.clone()?.compose);
         set.compose.iter_mut().for_each(|project| project.anonymous_generation = 0);
     }
-    recorded(state, &set, Some(former.number), Gating::NewServices, now)
+    plan_release(state, &set, Some(former.number), Gating::NewServices, now)
 }
 
-/// Removes all objects of an owner, also those that the docker command has made.
+/// Removes all objects of an owner, including those created with the Docker CLI.
 pub(super) fn remove(state: &State, owner: &str, now: Timestamp) -> Admitted {
     support::declares(state)?;
     let (owned, is_released) = (Owned::of(state, owner), !state.releases_of(owner).is_empty());
@@ -80,8 +80,8 @@ pub(super) fn remove(state: &State, owner: &str, now: Timestamp) -> Admitted {
     Ok((changes, Answer::Done))
 }
 
-/// The changes that a set needs, with a record of them. A set that changes nothing leaves no record.
-fn recorded(
+/// The changes that a set needs, including its release record. A set that changes nothing leaves no record.
+fn plan_release(
     state: &State,
     set: &DeclaredSet,
     rollback_to: Option<u64>,
@@ -92,7 +92,7 @@ fn recorded(
         if set.prune { Owned::of(state, &set.owner).declared().without(&set.keep) } else { Owned::default() };
     let (changes, ungated) = decide(state, set, &owned, now)?;
     let (mut changes, after) = gate::apply(state, ungated, set, changes, gating, now)?;
-    // The waiting update of a service that the set leaves out belongs to other versions of its dependencies.
+    // The pending update of a service that the set omits was meant for other versions of its dependencies.
     let named: BTreeSet<&str> = set.services.iter().map(|service| service.spec.name.as_str()).collect();
     let task = |state: &State, name: &str| state.service_named(name).map(|it| it.desired().task.clone());
     let changed = named.iter().copied().filter(|name| task(state, name) != task(&after, name)).collect();
@@ -114,50 +114,50 @@ fn decide(
     now: Timestamp,
 ) -> Result<(Vec<Change>, State), Refused> {
     // All objects get the version of the one entry that will hold these changes.
-    let mut turn = Turn::new(state.clone(), state.index() + 1, now);
+    let mut transaction = Turn::new(state.clone(), state.index() + 1, now);
     let mut changes = Vec::new();
     let mut steps = step::all(set, owned);
     let context = step::Context::new(state, set);
-    // An object may need what another one gives up, such as a port. So a step that is not possible yet is tried
-    // again after the others.
+    // An object may need something that another one releases, such as a port. So a step that fails is retried after
+    // the others.
     while !steps.is_empty() {
-        let (tried, mut waiting, mut refusal) = (steps.len(), Vec::new(), None);
+        let (tried, mut waiting, mut first_error) = (steps.len(), Vec::new(), None);
         for step in steps {
-            match step.decide(&turn.state, &context, now) {
+            match step.decide(&transaction.state, &context, now) {
                 Ok(decided) => {
                     for change in &decided {
-                        turn.apply(change).map_err(|stale| Refused::Conflict(stale.to_string()))?;
+                        transaction.apply(change).map_err(|stale| Refused::Conflict(stale.to_string()))?;
                     }
                     changes.extend(decided);
                 }
                 Err(error @ (Refused::FailedPrecondition(_) | Refused::NotFound(_))) => {
-                    refusal.get_or_insert(error);
+                    first_error.get_or_insert(error);
                     waiting.push(step);
                 }
                 Err(error) => return Err(error),
             }
         }
-        if let Some(refusal) = refusal.filter(|_| waiting.len() == tried) {
-            return Err(refusal);
+        if let Some(first_error) = first_error.filter(|_| waiting.len() == tried) {
+            return Err(first_error);
         }
         steps = waiting;
     }
-    Ok((update_once(state, changes), turn.state))
+    Ok((coalesce_updates(state, changes), transaction.state))
 }
 
-/// Leaves only the last update of each service. New bytes of a config update its services, and then the set does so,
-/// too; a spec between these two would be a revision that never ran.
-fn update_once(before: &State, changes: Vec<Change>) -> Vec<Change> {
+/// Keeps only the last update of each service. New config data updates its services, and then the set updates them
+/// again; the intermediate spec would be a revision that never ran.
+fn coalesce_updates(before: &State, changes: Vec<Change>) -> Vec<Change> {
     let mut last = BTreeMap::<ServiceId, usize>::new();
     for (at, change) in changes.iter().enumerate() {
         if let Change::UpdateService { service, .. } = change {
             last.insert(*service, at);
         }
     }
-    let kept = changes.into_iter().enumerate().filter_map(|(at, mut change)| {
+    let retained = changes.into_iter().enumerate().filter_map(|(at, mut change)| {
         match &mut change {
             Change::UpdateService { service, .. } if last[service] != at => return None,
-            // The version before all updates that are left out.
+            // The version before all of the dropped updates.
             Change::UpdateService { service, version, .. } => {
                 *version = before.service(*service)?.meta.version
             }
@@ -165,18 +165,18 @@ fn update_once(before: &State, changes: Vec<Change>) -> Vec<Change> {
         }
         Some(change)
     });
-    kept.collect()
+    retained.collect()
 }
 
 fn check(state: &State, set: &DeclaredSet) -> Result<(), Refused> {
     support::declares(state)?;
-    validate::name("set", &set.owner)?;
+    validate::name("stack", &set.owner)?;
     if set.origin.len() > ORIGIN_BYTES_MAX {
-        return validate::invalid(format!("origin: more than {ORIGIN_BYTES_MAX} bytes are not possible"));
+        return validate::invalid(format!("origin: must not exceed {ORIGIN_BYTES_MAX} bytes"));
     }
     let count = set.networks.len() + set.contents.len() + set.services.len();
     if count > OBJECTS_MAX {
-        return validate::invalid(format!("the set has {count} objects; at most {OBJECTS_MAX} are possible"));
+        return validate::invalid(format!("the stack has too many objects: {count} (maximum {OBJECTS_MAX})"));
     }
     let networks = set.networks.iter().map(|network| ("network", &network.name));
     let contents = set.contents.iter().map(|content| (content.kind.word(), &content.name));
@@ -189,7 +189,7 @@ fn check(state: &State, set: &DeclaredSet) -> Result<(), Refused> {
     for DeclaredService { spec, fields, .. } in &set.services {
         if let Some(field) = fields.iter().find(|field| !field_names().any(|known| known == *field)) {
             return validate::invalid(format!(
-                "service {}: `{}` is not a field that can be declared; there are {}",
+                "service {}: unknown field `{}`; valid fields: {}",
                 spec.name,
                 shown(field),
                 field_names().collect::<Vec<_>>().join(", ")

@@ -16,8 +16,8 @@ pub struct Owned {
     pub contents: Vec<Arc<Content>>,
 }
 
-/// The objects of all owners. Those that no set declares belong to the stack that their label names, as with the
-/// docker command.
+/// The objects of all owners. As in the Docker CLI, an object that no set declares belongs to the stack in its
+/// label.
 pub fn owners(state: &State) -> BTreeMap<String, Owned> {
     let mut owners = BTreeMap::<String, Owned>::new();
     for service in state.services() {
@@ -53,9 +53,9 @@ impl Owned {
 
     /// Without these services, and the objects that they use.
     pub(super) fn without(mut self, names: &BTreeSet<String>) -> Self {
-        let kept: Vec<_> =
+        let retained: Vec<_> =
             self.services.extract_if(.., |service| names.contains(&service.spec.name)).collect();
-        let specs = || kept.iter().flat_map(|service| [&service.spec, service.desired()]);
+        let specs = || retained.iter().flat_map(|service| [&service.spec, service.desired()]);
         self.networks.retain(|network| !specs().any(|spec| spec.task.networks.contains(&network.id)));
         self.contents.retain(|content| !specs().any(|spec| spec.uses(content.id)));
         self

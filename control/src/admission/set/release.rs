@@ -1,4 +1,4 @@
-//! Releases: each set that changes something is recorded, so that the cluster can return to it.
+//! Releases: each apply set that changes something is recorded, so that the cluster can roll back to it.
 
 use super::super::Refused;
 use super::{DeclaredSet, Done, Owned, outcomes};
@@ -15,7 +15,7 @@ use std::sync::Arc;
 pub fn find_release<'a>(state: &'a State, owner: &str, to: Option<u64>) -> Result<&'a Arc<Release>, Refused> {
     let releases = state.releases_of(owner);
     let Some(current) = releases.last() else {
-        return Err(Refused::NotFound(format!("{owner} has no releases to return to")));
+        return Err(Refused::NotFound(format!("{owner} has no releases to roll back to")));
     };
     let Some(to) = to else {
         let earlier = || releases.iter().copied().rev().skip(1);
@@ -35,8 +35,8 @@ pub fn find_release<'a>(state: &'a State, owner: &str, to: Option<u64>) -> Resul
         });
     };
     releases.iter().copied().find(|release| release.number == to).ok_or_else(|| {
-        let known: Vec<_> = releases.iter().map(|release| release.number.to_string()).collect();
-        Refused::NotFound(format!("{owner} does not remember release {to}; it has {}", known.join(", ")))
+        let available: Vec<_> = releases.iter().map(|release| release.number.to_string()).collect();
+        Refused::NotFound(format!("{owner} has no release {to}; available releases: {}", available.join(", ")))
     })
 }
 
@@ -51,7 +51,7 @@ pub(super) fn record(
     let changed = outcomes(before, after, set).into_iter().filter(|it| it.done != Done::Unchanged);
     let changes = changed.map(|it| (format!("{} {}", it.kind, it.name), it.done.word().to_owned())).collect();
     let named = set.services.len();
-    // A return to this release keeps the anonymous volumes, and restarts only what differs.
+    // A rollback to this release keeps the anonymous volumes, and restarts only what differs.
     let mut set = DeclaredSet {
         keep: BTreeSet::new(),
         ignores_dependencies: false,
@@ -68,9 +68,9 @@ pub(super) fn record(
     let contents: BTreeSet<(ContentKind, String)> =
         set.contents.iter().map(|content| (content.kind, content.name.clone())).collect();
     for service in &mut set.services {
-        name_versions(after, &contents, &mut service.spec);
+        pin_versions(after, &contents, &mut service.spec);
         if let Some(applied) = after.service_named(&service.spec.name) {
-            // A return to this release needs the values that count now. All are there, as the set was admitted.
+            // A rollback to this release needs the values now in effect. They all exist, since the set was admitted.
             let _ = hidden::reveal(&mut service.spec, Some(applied.desired()));
         }
     }
@@ -83,31 +83,31 @@ pub(super) fn record(
     Release { number, at: now, author, rollback_to, set, index: 0, outcome, reason, changes, unnamed }
 }
 
-/// Adds the objects of the last release that this one does not name and that exist nevertheless, since nothing was
-/// pruned. A return to this release would remove them otherwise.
+/// Adds the objects of the last release that this one omits but that still exist because nothing was pruned.
+/// Otherwise a rollback to this release would remove them.
 fn add_unnamed(set: &mut DeclaredSet, last: &DeclaredSet, after: &State) {
     let mut owned = Owned::of(after, &set.owner);
     let named: BTreeSet<&String> = set.services.iter().map(|service| &service.spec.name).collect();
-    owned.services.retain(|there| !named.contains(&there.spec.name));
-    owned.networks.retain(|there| !set.networks.iter().any(|named| named.name == there.name));
-    owned.contents.retain(|there| {
-        !set.contents.iter().any(|named| (named.kind, &named.name) == (there.kind, &there.name))
+    owned.services.retain(|existing| !named.contains(&existing.spec.name));
+    owned.networks.retain(|existing| !set.networks.iter().any(|named| named.name == existing.name));
+    owned.contents.retain(|existing| {
+        !set.contents.iter().any(|named| (named.kind, &named.name) == (existing.kind, &existing.name))
     });
     let services = last.services.iter();
     let services =
-        services.filter(|known| owned.services.iter().any(|there| there.spec.name == known.spec.name));
+        services.filter(|previous| owned.services.iter().any(|existing| existing.spec.name == previous.spec.name));
     set.services.extend(services.cloned());
     let networks = last.networks.iter();
-    let networks = networks.filter(|known| owned.networks.iter().any(|there| there.name == known.name));
+    let networks = networks.filter(|previous| owned.networks.iter().any(|existing| existing.name == previous.name));
     set.networks.extend(networks.cloned());
-    let contents = last.contents.iter().filter(|known| {
-        owned.contents.iter().any(|there| (there.kind, &there.name) == (known.kind, &known.name))
+    let contents = last.contents.iter().filter(|previous| {
+        owned.contents.iter().any(|existing| (existing.kind, &existing.name) == (previous.kind, &previous.name))
     });
     set.contents.extend(contents.cloned());
 }
 
-/// Gives services that the `last` release has not managed to change their specs of the last good release, so that a
-/// release which does not name them can succeed without carrying a failed change.
+/// Reverts services that the `last` release failed to update to their specs from the last good release, so that a
+/// release that omits them can succeed without carrying a failed change.
 fn replace_failed(unnamed: &mut [DeclaredService], state: &State, last: &Release) {
     let Ok(good) = find_release(state, &last.set.owner, None) else { return };
     let has_failed = matches!(last.outcome, Some(ReleaseOutcome::Failed | ReleaseOutcome::RolledBack));
@@ -124,9 +124,9 @@ fn has_changed(release: &Release, service: &str) -> bool {
     release.changes.contains_key(&format!("service {service}"))
 }
 
-/// The set that returns to a release. It leaves alone what no release has changed since: services that this one did not
-/// name, and secrets and configs that were updated by hand.
-pub(super) fn undoing(state: &State, former: &Release) -> DeclaredSet {
+/// The set that rolls back to a release. It skips what no release has changed since: services that this one omitted,
+/// and secrets and configs that were updated manually.
+pub(super) fn for_rollback(state: &State, former: &Release) -> DeclaredSet {
     let releases = state.releases_of(&former.set.owner);
     let later = || releases.iter().filter(|release| release.number > former.number);
     let is_untouched = |name: &&String| {
@@ -143,7 +143,7 @@ pub(super) fn undoing(state: &State, former: &Release) -> DeclaredSet {
     DeclaredSet { keep, ..set }
 }
 
-/// The value of a secret or a config in the last of some `releases`, if it has been updated by hand since the first.
+/// The value of a secret or config in the last of `releases`, if it has been updated manually since the first.
 fn rotated(state: &State, releases: &[&Arc<Release>], content: &ContentSpec) -> Option<PayloadId> {
     let ContentSpec { kind, name, .. } = content;
     let of = |release: &Release| {
@@ -159,9 +159,9 @@ fn rotated(state: &State, releases: &[&Arc<Release>], content: &ContentSpec) -> 
     (has_caught_up || bytes(deployed) != bytes(current)).then_some(deployed)
 }
 
-/// Gives the service's files the versions that are in force, apart from those of `declared` secrets and configs:
-/// these get their bytes back before the service.
-fn name_versions(state: &State, declared: &BTreeSet<(ContentKind, String)>, spec: &mut ServiceSpec) {
+/// Pins the service's secrets and configs to their current versions, except the `declared` ones, whose data is
+/// restored before the service.
+fn pin_versions(state: &State, declared: &BTreeSet<(ContentKind, String)>, spec: &mut ServiceSpec) {
     if spec.task.payloads().next().is_none() {
         return;
     }

@@ -6,17 +6,17 @@ use crate::state::State;
 use std::collections::BTreeSet;
 
 words! {
-    /// The change of an object.
+    /// What happened to an object.
     Done {
         /// The object is new.
         Created = "created",
         /// The object was changed.
         Updated = "updated",
-        /// The object was as declared already.
+        /// The object already matched its declaration.
         Unchanged = "unchanged",
         /// The object was removed.
         Removed = "removed",
-        /// The object is still in use, and will be removed after that.
+        /// The object is still in use, and will be removed once it is not.
         Leaving = "leaving",
     }
 }

@@ -1,4 +1,4 @@
-//! The decision about one object of a set.
+//! Admits a single object of an apply set.
 
 use super::super::{Answer, Refused, content, find_network, network, service, uploads, validate};
 use super::fields::merged;
@@ -37,7 +37,7 @@ impl<'a> Context<'a> {
     }
 }
 
-/// A step that one object needs.
+/// The operation on one object.
 #[derive(Clone, Copy)]
 pub(super) enum Step<'a> {
     /// Remove a service that the set no longer names.
@@ -54,14 +54,14 @@ pub(super) enum Step<'a> {
     RemoveNetwork(NetworkId),
 }
 
-/// All steps in their usual order: services that go free names and ports, and networks exist before services
-/// join them. Objects in `owned` that the set does not name are removed.
+/// All steps in their default order: removed services release names and ports first, and networks are created before
+/// services join them. Objects in `owned` that the set does not name are removed.
 pub(super) fn all<'a>(set: &'a DeclaredSet, owned: &Owned) -> Vec<Step<'a>> {
     let mut steps = Vec::new();
     let named: BTreeSet<&str> = set.services.iter().map(|service| service.spec.name.as_str()).collect();
     let gone = owned.services.iter().filter(|service| !named.contains(service.spec.name.as_str()));
     steps.extend(gone.map(|service| Step::RemoveService(service.id)));
-    // Subnets from the pools must not take the place of those that the set names.
+    // Subnets allocated from the pools must not collide with those that the set specifies.
     let (fixed, pooled): (Vec<_>, Vec<_>) = set.networks.iter().partition(|network| network.subnet.is_some());
     steps.extend(fixed.into_iter().chain(pooled).map(Step::Network));
     steps.extend(set.contents.iter().map(Step::Content));
@@ -129,47 +129,47 @@ fn declare_network(
 ) -> Result<Vec<Change>, Refused> {
     let declaration = of(set, &BTreeSet::new());
     let Some(network) = state.network_named(&spec.name) else {
-        let (mut changes, answer) = network::create(state, spec, now)?;
-        if let Answer::Network(id) = answer {
+        let (mut changes, response) = network::create(state, spec, now)?;
+        if let Answer::Network(id) = response {
             changes.push(Change::Declare { object: Object::Network(id), declaration });
         }
         return Ok(changes);
     };
     free(owner(network.declaration.as_ref(), &network.labels), set)?;
-    if let Some((what, has, asked)) = fixed(network, spec) {
+    if let Some((what, has, requested)) = fixed(network, spec) {
         let help = match &network.declaration {
             Some(declaration) if declaration.abandoned => {
-                "it is being removed; retry when its last task has ended"
+                "it is being removed; retry after its last task has stopped"
             }
-            _ => "remove the network first, or declare what it has",
+            _ => "remove the network first, or declare its current value",
         };
         return Err(Refused::FailedPrecondition(format!(
-            "its {what} is {has} and cannot become {asked}; {help}"
+            "cannot change its {what} from {has} to {requested}; {help}"
         )));
     }
     let (mut changes, _) = network::update(state, &network.id.to_string(), spec.isolated)?;
     if state.cluster().is_some_and(|cluster| cluster.default_network == network.id) {
-        // All services may join it, so it belongs to no set, and stays.
+        // All services may join it, so it belongs to no set and is never removed.
         return Ok(changes);
     }
     if network.labels != spec.labels {
         validate::labels(spec.labels.keys())?;
         changes.push(Change::LabelNetwork { network: network.id, labels: spec.labels.clone() });
     }
-    note(&mut changes, Object::Network(network.id), network.declaration.as_ref(), declaration);
+    push_declaration(&mut changes, Object::Network(network.id), network.declaration.as_ref(), declaration);
     Ok(changes)
 }
 
-/// The first property of an existing network that the spec wants otherwise, and that cannot be changed. A prefix only
-/// chooses the subnet of a new network.
+/// The first immutable property of an existing network that differs from the spec. The prefix length is ignored,
+/// because it only selects the subnet of a new network.
 fn fixed(network: &Network, spec: &NetworkSpec) -> Option<(&'static str, String, String)> {
     fn other<T: PartialEq + ToString>(
         what: &'static str,
         has: T,
-        asked: Option<T>,
+        requested: Option<T>,
     ) -> Option<(&'static str, String, String)> {
-        let asked = asked.filter(|asked| *asked != has)?;
-        Some((what, has.to_string(), asked.to_string()))
+        let requested = requested.filter(|requested| *requested != has)?;
+        Some((what, has.to_string(), requested.to_string()))
     }
     other("subnet", network.subnet, spec.subnet)
         .or_else(|| other("gateway", network.gateway, spec.gateway))
@@ -190,8 +190,8 @@ fn declare_content(
 ) -> Result<Vec<Change>, Refused> {
     let declaration = of(set, &BTreeSet::new());
     let Some(content) = state.content_named(spec.kind, &spec.name) else {
-        let (mut changes, answer) = content::create(state, spec, now)?;
-        if let Answer::Content(id) = answer {
+        let (mut changes, response) = content::create(state, spec, now)?;
+        if let Answer::Content(id) = response {
             changes.push(Change::Declare { object: Object::Content(id), declaration });
         }
         return Ok(changes);
@@ -199,17 +199,17 @@ fn declare_content(
     free(owner(content.declaration.as_ref(), &content.labels), set)?;
     if content.template != spec.template {
         return Err(Refused::FailedPrecondition(
-            "it cannot become a template, or stop being one; give the new one another name".into(),
+            "templating cannot be turned on or off after creation; use another name for the new one".into(),
         ));
     }
-    // A value that is the same as in the last release does not undo a later update by hand.
+    // A value that is the same as in the last release does not undo a later manual update.
     let bytes = |payload| state.payload(payload).map(|payload| &payload.bytes);
     let is_repeated = last.iter().flat_map(|last| &last.set.contents).any(|former| {
         (former.kind, &former.name) == (spec.kind, &spec.name) && bytes(former.payload) == bytes(spec.payload)
     });
     let (id, payload) = (content.id.to_string(), Some(spec.payload).filter(|_| !is_repeated));
     let (mut changes, _) = content::update(state, spec.kind, &id, None, Some(&spec.labels), payload)?;
-    note(&mut changes, Object::Content(content.id), content.declaration.as_ref(), declaration);
+    push_declaration(&mut changes, Object::Content(content.id), content.declaration.as_ref(), declaration);
     Ok(changes)
 }
 
@@ -228,8 +228,8 @@ fn declare_service(
     compose::apply_defaults(state, set, fields, &mut spec);
     let Some(service) = former else {
         join(state, networks, &mut spec, &mut joined)?;
-        let (mut changes, answer) = service::create(state, &spec, &joined, now)?;
-        if let (Answer::Service(id), Some(Change::CreateService(new))) = (answer, changes.first_mut()) {
+        let (mut changes, response) = service::create(state, &spec, &joined, now)?;
+        if let (Answer::Service(id), Some(Change::CreateService(new))) = (response, changes.first_mut()) {
             avoid_static_addresses(state, context, new.meta.number, &mut new.endpoint)?;
             changes.push(Change::Declare { object: Object::Service(id), declaration });
         }
@@ -274,11 +274,11 @@ fn declare_service(
     if let Some(Change::UpdateService { endpoint, .. }) = changes.first_mut() {
         avoid_static_addresses(state, context, service.meta.number, endpoint)?;
     }
-    note(&mut changes, Object::Service(service.id), service.declaration.as_ref(), declaration);
+    push_declaration(&mut changes, Object::Service(service.id), service.declaration.as_ref(), declaration);
     Ok(changes)
 }
 
-/// Replaces the virtual IPs that a service of the set, which may not exist yet, wants for its task.
+/// Reallocates virtual IPs that a service of the set, which may not exist yet, requests as static addresses.
 fn avoid_static_addresses(
     state: &State,
     context: &Context<'_>,
@@ -322,7 +322,7 @@ fn renews_anonymous_volumes(set: &DeclaredSet) -> bool {
     set.compose.as_ref().is_some_and(|project| project.anonymous_generation != 0)
 }
 
-/// Looks the networks up that a service joins, and adds its aliases on them.
+/// Resolves the networks that a service joins, and adds its aliases on them.
 fn join(
     state: &State,
     networks: &[Joined],
@@ -349,7 +349,7 @@ fn join(
     Ok(())
 }
 
-/// A network disappears with its last user: tasks of a service that was just removed still run.
+/// Removes a network once it is unused. Tasks of a service that was just removed may still be running on it.
 fn remove_network(state: &State, id: NetworkId) -> Vec<Change> {
     let declaration = state.network(id).and_then(|network| network.declaration.clone());
     match state.network_user(id) {
@@ -370,7 +370,7 @@ fn of(set: &DeclaredSet, fields: &BTreeSet<String>) -> Declaration {
 fn free(owner: Option<&str>, set: &DeclaredSet) -> Result<(), Refused> {
     match owner {
         Some(owner) if owner != set.owner => {
-            Err(Refused::FailedPrecondition(format!("it belongs to {owner}; remove it there first")))
+            Err(Refused::FailedPrecondition(format!("it belongs to {owner}; remove it from there first")))
         }
         _ => Ok(()),
     }
@@ -378,7 +378,7 @@ fn free(owner: Option<&str>, set: &DeclaredSet) -> Result<(), Refused> {
 
 /// Adds the declaration to the changes, unless only its origin is new: an object that stays the same is not
 /// touched.
-fn note(changes: &mut Vec<Change>, object: Object, before: Option<&Declaration>, now: Declaration) {
+fn push_declaration(changes: &mut Vec<Change>, object: Object, before: Option<&Declaration>, now: Declaration) {
     let same = |before: &Declaration| Declaration { origin: now.origin.clone(), ..before.clone() } == now;
     if !changes.is_empty() || !before.is_some_and(same) {
         changes.push(Change::Declare { object, declaration: now });

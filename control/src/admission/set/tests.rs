@@ -159,7 +159,7 @@ fn a_network_keeps_what_cannot_be_changed() {
     apply(&mut testbed, &set).expect("it is admitted");
     set.networks[0].internal = true;
     let told = apply(&mut testbed, &set).expect_err("containers would lose their connections");
-    assert!(told.starts_with("network back: its setting `internal` is false"), "{told}");
+    assert!(told.starts_with("network back: cannot change its setting `internal` from false"), "{told}");
 }
 
 #[test]

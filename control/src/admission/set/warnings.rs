@@ -4,7 +4,7 @@ use super::Owned;
 use crate::model::DeclaredSet;
 use crate::state::State;
 
-/// Warnings about what is different from the files, although the set has been applied.
+/// Warnings about differences from the project's files that remain after the set has been applied.
 pub fn set_warnings(state: &State, set: &DeclaredSet) -> Vec<String> {
     let bytes = |payload| state.payload(payload).map(|payload| &payload.bytes);
     let rotated = set.contents.iter().filter(|spec| {
@@ -14,8 +14,8 @@ pub fn set_warnings(state: &State, set: &DeclaredSet) -> Vec<String> {
     let mut warnings: Vec<String> = rotated
         .map(|spec| {
             format!(
-                "{0} {1} keeps the value from `rswarm {0} update`, which is newer than this release's; the \
-                 project's files should have it too",
+                "{0} {1} keeps the value from `rswarm {0} update`, which is newer than this release's; update the \
+                project's files to match",
                 spec.kind, spec.name
             )
         })
@@ -27,7 +27,7 @@ pub fn set_warnings(state: &State, set: &DeclaredSet) -> Vec<String> {
         orphans.sort_unstable();
         warnings.extend((!orphans.is_empty()).then(|| {
             format!(
-                "found orphan services ({}) that the files no longer name; they keep running until you add --remove-orphans",
+                "found orphan services ({}) that the files no longer define; they keep running until you add --remove-orphans",
                 orphans.join(", ")
             )
         }));

@@ -16,9 +16,9 @@ impl Turn {
         })
     }
 
-    pub(super) fn turn_rotation(&mut self, version: u64) -> Result<(), Stale> {
+    pub(super) fn activate_next_root(&mut self, version: u64) -> Result<(), Stale> {
         if self.rotation().is_none_or(|rotation| rotation.signs) {
-            return stale("no root certificate waits to be used");
+            return stale("no new root certificate is pending");
         }
         self.update_cluster(version, |cluster| {
             cluster.rotation.iter_mut().for_each(|rotation| rotation.signs = true);
@@ -27,7 +27,7 @@ impl Turn {
 
     pub(super) fn end_rotation(&mut self, version: u64) -> Result<(), Stale> {
         if self.rotation().is_none_or(|rotation| !rotation.signs) {
-            return stale("no root certificate takes the place of another");
+            return stale("no root rotation is ready to finish");
         }
         self.update_cluster(version, |cluster| {
             if let Some(rotation) = cluster.rotation.take() {
@@ -40,7 +40,7 @@ impl Turn {
 
     /// Does not raise the cluster's version, so that reports of nodes never invalidate an administrator's
     /// change.
-    pub(super) fn note_papers(
+    pub(super) fn record_rotation_progress(
         &mut self,
         node: NodeId,
         digest: &str,

@@ -1,4 +1,4 @@
-//! Changes to the certificates that the cluster orders.
+//! Changes to the certificates that the cluster manages.
 
 use super::Turn;
 use crate::model::{HostCertificate, OrderFailure};
@@ -12,13 +12,13 @@ impl Turn {
         version: u64,
         certificate: Option<&HostCertificate>,
     ) -> Result<(), Stale> {
-        let known = self.state.certificate(host).cloned();
-        if known.as_ref().map_or(0, |known| known.version) != version {
+        let existing = self.state.certificate(host).cloned();
+        if existing.as_ref().map_or(0, |existing| existing.version) != version {
             return stale(format!("the certificate of {host} has changed"));
         }
         let lasts =
             |certificate: &HostCertificate| certificate.failure.as_ref().is_some_and(OrderFailure::lasts);
-        if certificate.is_some_and(lasts) && !known.is_some_and(|known| lasts(&known)) {
+        if certificate.is_some_and(lasts) && !existing.is_some_and(|existing| lasts(&existing)) {
             self.event(Object::Cluster, EventKind::Updated);
         }
         match certificate {

@@ -1,5 +1,5 @@
-//! Sets the cluster's time back. Clocks are most often ahead when a machine starts, until a time server answers; the
-//! times of these minutes would lie in the future for hours, and delays would end that much later.
+//! Sets the cluster's time back. Clocks are most often ahead at boot, until NTP synchronizes them. Timestamps from
+//! those minutes would be in the future for hours, and delays would expire that much later.
 
 use super::Turn;
 use crate::state::{Snapshot, State};
@@ -19,7 +19,7 @@ fn set_back(mut snapshot: Snapshot, now: Timestamp) -> Snapshot {
     let clock = snapshot.clock;
     let certificates = snapshot.certificates.clone();
     snapshot.times(&|at| *at = (*at).min(now.after(at.since(clock))));
-    // The end of a certificate and the advice about its renewal are by the authority's clock.
+    // A certificate's expiry and suggested renewal time are based on the CA's clock.
     for (moved, before) in snapshot.certificates.iter_mut().zip(certificates) {
         let moved = Arc::make_mut(moved);
         (moved.expires_at, moved.renew_at) = (before.expires_at, before.renew_at);
@@ -95,8 +95,8 @@ mod tests {
         testbed.heartbeats.set_back(testbed.now);
         testbed.tick();
         let now = testbed.now;
-        let known = |host| testbed.state.certificate(host).expect("it is remembered").clone();
-        let (failed, issued) = (known("a.test"), known("b.test"));
+        let existing = |host| testbed.state.certificate(host).expect("it is remembered").clone();
+        let (failed, issued) = (existing("a.test"), existing("b.test"));
         assert_eq!(failed.ordered, [now]);
         let failure = failed.failure.as_ref().expect("it has failed");
         assert_eq!((failure.since, failure.at, failure.retry_at), (now, now, now.after(10 * MINUTE)));

@@ -1,4 +1,4 @@
-//! Changes to secrets, configs, credentials and their bytes.
+//! Changes to secrets, configs, credentials and their payloads.
 
 use super::Turn;
 use crate::ids::{ContentId, PayloadId};
@@ -11,7 +11,7 @@ impl Turn {
     pub(super) fn add_payload(&mut self, payload: &Payload) -> Result<(), Stale> {
         let meta = self.take_number(payload.number)?;
         if payload.id != PayloadId::mint(self.state.id_seed(), meta.number) {
-            return stale("the payload's id is not the one its number gives");
+            return stale("the payload's id does not match its object number");
         }
         let payload = Payload { added_at: self.at, ..payload.clone() };
         self.state.payloads.insert(payload.id, Arc::new(payload));
@@ -21,10 +21,10 @@ impl Turn {
     pub(super) fn create_content(&mut self, content: &Content) -> Result<(), Stale> {
         let meta = self.take_number(content.meta.number)?;
         if content.id != ContentId::mint(self.state.id_seed(), meta.number) {
-            return stale("the content's id is not the one its number gives");
+            return stale("the id of the secret, config or credential does not match its object number");
         }
         if self.state.content_named(content.kind, &content.name).is_some() {
-            return stale(format!("the {} {} was there first", content.kind, content.name));
+            return stale(format!("the {} {} was created concurrently", content.kind, content.name));
         }
         let first = self.content_version(content.current().1.payload)?;
         let (versions, declaration) = (BTreeMap::from([(1, first)]), None);
@@ -62,7 +62,7 @@ impl Turn {
         Ok(())
     }
 
-    /// Drops versions and bytes that nothing needs. Each manager finds the same ones.
+    /// Garbage-collects unused versions and payloads. Each manager finds the same ones.
     pub(super) fn drop_payloads(&mut self) {
         let unused = self.state.unused_payloads(self.at);
         for (id, number) in unused.versions {
@@ -82,15 +82,15 @@ impl Turn {
         self.state.contents.insert(content.id, Arc::new(content));
     }
 
-    pub(super) fn known_content(&self, id: ContentId) -> Result<Content, Stale> {
+    pub(super) fn require_content(&self, id: ContentId) -> Result<Content, Stale> {
         match self.state.content(id) {
             Some(content) => Ok(Content::clone(content)),
-            None => stale(format!("content {id} is gone")),
+            None => stale(format!("secret, config or credential {id} is gone")),
         }
     }
 
     fn versioned_content(&self, id: ContentId, version: u64) -> Result<Content, Stale> {
-        let content = self.known_content(id)?;
+        let content = self.require_content(id)?;
         if content.meta.version != version {
             return stale(format!("{} {} has changed", content.kind, content.name));
         }
@@ -98,9 +98,9 @@ impl Turn {
     }
 
     fn content_version(&self, payload: PayloadId) -> Result<ContentVersion, Stale> {
-        let Some(known) = self.state.payload(payload) else {
+        let Some(existing) = self.state.payload(payload) else {
             return stale(format!("payload {payload} is gone"));
         };
-        Ok(ContentVersion { payload, size: known.bytes.0.len() as u64, created_at: self.at })
+        Ok(ContentVersion { payload, size: existing.bytes.0.len() as u64, created_at: self.at })
     }
 }

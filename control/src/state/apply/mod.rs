@@ -1,4 +1,4 @@
-//! Applies proposals to the state, each completely or not at all.
+//! Applies proposals to the state atomically.
 
 mod authority;
 mod certificates;
@@ -27,16 +27,16 @@ impl State {
     /// If the state has changed since the proposal was decided. Then nothing of it is applied, but the index
     /// advances, since the entry is in the log.
     pub fn apply(&mut self, index: u64, proposal: &Proposal) -> Result<Applied, Stale> {
-        let mut turn = Turn::new(self.clone(), index, proposal.at);
-        let result = proposal.changes.iter().try_for_each(|change| turn.apply(change));
+        let mut transaction = Turn::new(self.clone(), index, proposal.at);
+        let result = proposal.changes.iter().try_for_each(|change| transaction.apply(change));
         match result {
             Ok(()) => {
-                let news = events::between(self, &turn.state, &turn.applied, proposal.at);
-                *self = turn.state;
-                self.keep_events(news);
+                let new_events = events::between(self, &transaction.state, &transaction.applied, proposal.at);
+                *self = transaction.state;
+                self.append_events(new_events);
                 self.index = index;
                 self.clock = self.clock.max(proposal.at);
-                Ok(turn.applied)
+                Ok(transaction.applied)
             }
             Err(stale) => {
                 self.index = index;
@@ -46,7 +46,7 @@ impl State {
     }
 }
 
-/// A proposal that is being applied.
+/// The transaction in which one proposal is applied.
 pub(crate) struct Turn {
     pub(crate) state: State,
     index: u64,
@@ -69,10 +69,10 @@ impl Turn {
                 self.update_cluster(*version, |cluster| cluster.settings = settings.clone())
             }
             Change::BeginRotation { version, rotation } => self.begin_rotation(*version, rotation),
-            Change::TurnRotation { version } => self.turn_rotation(*version),
+            Change::TurnRotation { version } => self.activate_next_root(*version),
             Change::EndRotation { version } => self.end_rotation(*version),
             Change::NotePapers { node, digest, trusts, moved } => {
-                self.note_papers(*node, digest, *trusts, *moved)
+                self.record_rotation_progress(*node, digest, *trusts, *moved)
             }
             Change::NoteVolumes { node, gained, lost } => {
                 self.note_volumes(*node, gained, lost);
@@ -94,11 +94,11 @@ impl Turn {
                 self.set_clock_back();
                 Ok(())
             }
-            Change::Once { request, answer } => {
+            Change::Once { request, answer: response } => {
                 let at = self.at;
-                match self.state.requests.note(*request, at, *answer) {
+                match self.state.requests.note(*request, at, *response) {
                     true => Ok(()),
-                    false => stale(format!("request {request} was carried out before")),
+                    false => stale(format!("request {request} was already applied")),
                 }
             }
             Change::CreateNode(node) => self.create_node(node),
@@ -117,8 +117,8 @@ impl Turn {
                 self.set_node_status(*node, *was, *status, message)
             }
             Change::RemoveNode { node, version } => self.remove_node(*node, *version),
-            Change::StartAnew { incarnation, node, addr } => self.start_anew(*incarnation, *node, addr),
-            Change::Reseat { node, lost } => self.reseat(*node, *lost),
+            Change::StartAnew { incarnation, node, addr } => self.force_new_cluster(*incarnation, *node, addr),
+            Change::Reseat { node, lost } => self.reassign_raft_id(*node, *lost),
             Change::CreateService(service) => self.create_service(service),
             Change::UpdateService { service, version, spec, endpoint, author, rollback } => {
                 self.update_service(*service, *version, spec, endpoint, author, rollback.as_ref())
@@ -172,7 +172,7 @@ impl Turn {
             Change::Assign { task, node, claims } => self.assign(*task, *node, claims),
             Change::Note { task, note } => self.note(*task, note),
             Change::SetDesired { task, desired } => self.set_desired(*task, *desired),
-            Change::Retune { task, spec_version } => self.retune(*task, *spec_version),
+            Change::Retune { task, spec_version } => self.update_in_place(*task, *spec_version),
             Change::Report(report) => self.report(report),
             Change::EndTask { task, observed, message } => self.end_task(*task, *observed, message),
             Change::RemoveTask { task } => self.remove_task(*task),
@@ -182,20 +182,20 @@ impl Turn {
     fn set_level(&mut self, version: u64, level: u32) -> Result<(), Stale> {
         let lower = |node: &Node| node.role == Role::Manager && crate::level::of(&node.description) < level;
         if self.state.nodes().any(|node| lower(node)) {
-            return stale(format!("a manager does not understand level {level}"));
+            return stale(format!("a manager does not support feature level {level}"));
         }
         if self.state.level() >= level {
-            return stale(format!("the cluster is at level {} already", self.state.level()));
+            return stale(format!("the cluster is already at feature level {}", self.state.level()));
         }
         self.update_cluster(version, |cluster| cluster.level = level)
     }
 
     fn init(&mut self, cluster: &Cluster) -> Result<(), Stale> {
         if self.state.cluster.is_some() {
-            return stale("the cluster is initialised already");
+            return stale("the cluster is already initialized");
         }
         if cluster.id != ClusterId::mint(cluster.id_seed, 0) || self.state.next_number != 0 {
-            return stale("the cluster's id is not the one its seed gives");
+            return stale("the cluster's id does not match its seed");
         }
         let meta = self.meta();
         self.state.next_number = 1;

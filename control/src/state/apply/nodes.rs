@@ -11,12 +11,12 @@ impl Turn {
     pub(super) fn create_node(&mut self, node: &Node) -> Result<(), Stale> {
         let meta = self.take_number(node.meta.number)?;
         if node.id != NodeId::mint(self.state.id_seed(), meta.number) {
-            return stale("the node's id is not the one its number gives");
+            return stale("the node's id does not match its object number");
         }
         if node.role == Role::Manager && crate::level::of(&node.description) < self.state.level() {
-            return stale(format!("a manager must understand level {}", self.state.level()));
+            return stale(format!("a manager must support feature level {}", self.state.level()));
         }
-        let raft = self.seat(node.role, None);
+        let raft = self.raft_id_for(node.role, None);
         let node = Node { meta, raft, status_since: self.at, ..node.clone() };
         self.event(Object::Node(node.id), EventKind::Created);
         self.state.nodes.insert(node.id, Arc::new(node));
@@ -38,9 +38,9 @@ impl Turn {
             && node.role == Role::Worker
             && crate::level::of(&node.description) < self.state.level()
         {
-            return stale(format!("a manager must understand level {}", self.state.level()));
+            return stale(format!("a manager must support feature level {}", self.state.level()));
         }
-        let raft = if role == node.role { node.raft } else { self.seat(role, node.raft) };
+        let raft = if role == node.role { node.raft } else { self.raft_id_for(role, node.raft) };
         self.change_node(id, |node| {
             node.role = role;
             node.raft = raft;
@@ -56,7 +56,7 @@ impl Turn {
         addr: &str,
         description: &Description,
     ) -> Result<(), Stale> {
-        if self.known_node(id)?.session >= epoch {
+        if self.require_node(id)?.session >= epoch {
             return stale(format!("node {id} has opened a newer session"));
         }
         let at = self.at;
@@ -80,7 +80,7 @@ impl Turn {
         status: NodeStatus,
         message: &str,
     ) -> Result<(), Stale> {
-        if self.known_node(id)?.status != was {
+        if self.require_node(id)?.status != was {
             return stale(format!("the status of node {id} has changed"));
         }
         let at = self.at;
@@ -136,13 +136,13 @@ impl Turn {
         self.event(Object::Node(id), EventKind::Updated);
     }
 
-    pub(super) fn start_anew(&mut self, incarnation: u64, id: NodeId, addr: &str) -> Result<(), Stale> {
+    pub(super) fn force_new_cluster(&mut self, incarnation: u64, id: NodeId, addr: &str) -> Result<(), Stale> {
         let Some(cluster) = self.state.cluster.clone() else { return stale("there is no cluster") };
         if cluster.incarnation >= incarnation {
-            return stale(format!("the cluster is of incarnation {} already", cluster.incarnation));
+            return stale(format!("the cluster is already at epoch {}", cluster.incarnation));
         }
-        if self.known_node(id)?.raft.is_none() {
-            return stale(format!("node {id} has no seat to go on with"));
+        if self.require_node(id)?.raft.is_none() {
+            return stale(format!("node {id} is not a Raft member"));
         }
         self.update_cluster(cluster.meta.version, |cluster| cluster.incarnation = incarnation)?;
         self.change_node(id, |node| node.addr = addr.into())?;
@@ -156,20 +156,20 @@ impl Turn {
         others.into_iter().try_for_each(|other| self.change_node(other, |node| node.raft = None))
     }
 
-    pub(super) fn reseat(&mut self, id: NodeId, lost: Option<RaftId>) -> Result<(), Stale> {
-        let node = self.known_node(id)?;
+    pub(super) fn reassign_raft_id(&mut self, id: NodeId, lost: Option<RaftId>) -> Result<(), Stale> {
+        let node = self.require_node(id)?;
         if node.role != Role::Manager || node.raft != lost {
-            return stale(format!("the seat of node {id} has changed"));
+            return stale(format!("the Raft member ID of node {id} has changed"));
         }
-        let raft = self.seat(Role::Manager, None);
+        let raft = self.raft_id_for(Role::Manager, None);
         self.change_node(id, |node| node.raft = raft)
     }
 
-    /// The seat in the Raft group that belongs to a role.
-    fn seat(&mut self, role: Role, current: Option<RaftId>) -> Option<RaftId> {
+    /// The Raft member ID for a node with this role, allocating one for a new manager.
+    fn raft_id_for(&mut self, role: Role, current: Option<RaftId>) -> Option<RaftId> {
         match (role, current) {
             (Role::Worker, _) => None,
-            (Role::Manager, Some(seat)) => Some(seat),
+            (Role::Manager, Some(raft_id)) => Some(raft_id),
             (Role::Manager, None) => {
                 self.state.next_raft += 1;
                 Some(RaftId(self.state.next_raft))
@@ -177,12 +177,12 @@ impl Turn {
         }
     }
 
-    fn known_node(&self, id: NodeId) -> Result<Arc<Node>, Stale> {
+    fn require_node(&self, id: NodeId) -> Result<Arc<Node>, Stale> {
         self.state.nodes.get(&id).cloned().ok_or_else(|| Stale(format!("node {id} is gone")))
     }
 
     fn versioned_node(&self, id: NodeId, version: u64) -> Result<Arc<Node>, Stale> {
-        let node = self.known_node(id)?;
+        let node = self.require_node(id)?;
         if node.meta.version == version { Ok(node) } else { stale(format!("node {id} has changed")) }
     }
 

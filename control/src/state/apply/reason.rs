@@ -19,7 +19,7 @@ pub(super) fn of_creation(service: &Service, new: &NewTask) -> Box<str> {
 }
 
 /// Why the desired state of a task has changed.
-pub(super) fn of_wish(state: &State, task: &Task, desired: Desired) -> Box<str> {
+pub(super) fn of_desired_state(state: &State, task: &Task, desired: Desired) -> Box<str> {
     if desired == Desired::Running {
         return Box::default();
     }

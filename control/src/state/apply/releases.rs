@@ -10,7 +10,7 @@ impl Turn {
         let owner = &release.set.owner;
         let last = self.state.releases_of(owner).last().map_or(0, |last| last.number);
         if release.number.checked_sub(1) != Some(last) {
-            return stale(format!("another release of {owner} came first"));
+            return stale(format!("another release of {owner} was created concurrently"));
         }
         let index = if release.outcome.is_none() { 0 } else { self.index };
         self.state.put_release(Arc::new(Release { at: self.at, index, ..release.clone() }));
@@ -27,6 +27,6 @@ impl Turn {
     }
 
     pub(super) fn drop_releases(&mut self, owner: &str) {
-        self.state.keep_releases(owner, 0);
+        self.state.truncate_releases(owner, 0);
     }
 }

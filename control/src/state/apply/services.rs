@@ -14,7 +14,7 @@ impl Turn {
     pub(super) fn create_service(&mut self, service: &Service) -> Result<(), Stale> {
         let meta = self.take_number(service.meta.number)?;
         if service.id != ServiceId::mint(self.state.id_seed(), meta.number) {
-            return stale("the service's id is not the one its number gives");
+            return stale("the service's id does not match its object number");
         }
         self.check_service(service.id, &service.spec, &service.endpoint)?;
         let (revision, spec_version) = (1, 1);
@@ -52,7 +52,7 @@ impl Turn {
     ) -> Result<(), Stale> {
         let old = self.versioned_service(id, version)?;
         self.check_service(id, spec, endpoint)?;
-        // Another spelling is not a revision: a rollback would return to the same spec.
+        // An equivalent form of the same spec is not a revision: a rollback would return to the same spec.
         if spec.is_respelling_of(&old.spec) && *endpoint == old.endpoint && rollback.is_none() {
             self.put_service(Service { spec: spec.clone(), ..Service::clone(&old) });
             return Ok(());
@@ -109,7 +109,7 @@ impl Turn {
         version: Option<u64>,
         pending: Option<&PendingSpec>,
     ) -> Result<(), Stale> {
-        let old = version.map_or_else(|| self.known_service(id), |it| self.versioned_service(id, it))?;
+        let old = version.map_or_else(|| self.require_service(id), |it| self.versioned_service(id, it))?;
         let mut service = Service { pending: pending.cloned().map(Box::new), ..Service::clone(&old) };
         self.check_references(service.desired())?;
         if service.desired().task != old.desired().task {
@@ -134,13 +134,13 @@ impl Turn {
         was: UpdateState,
         status: &UpdateStatus,
     ) -> Result<(), Stale> {
-        let mut service = Service::clone(&*self.known_service(id)?);
+        let mut service = Service::clone(&*self.require_service(id)?);
         let before = service.update_status.as_ref().map(|status| status.state);
         if service.spec_version != spec_version || before != Some(was) {
             return stale(format!("service {} has changed", service.spec.name));
         }
-        let goes_on = was.is_paused() && status.state.is_moving();
-        let since = if goes_on { self.at } else { status.since };
+        let resumes = was.is_paused() && status.state.is_moving();
+        let since = if resumes { self.at } else { status.since };
         service.update_status = Some(UpdateStatus { since, ..status.clone() });
         self.put_service(service);
         Ok(())
@@ -152,15 +152,15 @@ impl Turn {
         since: Option<Timestamp>,
         to: Option<&Rebalance>,
     ) -> Result<(), Stale> {
-        let mut service = Service::clone(&*self.known_service(id)?);
+        let mut service = Service::clone(&*self.require_service(id)?);
         let current = service.rebalance.as_ref().map(|rebalance| rebalance.since);
-        let begins_by_itself = since.is_none() && to.is_some_and(|to| to.gentle);
-        if since.is_some_and(|since| current != Some(since)) || (begins_by_itself && current.is_some()) {
-            return stale(format!("service {} has been asked to be rebalanced anew", service.spec.name));
+        let starts_automatically = since.is_none() && to.is_some_and(|to| to.gentle);
+        if since.is_some_and(|since| current != Some(since)) || (starts_automatically && current.is_some()) {
+            return stale(format!("another rebalance of service {} was requested", service.spec.name));
         }
         // An update that was not known when this was decided has ended the rebalance.
         if service.rebalance.is_none() && to.is_some_and(|to| !to.moving.is_empty()) {
-            return stale(format!("service {} is no longer rebalanced", service.spec.name));
+            return stale(format!("service {} is no longer being rebalanced", service.spec.name));
         }
         service.rebalance = to.cloned();
         self.put_service(service);
@@ -168,16 +168,16 @@ impl Turn {
     }
 
     pub(super) fn start_service(&mut self, id: ServiceId) -> Result<(), Stale> {
-        let service = Service::clone(&*self.known_service(id)?);
+        let service = Service::clone(&*self.require_service(id)?);
         if !service.held {
-            return stale(format!("service {} has started already", service.spec.name));
+            return stale(format!("service {} has already started", service.spec.name));
         }
         self.put_service(Service { held: false, version_since: self.at, ..service });
         Ok(())
     }
 
     pub(super) fn expire_job(&mut self, id: ServiceId, spec_version: u64) -> Result<(), Stale> {
-        let mut service = Service::clone(&*self.known_service(id)?);
+        let mut service = Service::clone(&*self.require_service(id)?);
         if service.spec_version != spec_version || service.expired_at.is_some() {
             return stale(format!("service {} has changed", service.spec.name));
         }
@@ -201,13 +201,13 @@ impl Turn {
     pub(super) fn create_network(&mut self, network: &Network) -> Result<(), Stale> {
         let meta = self.take_number(network.meta.number)?;
         if network.id != NetworkId::mint(self.state.id_seed(), meta.number) {
-            return stale("the network's id is not the one its number gives");
+            return stale("the network's id does not match its object number");
         }
         let clash = self.state.networks().find(|other| {
             other.name == network.name || other.vni == network.vni || other.subnet.overlaps(network.subnet)
         });
         if let Some(other) = clash {
-            return stale(format!("network {} was there first", other.name));
+            return stale(format!("conflicting network {} was created concurrently", other.name));
         }
         self.event(Object::Network(network.id), EventKind::Created);
         self.state.put_network(Arc::new(Network { meta, declaration: None, ..network.clone() }));
@@ -220,7 +220,7 @@ impl Turn {
         version: u64,
         isolated: bool,
     ) -> Result<(), Stale> {
-        let network = self.known_network(id)?;
+        let network = self.require_network(id)?;
         if network.meta.version != version {
             return stale(format!("network {} has changed", network.name));
         }
@@ -229,7 +229,7 @@ impl Turn {
     }
 
     pub(super) fn label_network(&mut self, id: NetworkId, labels: &Labels) -> Result<(), Stale> {
-        let network = Network::clone(&*self.known_network(id)?);
+        let network = Network::clone(&*self.require_network(id)?);
         self.put_network(Network { labels: labels.clone(), ..network });
         Ok(())
     }
@@ -238,26 +238,26 @@ impl Turn {
         let declaration = Some(declaration.clone());
         match object {
             Object::Service(id) => {
-                let service = Service::clone(&*self.known_service(id)?);
+                let service = Service::clone(&*self.require_service(id)?);
                 self.put_service(Service { declaration, ..service });
             }
             Object::Network(id) => {
-                let network = Network::clone(&*self.known_network(id)?);
+                let network = Network::clone(&*self.require_network(id)?);
                 self.put_network(Network { declaration, ..network });
             }
             Object::Content(id) => {
-                let content = self.known_content(id)?;
+                let content = self.require_content(id)?;
                 self.put_content(Content { declaration, ..content });
             }
             Object::Cluster | Object::Node(_) | Object::Task(_) => {
-                return stale("only services, networks and contents belong to sets");
+                return stale("only services, networks, secrets and configs can belong to a stack");
             }
         }
         Ok(())
     }
 
     pub(super) fn remove_network(&mut self, id: NetworkId) -> Result<(), Stale> {
-        let network = self.known_network(id)?;
+        let network = self.require_network(id)?;
         if self.state.cluster().is_some_and(|cluster| cluster.default_network == id) {
             return stale("it is the default network");
         }
@@ -314,11 +314,11 @@ impl Turn {
         }
     }
 
-    fn known_service(&self, id: ServiceId) -> Result<Arc<Service>, Stale> {
+    fn require_service(&self, id: ServiceId) -> Result<Arc<Service>, Stale> {
         self.state.services.get(&id).cloned().ok_or_else(|| Stale(format!("service {id} is gone")))
     }
 
-    fn known_network(&self, id: NetworkId) -> Result<Arc<Network>, Stale> {
+    fn require_network(&self, id: NetworkId) -> Result<Arc<Network>, Stale> {
         self.state.networks.get(&id).cloned().ok_or_else(|| Stale(format!("network {id} is gone")))
     }
 
@@ -330,7 +330,7 @@ impl Turn {
     }
 
     fn versioned_service(&self, id: ServiceId, version: u64) -> Result<Arc<Service>, Stale> {
-        let service = self.known_service(id)?;
+        let service = self.require_service(id)?;
         if service.meta.version == version {
             Ok(service)
         } else {
@@ -357,7 +357,7 @@ impl crate::state::State {
         })
     }
 
-    /// An object that uses a network, for people.
+    /// Describes an object that uses a network, for messages.
     pub fn network_user(&self, network: NetworkId) -> Option<String> {
         let joins = |spec: &ServiceSpec| spec.task.networks.contains(&network);
         let service = self.services().find(|service| joins(&service.spec) || joins(service.desired()));

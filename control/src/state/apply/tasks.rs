@@ -14,7 +14,7 @@ impl Turn {
     pub(super) fn create_task(&mut self, new: &NewTask) -> Result<(), Stale> {
         let meta = self.take_number(new.number)?;
         if new.id != TaskId::mint(self.state.id_seed(), meta.number) {
-            return stale("the task's id is not the one its number gives");
+            return stale("the task's id does not match its object number");
         }
         let Some(service) = self.state.service(new.service) else {
             return stale(format!("service {} is gone", new.service));
@@ -57,8 +57,8 @@ impl Turn {
     }
 
     pub(super) fn allocate(&mut self, id: TaskId, addresses: &[(NetworkId, Ipv4Addr)]) -> Result<(), Stale> {
-        if self.known_task(id)?.observed != Observed::New {
-            return stale(format!("task {id} has its addresses"));
+        if self.require_task(id)?.observed != Observed::New {
+            return stale(format!("task {id} already has addresses"));
         }
         for (network, address) in addresses {
             if self.state.network(*network).is_none() {
@@ -79,16 +79,16 @@ impl Turn {
     }
 
     pub(super) fn assign(&mut self, id: TaskId, node: NodeId, claims: &Claims) -> Result<(), Stale> {
-        let task = self.known_task(id)?;
+        let task = self.require_task(id)?;
         if task.observed != Observed::Pending || task.node.is_some() || !task.is_wanted() {
-            return stale(format!("task {id} does not wait for a node"));
+            return stale(format!("task {id} is not waiting for a node"));
         }
         let open = self.state.node(node).is_some_and(|node| node.accepts_tasks());
         if !open {
-            return stale(format!("node {node} takes no tasks"));
+            return stale(format!("node {node} does not accept tasks"));
         }
         if !self.state.node(node).is_some_and(|node| matching::may_stay(&task.spec.placement, node)) {
-            return stale(format!("node {node} has other labels or taints"));
+            return stale(format!("the labels or taints of node {node} have changed"));
         }
         if !claims.is_empty() {
             self.check_claims(node, claims)?;
@@ -105,8 +105,8 @@ impl Turn {
         Ok(())
     }
 
-    pub(super) fn retune(&mut self, id: TaskId, spec_version: u64) -> Result<(), Stale> {
-        let task = self.known_task(id)?;
+    pub(super) fn update_in_place(&mut self, id: TaskId, spec_version: u64) -> Result<(), Stale> {
+        let task = self.require_task(id)?;
         let Some(service) = self.state.service(task.service) else {
             return stale(format!("service {} is gone", task.service));
         };
@@ -128,9 +128,9 @@ impl Turn {
         // Most tasks of a service share one spec, and still do afterwards.
         let mut last: Option<(Arc<TaskSpec>, Arc<TaskSpec>)> = None;
         for task in slower {
-            let known = last.take().filter(|(before, _)| Arc::ptr_eq(before, &task.spec));
+            let existing = last.take().filter(|(before, _)| Arc::ptr_eq(before, &task.spec));
             let (before, after) =
-                known.unwrap_or_else(|| (task.spec.clone(), Arc::new(task.spec.stopping_within(grace))));
+                existing.unwrap_or_else(|| (task.spec.clone(), Arc::new(task.spec.stopping_within(grace))));
             self.change_task(task.id, |task| task.spec = after.clone())?;
             last = Some((before, after));
         }
@@ -151,26 +151,26 @@ impl Turn {
                 .filter(|task| task.is_live())
                 .any(|task| task.claims.get(kind).is_some_and(|held| !held.is_disjoint(names)));
             if !there || taken {
-                return stale(format!("node {node} has other {kind} to give"));
+                return stale(format!("the requested {kind} resources are not available on node {node}"));
             }
         }
         Ok(())
     }
 
     pub(super) fn note(&mut self, id: TaskId, note: &str) -> Result<(), Stale> {
-        self.known_task(id)?;
+        self.require_task(id)?;
         self.change_task(id, |task| task.note = note.into())
     }
 
     pub(super) fn set_desired(&mut self, id: TaskId, desired: Desired) -> Result<(), Stale> {
-        let task = self.known_task(id)?;
+        let task = self.require_task(id)?;
         if desired < task.desired {
-            return stale(format!("task {id} is wanted as {} already", task.desired));
+            return stale(format!("the desired state of task {id} is already {}", task.desired));
         }
         if desired == task.desired {
             return Ok(());
         }
-        let why = reason::of_wish(&self.state, &task, desired);
+        let why = reason::of_desired_state(&self.state, &task, desired);
         self.move_task(id, Actor::Managers, why, |task| task.desired = desired)
     }
 
@@ -198,12 +198,12 @@ impl Turn {
             task.status.exposed_port = report.exposed_port;
             task.status.closed_ports.clone_from(&report.closed_ports);
         })?;
-        self.settle(report.task);
+        self.release_if_stopped(report.task);
         Ok(())
     }
 
     pub(super) fn end_task(&mut self, id: TaskId, observed: Observed, message: &str) -> Result<(), Stale> {
-        let task = self.known_task(id)?;
+        let task = self.require_task(id)?;
         if task.observed.is_terminal() || !observed.is_terminal() {
             return stale(format!("task {id} is {}", task.observed));
         }
@@ -215,22 +215,22 @@ impl Turn {
             task.status.pid = None;
             task.note.clear();
         })?;
-        self.settle(id);
+        self.release_if_stopped(id);
         Ok(())
     }
 
     pub(super) fn remove_task(&mut self, id: TaskId) -> Result<(), Stale> {
-        let task = self.known_task(id)?;
+        let task = self.require_task(id)?;
         if task.is_live() {
-            return stale(format!("task {id} has not ended"));
+            return stale(format!("task {id} has not stopped"));
         }
         self.state.unindex_task(&task);
         self.event(Object::Task(id), EventKind::Removed);
         Ok(())
     }
 
-    /// Releases the addresses of a task that has ended.
-    fn settle(&mut self, id: TaskId) {
+    /// Releases the addresses of a task that has stopped.
+    fn release_if_stopped(&mut self, id: TaskId) {
         if let Some(task) = self.state.task(id).cloned()
             && !task.is_live()
         {
@@ -238,7 +238,7 @@ impl Turn {
         }
     }
 
-    fn known_task(&self, id: TaskId) -> Result<Arc<Task>, Stale> {
+    fn require_task(&self, id: TaskId) -> Result<Arc<Task>, Stale> {
         self.state.tasks.get(&id).cloned().ok_or_else(|| Stale(format!("task {id} is gone")))
     }
 
@@ -255,7 +255,7 @@ impl Turn {
         change: impl FnOnce(&mut Task),
     ) -> Result<(), Stale> {
         let (index, at) = (self.index, self.at);
-        let mut task = Task::clone(&*self.known_task(id)?);
+        let mut task = Task::clone(&*self.require_task(id)?);
         let before = (task.desired, task.observed);
         change(&mut task);
         let step = match (task.desired, task.observed) {

@@ -22,7 +22,7 @@ fn a_stale_proposal_changes_nothing_but_the_index() {
         Change::SetDesired { task, desired: Desired::Running },
     ];
     let stale = testbed.commit(changes).expect_err("wishes do not go back");
-    assert!(stale.to_string().contains("is wanted as shutdown already"), "{stale}");
+    assert!(stale.to_string().contains("is already shutdown"), "{stale}");
     let after = testbed.state.snapshot();
     assert_eq!(after.index, before.index + 1);
     assert_eq!(crate::Snapshot { index: before.index, ..after }, before);
@@ -248,14 +248,14 @@ fn a_surviving_manager_is_alone_and_returning_ones_get_new_seats() {
     };
     let promote = set(&testbed, Role::Manager, Availability::Active);
     testbed.commit(vec![promote]).expect("in time");
-    let seat = node(&testbed, founder).raft;
+    let raft_id = node(&testbed, founder).raft;
 
     let addr = "192.0.2.99:2377";
     let anew = crate::membership::start_anew(&testbed.state, 1 << 32, founder, addr).expect("it is news");
     testbed.commit(vec![anew.clone()]).expect("a later incarnation");
     testbed.commit(vec![anew]).expect_err("it is so already");
     assert!(crate::membership::start_anew(&testbed.state, 1 << 32, founder, addr).is_none());
-    assert_eq!((node(&testbed, founder).raft, node(&testbed, founder).addr.as_str()), (seat, addr));
+    assert_eq!((node(&testbed, founder).raft, node(&testbed, founder).addr.as_str()), (raft_id, addr));
     assert_eq!((node(&testbed, other).raft, node(&testbed, other).role), (None, Role::Manager));
     assert_eq!(testbed.state.managers(), 1);
 
@@ -265,11 +265,11 @@ fn a_surviving_manager_is_alone_and_returning_ones_get_new_seats() {
     assert_eq!(node(&testbed, other).raft, None);
     let reseat = Change::Reseat { node: other, lost: None };
     testbed.commit(vec![reseat.clone()]).expect("it has none");
-    assert_eq!(node(&testbed, other).raft.map(|seat| seat.0), Some(3), "never one that was given before");
+    assert_eq!(node(&testbed, other).raft.map(|raft_id| raft_id.0), Some(3), "never one that was given before");
     testbed.commit(vec![reseat]).expect_err("it has one now");
 
     // The last manager with a seat cannot be demoted, however many managers have none.
     let lost = node(&testbed, other).raft;
     testbed.commit(vec![Change::Reseat { node: other, lost }]).expect("its log was lost");
-    assert_eq!(node(&testbed, other).raft.map(|seat| seat.0), Some(4));
+    assert_eq!(node(&testbed, other).raft.map(|raft_id| raft_id.0), Some(4));
 }

@@ -13,16 +13,16 @@ impl Turn {
         volume: Option<&Volume>,
         restart: bool,
     ) -> Result<(), Stale> {
-        let known = self.state.volume(name).map_or(0, |known| known.version);
+        let existing = self.state.volume(name).map_or(0, |existing| existing.version);
         // An earlier change of this proposal may have set the version, which its author could only guess.
-        if known != version && known != self.index {
+        if existing != version && existing != self.index {
             return stale(format!("volume {name} has changed"));
         }
         let Some(volume) = volume else {
             self.state.cluster_volumes.remove(name);
             return Ok(());
         };
-        let recorded = self.state.volume(name).map_or(0, |known| known.restart_before);
+        let recorded = self.state.volume(name).map_or(0, |existing| existing.restart_before);
         let restart_before = if restart { self.index } else { recorded };
         let volume = Volume { name: name.to_owned(), version: self.index, restart_before, ..volume.clone() };
         self.state.cluster_volumes.insert(name.to_owned(), Arc::new(volume));

@@ -149,7 +149,7 @@ fn the_last_ten_releases_are_kept() {
     let numbers: Vec<u64> = releases(&testbed).iter().map(|(number, _)| *number).collect();
     assert_eq!(numbers, (3..=12).collect::<Vec<_>>());
     let told = rollback(&mut testbed, Some(2));
-    assert!(told.starts_with("NotFound: ") && told.contains("release 2; it has 3, 4"), "{told}");
+    assert!(told.starts_with("NotFound: ") && told.contains("release 2; available releases: 3, 4"), "{told}");
 }
 
 #[test]
