@@ -1,4 +1,4 @@
-//! Refused requests, and daemons that do not answer.
+//! Errors for rejected requests and unreachable daemons.
 
 use tonic::{Code, Status};
 
@@ -33,18 +33,18 @@ impl From<Status> for Error {
 
 impl From<&Status> for Error {
     fn from(status: &Status) -> Self {
-        let words = status.message();
+        let message = status.message();
         let failed = |what: &str| Self::new(status.code(), what);
         match status.code() {
-            Code::Unavailable if words.is_empty() || words.contains("transport error") => {
-                failed("the connection to the daemon broke").help("see its log, and `rswarm status`")
+            Code::Unavailable if message.is_empty() || message.contains("transport error") => {
+                failed("lost the connection to the daemon").help("check the daemon log and `rswarm status`")
             }
-            Code::Unimplemented if words.is_empty() => failed("the daemon does not know this request")
-                .help("it is of another version; see `rswarm version`"),
-            code if words.is_empty() => failed(code.description()),
+            Code::Unimplemented if message.is_empty() => failed("the daemon does not support this request")
+                .help("it runs a different version; see `rswarm version`"),
+            code if message.is_empty() => failed(code.description()),
             _ => {
                 // The daemon may send its advice on a second line.
-                let mut lines = words.splitn(2, "\n");
+                let mut lines = message.splitn(2, "\n");
                 let error = failed(lines.next().unwrap_or_default());
                 match lines.next().map(|help| help.trim().trim_start_matches("help: ")) {
                     Some(help) if !help.is_empty() => error.help(help),

@@ -1,8 +1,7 @@
-//! The client of the daemon, for everything that translates what users want into requests: the command line,
-//! other APIs, a web page.
+//! The daemon client, shared by the CLI, other APIs and the web UI.
 //!
-//! Requests go in; answers or an [`Error`] with advice come out. A request to the cluster gets an id and is
-//! repeated if the daemon restarts. Deliberately absent are policy, the text of results, and exit codes.
+//! Calls return a response or an [`Error`] with a hint. Cluster requests get a request ID and are retried if the daemon
+//! restarts. Policy, output formatting and exit codes are deliberately left to callers.
 
 mod error;
 mod newer_options;
@@ -36,8 +35,8 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// The default path of the daemon's socket.
 pub const SOCKET: &str = "/run/rswarm/rswarm.sock";
 
-/// The largest accepted answer, in bytes: a list of a large cluster's tasks.
-const ANSWER_BYTES_MAX: usize = 256 << 20;
+/// The maximum response size, in bytes. It fits the task list of a large cluster.
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
 /// Clients of a daemon's services.
 #[derive(Clone, Debug)]
@@ -60,17 +59,16 @@ pub struct Client {
     pub uploads: UploadsClient<Channel>,
 }
 
-/// Connects to the daemon at `socket`. With `ages`, reads may be answered from an old state, whose age is
-/// stored there.
+/// Connects to the daemon at `socket`. With `ages`, stale reads are allowed, and their staleness is stored there.
 ///
 /// # Errors
-/// If no daemon answers there, with advice for the user.
+/// If no daemon is listening there, with a hint for the user.
 pub async fn connect(socket: &Path, ages: Option<Ages>) -> Result<Client> {
     let channel = channel(socket).await?;
     Ok(clients(channel.clone(), RetryingChannel::new(channel, ages)))
 }
 
-/// Connects to the daemon at `socket`. If it is a worker, a manager answers reads, and hides values that look secret.
+/// Connects to the daemon at `socket`. On a worker, a manager serves reads and masks values that look like secrets.
 pub async fn connect_or_masked(socket: &Path) -> Result<Client> {
     let channel = channel(socket).await?;
     Ok(clients(channel.clone(), RetryingChannel::new(channel, None).or_masked()))
@@ -91,7 +89,7 @@ fn channel_to(path: PathBuf) -> Channel {
     endpoint().connect_with_connector_lazy(connector)
 }
 
-/// Clients whose connections `connect` makes, for a program that shares a process with the daemon.
+/// Creates clients that connect through `connect`, for code that runs in the daemon's process.
 pub fn over(connect: impl Fn() -> io::Result<UnixStream> + Send + 'static) -> Client {
     over_boxed(Box::new(connect))
 }
@@ -113,13 +111,13 @@ fn endpoint() -> Endpoint {
 
 fn clients(channel: Channel, retrying: RetryingChannel) -> Client {
     Client {
-        containers: ContainersClient::new(channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX),
-        control: ControlClient::new(retrying.clone()).max_decoding_message_size(ANSWER_BYTES_MAX),
-        local: LocalClient::new(channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX),
-        events: EventLogClient::new(channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX),
-        insight: InsightClient::new(retrying).max_decoding_message_size(ANSWER_BYTES_MAX),
+        containers: ContainersClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
+        control: ControlClient::new(retrying.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
+        local: LocalClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
+        events: EventLogClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
+        insight: InsightClient::new(retrying).max_decoding_message_size(RESPONSE_BYTES_MAX),
         registries: RegistriesClient::new(channel.clone()),
-        uploads: UploadsClient::new(channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX),
+        uploads: UploadsClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
         tasks: TasksClient::new(channel),
     }
 }
@@ -128,31 +126,31 @@ fn unreachable_daemon(socket: &Path, error: &std::io::Error) -> Error {
     let socket = socket.display();
     match error.kind() {
         ErrorKind::NotFound | ErrorKind::ConnectionRefused => {
-            Error::new(Code::Unavailable, format!("no rswarm daemon answers at {socket}")).help(
+            Error::new(Code::Unavailable, format!("no rswarm daemon is listening on {socket}")).help(
                 "start one with `rswarm init` or `rswarm join`, or `systemctl start rswarm`; \
-                 if it listens elsewhere, name its socket with --socket or RSWARM_SOCKET",
+                 if it listens elsewhere, specify its socket with --socket or RSWARM_SOCKET",
             )
         }
         ErrorKind::PermissionDenied => {
-            Error::new(Code::PermissionDenied, format!("you may not use the daemon's socket {socket}"))
+            Error::new(Code::PermissionDenied, format!("permission denied on the daemon socket {socket}"))
                 .help("run the command as root, or as a member of the socket's group")
         }
         _ => Error::new(Code::Unavailable, format!("cannot reach the rswarm daemon at {socket}: {error}")),
     }
 }
 
-/// The answer to a call. It is boxed, so that this crate compiles the call with all that it sends and reads, and not
-/// each one that awaits it.
-type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;
+/// A response future. It is boxed, so that the call and its codecs are compiled once here and not in every calling
+/// crate.
+type ResponseFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;
 
 impl Client {
     /// All nodes, with the ids of the leader and of the node that this command runs on.
-    pub fn nodes(&mut self) -> Answer<'_, pb::ListNodesResponse> {
+    pub fn nodes(&mut self) -> ResponseFuture<'_, pb::ListNodesResponse> {
         Box::pin(async move {
-            let mut answer = self.control.list_nodes(pb::ListNodesRequest {}).await?.into_inner();
-            // The leader answers for every node, so its answer contains its own id.
-            answer.self_id = self.status().await?.node_id;
-            Ok(answer)
+            let mut response = self.control.list_nodes(pb::ListNodesRequest {}).await?.into_inner();
+            // The response may come from another node, in which case it contains that node's ID.
+            response.self_id = self.status().await?.node_id;
+            Ok(response)
         })
     }
 
@@ -162,24 +160,24 @@ impl Client {
     }
 
     /// The services with these names, or all services.
-    pub fn services(&mut self, services: &[String]) -> Answer<'_, pb::ListServicesResponse> {
+    pub fn services(&mut self, services: &[String]) -> ResponseFuture<'_, pb::ListServicesResponse> {
         let request = pb::ListServicesRequest { services: services.to_vec(), ..Default::default() };
         Box::pin(async move { Ok(self.control.list_services(request).await?.into_inner()) })
     }
 
     /// The networks with these names, or all networks.
-    pub fn networks(&mut self, networks: &[String]) -> Answer<'_, Vec<pb::Network>> {
+    pub fn networks(&mut self, networks: &[String]) -> ResponseFuture<'_, Vec<pb::Network>> {
         let request = pb::ListNetworksRequest { networks: networks.to_vec() };
         Box::pin(async move { Ok(self.control.list_networks(request).await?.into_inner().networks) })
     }
 
     /// Tasks, by service, node or name.
-    pub fn tasks(&mut self, request: pb::ListTasksRequest) -> Answer<'_, pb::ListTasksResponse> {
+    pub fn tasks(&mut self, request: pb::ListTasksRequest) -> ResponseFuture<'_, pb::ListTasksResponse> {
         Box::pin(async move { Ok(self.control.list_tasks(request).await?.into_inner()) })
     }
 
-    /// The secrets, configs or credentials with these names, or all of the kind. Configs come with their bytes, if
-    /// these are wanted.
+    /// The secrets, configs or credentials with these names, or all of that kind. With `with_bytes`, configs include
+    /// their data.
     pub async fn contents<M>(
         &mut self,
         kind: pb::ContentKind,
@@ -190,22 +188,22 @@ impl Client {
         M: TryFrom<pb::Content, Error = rswarm_proto::Invalid>,
     {
         let request = pb::ListContentsRequest { kind: kind.into(), contents: names.to_vec(), with_bytes };
-        let answer = self.list_contents(request).await?;
-        let mut bytes = answer.bytes.into_iter();
-        Ok(checked(answer.contents)?.into_iter().map(|content| (content, bytes.next())).collect())
+        let response = self.list_contents(request).await?;
+        let mut bytes = response.bytes.into_iter();
+        Ok(checked(response.contents)?.into_iter().map(|content| (content, bytes.next())).collect())
     }
 
-    fn list_contents(&mut self, request: pb::ListContentsRequest) -> Answer<'_, pb::ListContentsResponse> {
+    fn list_contents(&mut self, request: pb::ListContentsRequest) -> ResponseFuture<'_, pb::ListContentsResponse> {
         Box::pin(async move { Ok(self.control.list_contents(request).await?.into_inner()) })
     }
 
-    /// Adds bytes to the cluster. Returns their id, for the request that gives them a name.
-    pub fn add_payload(&mut self, bytes: Bytes) -> Answer<'_, String> {
+    /// Uploads a payload to the cluster. Returns its ID, for use in the request that creates or updates the object.
+    pub fn add_payload(&mut self, bytes: Bytes) -> ResponseFuture<'_, String> {
         let request = pb::AddPayloadRequest { bytes };
         Box::pin(async move { Ok(self.control.add_payload(request).await?.into_inner().payload) })
     }
 
-    /// Stores credentials for a registry in the cluster, in place of earlier ones. `payload` is the id of their bytes.
+    /// Stores registry credentials in the cluster, replacing earlier ones. `payload` is the ID of their payload.
     pub async fn store_credentials(&mut self, registry: &str, payload: &str, author: &str) -> Result<()> {
         let (kind, payload) = (pb::ContentKind::Credential.into(), payload.to_owned());
         let name = registry.to_owned();
@@ -225,29 +223,29 @@ impl Client {
     }
 
     /// The state of the local node.
-    pub fn status(&mut self) -> Answer<'_, pb::StatusResponse> {
-        self.ask_status(pb::StatusRequest::default())
+    pub fn status(&mut self) -> ResponseFuture<'_, pb::StatusResponse> {
+        self.request_status(pb::StatusRequest::default())
     }
 
     /// The state of the local node without problems and headroom, for clients that ask often.
-    pub fn brief_status(&mut self) -> Answer<'_, pb::StatusResponse> {
-        self.ask_status(pb::StatusRequest { brief: true, ..Default::default() })
+    pub fn brief_status(&mut self) -> ResponseFuture<'_, pb::StatusResponse> {
+        self.request_status(pb::StatusRequest { brief: true, ..Default::default() })
     }
 
     /// The state of the local node with problems and without headroom.
-    pub fn status_without_headroom(&mut self) -> Answer<'_, pb::StatusResponse> {
-        self.ask_status(pb::StatusRequest { without_headroom: true, ..Default::default() })
+    pub fn status_without_headroom(&mut self) -> ResponseFuture<'_, pb::StatusResponse> {
+        self.request_status(pb::StatusRequest { without_headroom: true, ..Default::default() })
     }
 
-    fn ask_status(&mut self, request: pb::StatusRequest) -> Answer<'_, pb::StatusResponse> {
+    fn request_status(&mut self, request: pb::StatusRequest) -> ResponseFuture<'_, pb::StatusResponse> {
         Box::pin(async move { Ok(self.local.status(request).await?.into_inner()) })
     }
 }
 
-/// Objects from the daemon's answer, converted and checked.
+/// Converts and validates objects from the daemon's response.
 ///
 /// # Errors
-/// If one is invalid, because the daemon is of another version.
+/// If one is invalid, because the daemon runs a different version.
 pub fn checked<W, M>(wire: Vec<W>) -> Result<Vec<M>>
 where
     M: TryFrom<W, Error = rswarm_proto::Invalid>,
@@ -255,13 +253,13 @@ where
     wire.into_iter().map(one).collect()
 }
 
-/// One object from the daemon's answer, converted and checked.
+/// Converts and validates one object from the daemon's response.
 pub fn one<W, M>(wire: W) -> Result<M>
 where
     M: TryFrom<W, Error = rswarm_proto::Invalid>,
 {
     M::try_from(wire).map_err(|invalid| {
-        let error = Error::new(Code::Internal, format!("the daemon's answer makes no sense: {invalid}"));
-        error.help("it is of another version; see `rswarm version`")
+        let error = Error::new(Code::Internal, format!("invalid response from the daemon: {invalid}"));
+        error.help("it runs a different version; see `rswarm version`")
     })
 }

@@ -1,5 +1,5 @@
-//! Keeps options from a daemon of an earlier version, which would leave them out and report success: the program on a
-//! machine may be newer than its daemon. Later daemons look themselves whether all managers know what they pass on.
+//! Avoids sending new options to an older daemon, which would ignore them and report success: the binary on a machine
+//! may be newer than its running daemon. Newer daemons check for themselves that all managers support a request.
 
 use rswarm_proto::request_level;
 use rswarm_proto::v1 as pb;
@@ -7,22 +7,22 @@ use rswarm_proto::v1::local_client::LocalClient;
 use tonic::Status;
 use tonic::transport::Channel;
 
-/// The level of daemons that do not say theirs.
-const UNSAID: u32 = 5;
+/// The feature level of daemons that do not report one.
+const UNREPORTED_LEVEL: u32 = 5;
 
-/// Checks that the daemon knows all options of a call.
+/// Checks that the daemon supports all options of a call.
 ///
 /// # Errors
 /// If the daemon is too old.
 pub async fn check(channel: Channel, path: &str, body: &[u8]) -> Result<(), Status> {
     let needed = request_level::of_call(path, body);
-    if needed <= UNSAID {
+    if needed <= UNREPORTED_LEVEL {
         return Ok(());
     }
-    // A daemon that does not answer this does not answer the call either, or says why not.
+    // If this request fails, the call itself will fail too and report the reason.
     match LocalClient::new(channel).status(pb::StatusRequest { brief: true, ..Default::default() }).await {
-        Ok(status) if status.get_ref().level_max.max(UNSAID) < needed => Err(Status::failed_precondition(
-            "the daemon on this machine runs an earlier version of rswarm, which would leave out some of these options: \
+        Ok(status) if status.get_ref().level_max.max(UNREPORTED_LEVEL) < needed => Err(Status::failed_precondition(
+            "the daemon on this machine runs an earlier version of rswarm, which would ignore some of these options: \
              upgrade all managers, and restart their daemons",
         )),
         _ => Ok(()),

@@ -1,4 +1,4 @@
-//! The command `rswarm`: all commands together, and those that run a part of this program in the same process.
+//! The `rswarm` binary: dispatches all commands, including those that run a component in this process.
 
 #[cfg(test)]
 mod documentation;
@@ -24,16 +24,16 @@ use std::sync::Arc;
 use tokio::runtime::Builder;
 use tokio::sync::mpsc;
 
-/// Turns a few Linux machines into one that runs your containers
+/// Run containers on a cluster of Linux machines
 #[derive(Debug, Parser)]
 #[command(name = "rswarm", version, disable_help_subcommand = true, arg_required_else_help = true)]
 struct Cli {
-    /// Socket of the daemon to talk to
+    /// Daemon socket to connect to
     #[arg(long, global = true, env = "RSWARM_SOCKET", value_name = "PATH", default_value = rswarm_client::SOCKET,
         help_heading = "Global options")]
     socket: PathBuf,
-    /// Let the contacted manager answer `ls`, `ps` and `inspect` from its own state, which may be old; this
-    /// works without a leader too. The age of the state is printed as well
+    /// Allow stale reads: the manager serves `ls`, `ps` and `inspect` from its local state, which works without a
+    /// leader. The age of the state is printed as well
     #[arg(long, global = true, help_heading = "Global options")]
     stale: bool,
     /// Command to run
@@ -43,7 +43,7 @@ struct Cli {
 
 /// All commands.
 #[derive(Debug, Subcommand)]
-#[allow(clippy::large_enum_variant, reason = "there is one")]
+#[allow(clippy::large_enum_variant, reason = "only one value is ever created")]
 enum Command {
     #[command(flatten)]
     WithDaemon(rswarm_cli::Command),
@@ -90,42 +90,42 @@ fn main() -> ExitCode {
 /// How long a stopping daemon waits for its blocking work.
 const BLOCKING_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
-/// New sockets in containers that may wait to be served.
-const SOCKETS_WAITING: usize = 64;
+/// How many new container sockets may wait to be served.
+const SOCKET_QUEUE: usize = 64;
 
-/// Answers clients of Docker. A node works without that, too.
-async fn speak_docker(socket: &Path, daemon: PathBuf, state: ReadState) {
+/// Serves the Docker API. The node keeps running if this fails.
+async fn serve_docker_api(socket: &Path, daemon: PathBuf, state: ReadState) {
     if let Err(error) = rswarm_docker_api::serve(socket, daemon, state).await {
-        tracing::warn!("Docker's clients get no answers: {error:#}");
+        tracing::warn!("cannot serve the Docker API: {error:#}");
     }
     std::future::pending().await
 }
 
-/// The port for Docker's clients on other machines, if there is one.
+/// The TLS listener for remote Docker clients, if configured.
 fn tls_port(config: &Config) -> Result<Option<TlsPort>> {
     let Some(DockerPort { addr, ca, cert, key }) = config.docker_port.clone() else { return Ok(None) };
-    TlsPort::new(addr, TlsFiles { ca, cert, key }).context("docker-addr cannot be used").map(Some)
+    TlsPort::new(addr, TlsFiles { ca, cert, key }).context("cannot use docker-addr").map(Some)
 }
 
-/// Answers clients of Docker on other machines.
-async fn speak_docker_with_others(port: Option<TlsPort>, daemon: PathBuf, state: ReadState) {
+/// Serves the Docker API to remote clients.
+async fn serve_docker_api_tls(port: Option<TlsPort>, daemon: PathBuf, state: ReadState) {
     if let Some(port) = port
         && let Err(error) = port.serve(daemon, state).await
     {
-        tracing::warn!("Docker's clients on other machines get no answers: {error:#}");
+        tracing::warn!("cannot serve the Docker API over TLS: {error:#}");
     }
     std::future::pending().await
 }
 
-/// Answers clients of Docker in containers, each at a socket of its own.
-async fn speak_docker_in_containers(mut sockets: mpsc::Receiver<TaskSocket>) {
+/// Serves the Docker API to containers, each on its own socket.
+async fn serve_docker_api_in_containers(mut sockets: mpsc::Receiver<TaskSocket>) {
     while let Some(TaskSocket { task, listener, access, ended }) = sockets.recv().await {
         tokio::spawn(async move {
             tokio::select! {
                 () = ended.cancelled() => {}
                 served = rswarm_docker_api::serve_container(task, listener, move || access.connect()) => {
                     if let Err(error) = served {
-                        tracing::warn!("a container cannot reach Docker's API: {error:#}");
+                        tracing::warn!("cannot serve the Docker API to a container: {error:#}");
                     }
                 }
             }
@@ -142,13 +142,13 @@ async fn serve_metrics(addr: Option<SocketAddr>, daemon: PathBuf) {
     std::future::pending().await
 }
 
-/// The address that gets data for OpenTelemetry, if there is one.
+/// The OpenTelemetry collector endpoint, if configured.
 fn otlp(config: &Config) -> Result<Option<OtlpEndpoint>> {
     let Some(Otlp { endpoint, headers }) = &config.otlp else { return Ok(None) };
-    OtlpEndpoint::new(endpoint, headers).context("otlp.endpoint cannot be used").map(Some)
+    OtlpEndpoint::new(endpoint, headers).context("cannot use otlp.endpoint").map(Some)
 }
 
-/// Sends data for OpenTelemetry to this address, if there is one.
+/// Exports OpenTelemetry data to this endpoint, if there is one.
 async fn export(endpoint: Option<OtlpEndpoint>, daemon: PathBuf) {
     if let Some(endpoint) = endpoint {
         rswarm_docker_api::export_otlp(endpoint, daemon).await;
@@ -168,22 +168,22 @@ fn daemon(flags: Flags, socket: PathBuf) -> ExitCode {
         let otlp = otlp(&config)?;
         idle_memory::release_with(memory::release);
         let runtime = idle_memory::watch(&mut Builder::new_multi_thread()).enable_all().build();
-        let runtime = runtime.context("cannot start")?;
+        let runtime = runtime.context("cannot start the async runtime")?;
         let result = runtime.block_on(async {
             let (docker, daemon) = (config.run_dir.join("docker.sock"), config.socket.clone());
             let metrics = serve_metrics(config.metrics_addr, daemon.clone());
             let exported = export(otlp, daemon.clone());
-            let (sender, sockets) = mpsc::channel(SOCKETS_WAITING);
+            let (sender, sockets) = mpsc::channel(SOCKET_QUEUE);
             let own = OwnState::default();
             let read = own.clone();
             let state: ReadState = Arc::new(move || read.fresh());
             tokio::select! {
                 ended = rswarm::daemon::run(config, sender, own) => ended,
-                () = speak_docker(&docker, daemon.clone(), state.clone()) => unreachable!("it goes on"),
-                () = speak_docker_with_others(port, daemon, state) => unreachable!("it goes on"),
-                () = metrics => unreachable!("it goes on"),
-                () = exported => unreachable!("it goes on"),
-                () = speak_docker_in_containers(sockets) => unreachable!("it goes on"),
+                () = serve_docker_api(&docker, daemon.clone(), state.clone()) => unreachable!("never completes"),
+                () = serve_docker_api_tls(port, daemon, state) => unreachable!("never completes"),
+                () = metrics => unreachable!("never completes"),
+                () = exported => unreachable!("never completes"),
+                () = serve_docker_api_in_containers(sockets) => unreachable!("never completes"),
             }
         });
         // Dropping the runtime would wait for threads that a hung file system blocks.

@@ -1,8 +1,8 @@
 //! Errors as text.
 
-/// How a node that is in no cluster begins its refusal of a request to the cluster.
+/// The prefix of the error for a cluster request on a node that is not in a cluster.
 pub const NO_CLUSTER: &str = "this node is not part of a cluster";
-/// How a worker begins its refusal of a request that only managers answer.
+/// The prefix of the error for a manager-only request on a worker.
 pub const IS_WORKER: &str = "this node is a worker";
 
 /// An error with its causes on one line. A cause that its predecessor's text already contains is left out.

@@ -1,10 +1,10 @@
-//! Headers that a client and the managers exchange beside a call's message.
+//! The gRPC metadata that clients and managers exchange.
 
 use rswarm_control::state::RequestId;
 use std::time::Duration;
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 
-/// Header with the client's id for a call: 32 hexadecimal digits, the same for all repetitions. A call
+/// Header with the client's ID for a call: 32 hexadecimal digits, the same for all retries. A call
 /// without an id gets one from the first manager.
 pub const REQUEST_ID: &str = "rswarm-request-id";
 
@@ -14,18 +14,18 @@ pub fn request_id(random: [u8; 16]) -> MetadataValue<Ascii> {
     MetadataValue::try_from(id).expect("digits are ASCII")
 }
 
-/// Header of a read that accepts a state that may be old.
+/// Header of a read that accepts stale state.
 pub const STALE: &str = "rswarm-stale";
-/// Header of a call that accepts hidden values, and lines that are left out: a worker lets a manager answer it, if
+/// Header of a call that accepts masked values and omitted log lines. A worker forwards it to a manager if
 /// [workers may make it](is_open_to_workers).
 pub const MASKED: &str = "rswarm-masked";
-/// Header of the answer: the index of the last entry in the state.
+/// Response header: the index of the last entry in the state.
 const INDEX: &str = "rswarm-stale-index";
-/// Header of the answer: for how many milliseconds the state has not been confirmed as the newest. Absent if
+/// Response header: for how many milliseconds the state has not been confirmed as current. Absent if
 /// it never was.
 const UNHEARD_MS: &str = "rswarm-stale-unheard-ms";
 
-/// Calls that only read the state. Every manager answers them.
+/// Calls that only read the state. Any manager serves them.
 const READS: [&str; 9] = [
     "/rswarm.v1.Control/ListRoutes",
     "/rswarm.v1.Control/GetCluster",
@@ -43,7 +43,7 @@ pub fn is_read(path: &str) -> bool {
     READS.contains(&path)
 }
 
-/// Calls besides the reads that a worker may make for the clients on its own machine. Streams answer them.
+/// Streaming calls that a worker may make, besides the reads, for the clients on its own machine.
 const OPEN_TO_WORKERS: [&str; 2] = ["/rswarm.v1.Control/Logs", "/rswarm.v1.EventLog/Events"];
 
 /// Whether a worker may make the call with this path for the clients on its own machine.
@@ -51,7 +51,7 @@ pub fn is_open_to_workers(path: &str) -> bool {
     is_read(path) || OPEN_TO_WORKERS.contains(&path)
 }
 
-/// The age of an answer.
+/// The staleness of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Age {
     /// The index of the last entry in the state.
@@ -62,13 +62,13 @@ pub struct Age {
 }
 
 impl Age {
-    /// Parses the age from an answer's headers, if it is there.
+    /// Parses the age from a response's headers, if present.
     pub fn told(headers: &http::HeaderMap) -> Option<Self> {
         let number = |name: &str| headers.get(name)?.to_str().ok()?.parse().ok();
         Some(Self { index: number(INDEX)?, unheard: number(UNHEARD_MS).map(Duration::from_millis) })
     }
 
-    /// Adds the age to an answer's headers.
+    /// Adds the age to a response's headers.
     pub fn tell(self, metadata: &mut MetadataMap) {
         metadata.insert(INDEX, self.index.into());
         if let Some(unheard) = self.unheard {

@@ -1,5 +1,5 @@
-//! The [level](rswarm_control::level) from which daemons understand the whole of a request. An earlier version does not
-//! see newer options: it carries out the request without them, and reports success. So each sender looks here first.
+//! The [feature level](rswarm_control::level) that a daemon needs to understand a whole request. An older version
+//! ignores newer options, executes the request without them and reports success, so each sender checks this first.
 
 use crate::v1 as pb;
 use crate::v1::planned_request::What;
@@ -7,10 +7,10 @@ use prost::Message as _;
 use rswarm_control::level;
 use rswarm_control::model::ServiceSpec;
 
-/// Length of what precedes the message in a call's body: whether it is compressed, and its own length.
+/// The length of the gRPC message prefix: the compression flag and the message length.
 const PREFIX: usize = 5;
 
-/// Calls that rehearse another request, or carry it out after that.
+/// Calls that dry-run another request, or apply its plan.
 const PLANS: [&str; 2] = ["/rswarm.v1.Insight/Rehearse", "/rswarm.v1.Insight/ApplyPlan"];
 
 /// Whether the call with this path contains another request.
@@ -83,7 +83,7 @@ fn of_message(path: &str, message: &[u8]) -> Option<u32> {
             let needed = specs.map(|spec| level::of_spec(&spec)).chain(has_options.then_some(level::COMPOSE));
             return needed.max().filter(|needed| *needed > level::DECLARATIONS);
         }
-        // Daemons that do not know one of the others refuse it.
+        // Daemons reject the other requests if they do not support them.
         _ => return None,
     };
     Some(level::of_spec(&ServiceSpec::try_from(spec).ok()?))

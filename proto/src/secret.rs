@@ -4,7 +4,7 @@
 pub fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut bytes)
-        .expect("the kernel has random numbers");
+        .expect("the kernel provides random numbers");
     bytes
 }
 

@@ -1,8 +1,8 @@
-//! How far a sender may be ahead of a slow reader.
+//! HTTP/2 flow-control windows.
 //!
 //! Calls share connections. Streams that nobody reads, such as logs in a pager, must not use up the window of their
-//! connection: they would hold up all other calls, and between nodes also the leader's messages to a node. So a
-//! connection has a window for hundreds of streams, and only those of the streams count.
+//! connection: they would block all other calls, and between nodes also the leader's messages to a node. So the
+//! connection window is large enough for hundreds of streams, and only the stream windows limit a sender.
 
 /// The window of a connection, in bytes.
 pub const CONNECTION_BYTES: u32 = 1 << 30;

@@ -1,5 +1,5 @@
-//! Requests to servers outside of the cluster, over HTTP or HTTPS: authorities for certificates, providers of DNS,
-//! collectors of metrics. Each request has a connection of its own, because there are few. Redirects are not followed.
+//! An HTTP and HTTPS client for external servers: ACME servers, DNS providers and metrics collectors. Requests are
+//! rare, so each uses its own connection. Redirects are not followed.
 
 pub mod tcp;
 
@@ -21,10 +21,10 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-/// How long an answer may take.
-const ANSWER: Duration = Duration::from_secs(30);
-/// The longest answer, in bytes.
-const ANSWER_MAX: usize = 1 << 20;
+/// The timeout for a whole request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// The maximum response size, in bytes.
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// A client for HTTP and HTTPS.
 #[derive(Clone, Debug)]
@@ -33,15 +33,15 @@ pub struct Https {
     proxies: Arc<Matcher>,
 }
 
-/// The answer to a request. It is boxed, so that this crate compiles the request, and not each one that awaits it.
-type Answer<'a> = Pin<Box<dyn Future<Output = Result<Response<Bytes>>> + Send + 'a>>;
+/// A response future. It is boxed, so that the request code is compiled once here and not in every calling crate.
+type ResponseFuture<'a> = Pin<Box<dyn Future<Output = Result<Response<Bytes>>> + Send + 'a>>;
 
 /// A connection with or without TLS.
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 impl Https {
-    /// A client that trusts the authorities that this machine trusts now, and uses the proxy in `HTTPS_PROXY`.
+    /// Creates a client that uses the system's current trust store and the proxy in `HTTPS_PROXY`.
     ///
     /// # Errors
     /// If TLS is not available.
@@ -54,21 +54,21 @@ impl Https {
         Ok(Self { tls: Arc::new(config.with_no_client_auth()), proxies: Arc::new(Matcher::from_env()) })
     }
 
-    /// Sends a request to the server that its URL names, and reads the whole answer, whatever its status.
+    /// Sends a request, and reads the whole response regardless of its status.
     ///
     /// # Errors
-    /// If the server cannot be reached, or does not answer in time.
-    pub fn ask(&self, request: Request<Bytes>) -> Answer<'_> {
+    /// If the server is unreachable or the request times out.
+    pub fn ask(&self, request: Request<Bytes>) -> ResponseFuture<'_> {
         Box::pin(async move {
-            let answered = timeout(ANSWER, self.exchange(request)).await;
-            answered.unwrap_or_else(|_| Err(anyhow!("no answer within {} s", ANSWER.as_secs())))
+            let answered = timeout(REQUEST_TIMEOUT, self.exchange(request)).await;
+            answered.unwrap_or_else(|_| Err(anyhow!("no response within {} s", REQUEST_TIMEOUT.as_secs())))
         })
     }
 
     async fn exchange(&self, mut request: Request<Bytes>) -> Result<Response<Bytes>> {
         let uri = request.uri().clone();
-        let authority = uri.authority().context("the URL names no server")?;
-        // Without a name and a password.
+        let authority = uri.authority().context("the URL has no host")?;
+        // Strip the userinfo.
         let server = authority.as_str().rsplit('@').next().unwrap_or_default();
         request.headers_mut().insert(HOST, HeaderValue::from_str(server)?);
         *request.uri_mut() = uri.path_and_query().map_or("/", PathAndQuery::as_str).parse()?;
@@ -78,11 +78,11 @@ impl Https {
         let stream = self.connect(&uri, authority.host().trim_matches(['[', ']']), port, is_tls).await;
         let stream = TokioIo::new(stream.with_context(|| format!("cannot reach {server}"))?);
         let (mut sender, connection) = http1::handshake(stream).await?;
-        // It ends when the answer is read.
+        // The task finishes once the response has been read.
         tokio::spawn(connection);
         let (parts, body) = sender.send_request(request.map(Full::new)).await?.into_parts();
-        let body = Limited::new(body, ANSWER_MAX).collect().await;
-        let body = body.map_err(|error| anyhow!("the answer of {server} breaks off: {error}"))?;
+        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
+        let body = body.map_err(|error| anyhow!("cannot read the response from {server}: {error}"))?;
         Ok(Response::from_parts(parts, body.to_bytes()))
     }
 
@@ -103,7 +103,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     /// The request for `path` that a server gets, and what becomes of its answer.
-    async fn exchanged(path: &str, answer: Vec<u8>) -> (String, Result<Response<Bytes>>) {
+    async fn exchanged(path: &str, response: Vec<u8>) -> (String, Result<Response<Bytes>>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let port = listener.local_addr().expect("an address").port();
         let server = tokio::spawn(async move {
@@ -113,23 +113,23 @@ mod tests {
                 assert!(stream.read_buf(&mut request).await.expect("a request") > 0);
             }
             // A client that has read enough closes the connection.
-            let _ = stream.write_all(&answer).await;
+            let _ = stream.write_all(&response).await;
             String::from_utf8(request).expect("text").to_lowercase()
         });
         let url = format!("http://ann:secret@127.0.0.1:{port}{path}");
         let request = Request::post(url).body(Bytes::from_static(b"abc")).expect("a request");
-        let answer = Https::new().expect("TLS").ask(request).await;
-        (server.await.expect("the server has ended").replace(&port.to_string(), "PORT"), answer)
+        let response = Https::new().expect("TLS").ask(request).await;
+        (server.await.expect("the server has ended").replace(&port.to_string(), "PORT"), response)
     }
 
     #[tokio::test]
     async fn a_request_names_the_server_without_credentials_and_gets_the_whole_answer() {
-        let answer = b"HTTP/1.1 429 Too Many Requests\r\nContent-Length: 5\r\n\r\nlater";
-        let (request, answer) = exchanged("/a?b=c", answer.to_vec()).await;
+        let response = b"HTTP/1.1 429 Too Many Requests\r\nContent-Length: 5\r\n\r\nlater";
+        let (request, response) = exchanged("/a?b=c", response.to_vec()).await;
         assert!(request.starts_with("post /a?b=c http/1.1\r\n"), "{request}");
         assert!(request.contains("\r\nhost: 127.0.0.1:PORT\r\n") && !request.contains("secret"), "{request}");
-        let answer = answer.expect("any status is an answer");
-        assert_eq!((answer.status().as_u16(), &answer.body()[..]), (429, &b"later"[..]));
+        let response = response.expect("any status is an answer");
+        assert_eq!((response.status().as_u16(), &response.body()[..]), (429, &b"later"[..]));
     }
 
     #[tokio::test]
@@ -157,10 +157,10 @@ mod tests {
     async fn an_answer_that_is_too_long_or_too_short_is_an_error() {
         let head =
             |length: usize| format!("HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n").into_bytes();
-        let long = [head(ANSWER_MAX + 1), vec![b'x'; ANSWER_MAX + 1]].concat();
-        for answer in [long, head(5)] {
-            let error = exchanged("/", answer).await.1.expect_err("it is no whole answer").to_string();
-            assert!(error.contains("breaks off"), "{error}");
+        let long = [head(RESPONSE_BYTES_MAX + 1), vec![b'x'; RESPONSE_BYTES_MAX + 1]].concat();
+        for response in [long, head(5)] {
+            let error = exchanged("/", response).await.1.expect_err("it is no whole answer").to_string();
+            assert!(error.contains("cannot read the response"), "{error}");
         }
     }
 }

@@ -11,10 +11,10 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// How long an address has for itself before the next one is tried too.
-const HEAD_START: Duration = Duration::from_millis(300);
-/// The longest answer of a proxy, in bytes.
-const PROXY_ANSWER_MAX: usize = 8 << 10;
+/// The delay before the next address is tried in parallel (the Connection Attempt Delay of RFC 8305).
+const ATTEMPT_DELAY: Duration = Duration::from_millis(300);
+/// The maximum size of a proxy's response, in bytes.
+const PROXY_RESPONSE_BYTES_MAX: usize = 8 << 10;
 
 /// Connects to the host of an HTTPS URL, through a proxy if one of `proxies` applies. As in Go, loopback is never
 /// proxied.
@@ -26,15 +26,15 @@ pub async fn connect_for_tls(proxies: &Matcher, url: &Uri, host: &str, port: u16
     }
 }
 
-/// Connects to the first address of a host that answers. The next one is tried after a short wait, and the
-/// families take turns, so that a route that leads nowhere costs little (RFC 8305).
+/// Connects to a host with Happy Eyeballs (RFC 8305): attempts are staggered and alternate between address families,
+/// so that a broken route costs little.
 pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
     let addresses = tokio::net::lookup_host((host, port)).await?.collect();
-    first(in_turns(addresses), TcpStream::connect).await
+    first(interleave_families(addresses), TcpStream::connect).await
 }
 
-/// The addresses with their families taking turns, beginning with that of the first one.
-fn in_turns(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+/// Interleaves the addresses by family, starting with the family of the first one.
+fn interleave_families(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let begins = addresses.first().is_some_and(SocketAddr::is_ipv6);
     let (ours, others): (Vec<_>, Vec<_>) = addresses.into_iter().partition(|at| at.is_ipv6() == begins);
     let longest = ours.len().max(others.len());
@@ -46,18 +46,18 @@ async fn first<T, F: Future<Output = io::Result<T>>>(
     connect: impl Fn(SocketAddr) -> F,
 ) -> io::Result<T> {
     let mut waiting = addresses.into_iter();
-    let mut under_way = FuturesUnordered::new();
-    let mut failure = io::Error::new(io::ErrorKind::NotFound, "its name has no address");
+    let mut in_flight = FuturesUnordered::new();
+    let mut failure = io::Error::new(io::ErrorKind::NotFound, "the hostname resolves to no address");
     loop {
-        under_way.extend(waiting.next().map(&connect));
+        in_flight.extend(waiting.next().map(&connect));
         let more = !waiting.as_slice().is_empty();
         tokio::select! {
-            result = under_way.next() => match result {
+            result = in_flight.next() => match result {
                 Some(Ok(connection)) => return Ok(connection),
                 Some(Err(error)) => failure = error,
                 None => return Err(failure),
             },
-            () = tokio::time::sleep(HEAD_START), if more => {}
+            () = tokio::time::sleep(ATTEMPT_DELAY), if more => {}
         }
     }
 }
@@ -67,29 +67,29 @@ async fn tunnel(proxy: &Intercept, host: &str, port: u16) -> io::Result<TcpStrea
     let uri = proxy.uri();
     let broken = |why: &str| io::Error::other(format!("the proxy {}: {why}", uri.host().unwrap_or_default()));
     if uri.scheme().is_some_and(|scheme| *scheme != Scheme::HTTP) {
-        return Err(broken("only proxies that are spoken to by plain HTTP are supported"));
+        return Err(broken("only plain HTTP proxies are supported"));
     }
     let at = uri.host().unwrap_or_default().trim_matches(['[', ']']);
     let mut stream = connect(at, uri.port_u16().unwrap_or(80)).await?;
     let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
-    let mut ask = format!("CONNECT {host}:{port} HTTP/1.1\r\nHost: {host}:{port}\r\n").into_bytes();
+    let mut request = format!("CONNECT {host}:{port} HTTP/1.1\r\nHost: {host}:{port}\r\n").into_bytes();
     if let Some(auth) = proxy.basic_auth() {
-        ask.extend([b"Proxy-Authorization: ", auth.as_bytes(), b"\r\n"].concat());
+        request.extend([b"Proxy-Authorization: ", auth.as_bytes(), b"\r\n"].concat());
     }
-    ask.extend(b"\r\n");
-    stream.write_all(&ask).await?;
-    let mut answer = Vec::new();
-    // Read byte by byte, because the bytes after the answer belong to the TLS connection.
-    while !answer.ends_with(b"\r\n\r\n") {
-        if answer.len() >= PROXY_ANSWER_MAX {
-            return Err(broken("its answer has no end"));
+    request.extend(b"\r\n");
+    stream.write_all(&request).await?;
+    let mut response = Vec::new();
+    // Read byte by byte, because the bytes after the response belong to the TLS connection.
+    while !response.ends_with(b"\r\n\r\n") {
+        if response.len() >= PROXY_RESPONSE_BYTES_MAX {
+            return Err(broken("its response is too long"));
         }
-        answer.push(stream.read_u8().await?);
+        response.push(stream.read_u8().await?);
     }
-    let status = answer.split(|byte| *byte == b' ').nth(1).unwrap_or_default();
+    let status = response.split(|byte| *byte == b' ').nth(1).unwrap_or_default();
     match status {
         [b'2', ..] => Ok(stream),
-        status => Err(broken(&format!("it answers with status {}", String::from_utf8_lossy(status)))),
+        status => Err(broken(&format!("it responded with status {}", String::from_utf8_lossy(status)))),
     }
 }
 
@@ -126,6 +126,6 @@ mod tests {
     #[test]
     fn families_take_turns() {
         let given = addresses(&["[::1]:5", "[::2]:5", "[::3]:5", "127.0.0.1:5"]);
-        assert_eq!(in_turns(given), addresses(&["[::1]:5", "127.0.0.1:5", "[::2]:5", "[::3]:5"]));
+        assert_eq!(interleave_families(given), addresses(&["[::1]:5", "127.0.0.1:5", "[::2]:5", "[::3]:5"]));
     }
 }

@@ -56,7 +56,7 @@ impl Activity {
         let attribute =
             |&(name, value): &(&str, &str)| pb::event::Attribute { name: name.into(), value: value.into() };
         let event = pb::Event {
-            // Clients skip the log entries that they know, and this is none.
+            // Clients skip log indexes that they have already seen, and this event is not a log entry.
             index: u64::MAX,
             at_ms: crate::clock::now().0,
             r#type: kind.into(),

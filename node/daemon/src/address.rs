@@ -1,4 +1,4 @@
-//! This machine's own addresses, and the one that its identity names.
+//! This machine's IP addresses, and how they relate to its advertise address.
 
 use crate::config;
 use crate::identity::Identity;
@@ -8,38 +8,37 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 use tokio::net::TcpListener;
 
-/// The machine's present address, if the one that it advertises is gone.
-pub fn elsewhere(identity: &Identity) -> Option<SocketAddr> {
-    let has_moved = identity.advertises_own && !is_here(&identity.advertise_addr);
-    has_moved.then(|| way_out(identity)).flatten()
+/// The machine's current address, if its advertise address is no longer assigned to it.
+pub fn changed_address(identity: &Identity) -> Option<SocketAddr> {
+    let has_moved = identity.advertises_own && !is_local(&identity.advertise_addr);
+    has_moved.then(|| source_address(identity)).flatten()
 }
 
-/// Listens on the identity's address, or on the machine's present one if that has changed while the daemon
-/// was off.
+/// Listens on the identity's address, or on the machine's current one if it changed while the daemon was down.
 pub async fn bind(state_dir: &Path, identity: Identity) -> Result<(Identity, TcpListener)> {
     let addr = |identity: &Identity| {
-        identity.listen_addr.parse().context("the identity on disk has a malformed listen address")
+        identity.listen_addr.parse().context("the node identity file has an invalid listen address")
     };
     let error = match listen::bind(addr(&identity)?).await {
         Ok(listener) => return Ok((identity, listener)),
         Err(error) => error,
     };
-    let Some(next) = elsewhere(&identity) else { return Err(error) };
-    let identity = moved_to(identity, next);
+    let Some(next) = changed_address(&identity) else { return Err(error) };
+    let identity = with_address(identity, next);
     let listener = listen::bind(addr(&identity)?).await?;
     identity.save(state_dir)?;
     Ok((identity, listener))
 }
 
-/// The address at which a node connects to itself, if the advertised one may not lead there: behind NAT, that address
-/// belongs to a router, and the port may be another one.
+/// The address at which a node connects to itself if its advertise address may not work for that: behind NAT, it
+/// belongs to a router, and the port may differ.
 pub fn local(identity: &Identity) -> Option<SocketAddr> {
     let listen: SocketAddr = identity.listen_addr.parse().ok()?;
     let advertised: SocketAddr = identity.advertise_addr.parse().ok()?;
     if !listen.ip().is_unspecified() {
         return Some(listen);
     }
-    let is_direct = advertised.port() == listen.port() && is_here(&identity.advertise_addr);
+    let is_direct = advertised.port() == listen.port() && is_local(&identity.advertise_addr);
     (!is_direct).then(|| SocketAddr::from((Ipv4Addr::LOCALHOST, listen.port())))
 }
 
@@ -47,7 +46,7 @@ pub fn local(identity: &Identity) -> Option<SocketAddr> {
 pub fn check_family(listen: SocketAddr, advertise: SocketAddr) -> Result<()> {
     anyhow::ensure!(
         listen.ip().is_unspecified() || listen.is_ipv4() == advertise.is_ipv4(),
-        "cannot advertise {advertise} while listening on {listen}, because one is IPv4 and the other IPv6; leave out \
+        "cannot advertise {advertise} while listening on {listen}, because one is IPv4 and the other IPv6; omit \
          --listen-addr to listen on both"
     );
     Ok(())
@@ -63,13 +62,13 @@ fn addresses() -> Result<Vec<IpAddr>> {
 }
 
 /// Whether an "ip:port" is an address of this machine itself.
-pub fn is_here(addr: &str) -> bool {
+pub fn is_local(addr: &str) -> bool {
     let (Ok(addr), Ok(own)) = (addr.parse::<SocketAddr>(), addresses()) else { return false };
     own.contains(&addr.ip())
 }
 
-/// The address from which this machine reaches the managers now, or its only one.
-fn way_out(identity: &Identity) -> Option<SocketAddr> {
+/// The source address of this machine's route to the managers, or else its only address.
+fn source_address(identity: &Identity) -> Option<SocketAddr> {
     let port = identity.advertise_addr.parse::<SocketAddr>().ok()?.port();
     let others = identity.managers.iter().filter(|manager| manager.node != identity.node);
     let towards = |addr: &str| {
@@ -85,7 +84,7 @@ fn way_out(identity: &Identity) -> Option<SocketAddr> {
 }
 
 /// The same identity with another address.
-pub fn moved_to(mut identity: Identity, next: SocketAddr) -> Identity {
+pub fn with_address(mut identity: Identity, next: SocketAddr) -> Identity {
     let before = std::mem::replace(&mut identity.advertise_addr, next.to_string());
     let ip = |addr: &str| addr.parse::<SocketAddr>().map(|addr| addr.ip());
     if let (Ok(listens), Ok(was)) = (identity.listen_addr.parse::<SocketAddr>(), ip(&before))

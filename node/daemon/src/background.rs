@@ -1,4 +1,4 @@
-//! Tasks of the async runtime, and blocking work beside it.
+//! Spawns async tasks and blocking work.
 //!
 //! The runtime's code for a task is some 5 KB, and is compiled for each type of future and for each kind of scheduler.
 //! Boxed futures with the same result have the same type.
@@ -6,7 +6,7 @@
 use futures_util::future::BoxFuture;
 use tokio::task::JoinHandle;
 
-/// [`tokio::spawn`], for everything that is not begun many times a second.
+/// [`tokio::spawn`] with a boxed future, for tasks that are not spawned many times per second.
 pub fn spawn<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
     let work: BoxFuture<'static, T> = Box::pin(work);
     tokio::spawn(work)

@@ -16,24 +16,24 @@ pub fn now() -> Timestamp {
     Timestamp(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// The cluster's time: it follows the wall clock without its jumps, and is not before the time that the cluster
-/// has already `seen`, except once that was wrong.
+/// The cluster time. It follows the wall clock without its jumps, and is never earlier than the time that the cluster
+/// has already `seen`, unless that time was wrong.
 ///
-/// If a leader's clock is behind its predecessor's, the cluster's time continues from the latter at the pace
-/// of the former, so that delays end however wrong a clock was. If a leader's clock is set forward, nodes
-/// must not seem silent for the skipped time: the cluster's time approaches the clock so slowly that no delay
-/// is affected. Soon after the machine's start it follows the clock at once, because many machines start with
-/// a wrong clock until they have asked a time server. Only then it may also go back: once a time server has
-/// answered, and with [`Change::SetClockBack`](rswarm_control::Change::SetClockBack), which the leader proposes
-/// when it sees that the cluster's time is ahead.
+/// If a leader's clock is behind its predecessor's, cluster time continues from the predecessor's value at the rate of
+/// the new clock, so that delays expire however wrong a clock was. If a leader's clock is set forward, nodes must not
+/// appear unresponsive for the skipped time, so cluster time slews toward the clock too slowly to affect any delay.
+/// Shortly after boot it steps to the clock instead, because many machines boot with a wrong clock until they reach a
+/// time server. Only then may it also go backward: once the clock is synchronized, and through
+/// [`Change::SetClockBack`](rswarm_control::Change::SetClockBack), which the leader proposes when it sees that cluster
+/// time is ahead.
 pub fn after(seen: Timestamp) -> Timestamp {
-    let up = clock_gettime(ClockId::Boottime).tv_sec;
-    let is_right: &dyn Fn() -> bool =
+    let uptime = clock_gettime(ClockId::Boottime).tv_sec;
+    let is_synchronized: &dyn Fn() -> bool =
         &|| CAN_BE_SET_BACK.load(Ordering::Relaxed) && wall_clock::is_synchronised();
-    CLOCK.after(now(), Instant::now(), seen, (up < SET_WITHIN_SECS).then_some(is_right))
+    CLOCK.after(now(), Instant::now(), seen, (uptime < BOOT_WINDOW_SECS).then_some(is_synchronized))
 }
 
-/// Takes note of a new state, in which the cluster's time may have been set back.
+/// Observes a new state, in which cluster time may have been set back.
 pub fn follow(before: Timestamp, state: &State) {
     CAN_BE_SET_BACK.store(state.level() >= level::CLOCK, Ordering::Relaxed);
     if before.is_ahead_of(state.clock()) {
@@ -41,7 +41,7 @@ pub fn follow(before: Timestamp, state: &State) {
     }
 }
 
-/// Takes note of the cluster's time in a heartbeat of the leader; 0 if the leader does not send it.
+/// Records the cluster time from a leader's heartbeat; 0 if the leader does not send it.
 pub fn note_cluster_time(now_ms: u64) {
     let offset = now_ms.checked_signed_diff(now().0).filter(|_| now_ms != 0).unwrap_or(0);
     OFFSET_MS.store(if offset.unsigned_abs() < OFFSET_MIN_MS { 0 } else { offset }, Ordering::Relaxed);
@@ -56,18 +56,18 @@ static OFFSET_MS: AtomicI64 = AtomicI64::new(0);
 /// A smaller offset may only be the delay of a heartbeat.
 const OFFSET_MIN_MS: u64 = 5_000;
 
-static CLOCK: Steady = Steady(Mutex::new(None));
-/// Whether all managers understand a cluster's time that goes back.
+static CLOCK: MonotonicClock = MonotonicClock(Mutex::new(None));
+/// Whether all managers support setting cluster time back.
 static CAN_BE_SET_BACK: AtomicBool = AtomicBool::new(false);
 
-/// Time after a machine's start in which its clock may be set for the first time, in seconds.
-const SET_WITHIN_SECS: i64 = 600;
+/// The period after boot in which the clock may be set for the first time, in seconds.
+const BOOT_WINDOW_SECS: i64 = 600;
 
-/// The last time returned, in microseconds, and the moment when that was.
-struct Steady(Mutex<Option<(Instant, u64)>>);
+/// A monotonic clock: the last time returned, in microseconds, and when it was returned.
+struct MonotonicClock(Mutex<Option<(Instant, u64)>>);
 
-impl Steady {
-    /// If the machine has just been started, `just_started` tells whether its clock is known to be right.
+impl MonotonicClock {
+    /// Shortly after boot, `just_started` returns whether the wall clock is known to be correct.
     fn after(
         &self,
         wall: Timestamp,
@@ -76,7 +76,7 @@ impl Steady {
         just_started: Option<&dyn Fn() -> bool>,
     ) -> Timestamp {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let before = last.map(|(then, told)| (at.saturating_duration_since(then), told));
+        let before = last.map(|(then, time_us)| (at.saturating_duration_since(then), time_us));
         let time = steady::time_us(before, wall, seen, just_started);
         *last = Some((at, time));
         Timestamp(time / 1000)
@@ -88,11 +88,11 @@ mod tests {
     use super::*;
 
     /// A clock for tests that started at a given moment; all times are in milliseconds.
-    struct TestClock(Steady, Instant);
+    struct TestClock(MonotonicClock, Instant);
 
     impl TestClock {
         fn new() -> Self {
-            Self(Steady(Mutex::new(None)), Instant::now())
+            Self(MonotonicClock(Mutex::new(None)), Instant::now())
         }
 
         fn after(&self, passed: u64, wall: u64, seen: u64) -> u64 {
@@ -140,11 +140,11 @@ mod tests {
 
     #[test]
     fn a_clock_that_is_set_soon_after_the_machines_start_is_followed_at_once() {
-        let (clock, began) = (Steady(Mutex::new(None)), Instant::now());
-        let is_right: &dyn Fn() -> bool = &|| false;
+        let (clock, began) = (MonotonicClock(Mutex::new(None)), Instant::now());
+        let is_synchronized: &dyn Fn() -> bool = &|| false;
         let after = |passed, wall, is_new: bool| {
             let at = began + Duration::from_millis(passed);
-            clock.after(Timestamp(wall), at, Timestamp(0), is_new.then_some(is_right)).0
+            clock.after(Timestamp(wall), at, Timestamp(0), is_new.then_some(is_synchronized)).0
         };
         let day = 24 * 3_600_000;
         assert_eq!(after(0, 1_000, true), 1_000, "the time at which the machine was switched off");
@@ -155,10 +155,10 @@ mod tests {
 
     #[test]
     fn a_clock_that_was_ahead_at_the_machines_start_is_followed_once_a_time_server_has_answered() {
-        let (clock, began) = (Steady(Mutex::new(None)), Instant::now());
-        let after = |passed, wall, seen, is_right: bool| {
+        let (clock, began) = (MonotonicClock(Mutex::new(None)), Instant::now());
+        let after = |passed, wall, seen, is_synchronized: bool| {
             let at = began + Duration::from_millis(passed);
-            clock.after(Timestamp(wall), at, Timestamp(seen), Some(&|| is_right)).0
+            clock.after(Timestamp(wall), at, Timestamp(seen), Some(&|| is_synchronized)).0
         };
         let hour = 3_600_000;
         assert_eq!(after(0, 1_000 + hour, 0, false), 1_000 + hour, "the clock shows local time");

@@ -1,4 +1,4 @@
-//! The daemon's configuration: flags, and `/etc/rswarm/rswarm.toml` for settings that no flag gives.
+//! The daemon's configuration: flags, and `/etc/rswarm/rswarm.toml` for settings that no flag overrides.
 
 mod egress_target;
 
@@ -20,25 +20,25 @@ pub const PORT: u16 = 2377;
 /// Run a node in the foreground
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct Flags {
-    /// Where the node's identity, log, images and containers are kept
+    /// Directory for the node's identity, Raft log, images and containers
     #[arg(long, env = "RSWARM_STATE_DIR")]
     pub state_dir: Option<PathBuf>,
-    /// Where files that a reboot may delete are kept
+    /// Directory for runtime files, which need not survive a reboot
     #[arg(long, env = "RSWARM_RUN_DIR")]
     pub run_dir: Option<PathBuf>,
-    /// Control group under which the containers' groups are made
+    /// Parent cgroup for containers
     #[arg(long)]
     pub cgroup_parent: Option<String>,
-    /// Address to listen on until `init` or `join` says otherwise
+    /// Default listen address, unless `init` or `join` sets another
     #[arg(long, value_name = "IP:PORT")]
     pub listen_addr: Option<SocketAddr>,
-    /// Address at which Prometheus reads metrics; none by default
+    /// Address to serve Prometheus metrics on (disabled by default)
     #[arg(long, value_name = "IP:PORT")]
     pub metrics_addr: Option<SocketAddr>,
-    /// Give managers that are slow, or far from one another, time to answer; the same on all managers
+    /// Use longer Raft timeouts, for slow or distant managers; set this on all managers or none
     #[arg(long)]
     pub patient: bool,
-    /// OCI runtime that makes the containers: the absolute path of runc, crun or youki
+    /// OCI runtime for containers: the absolute path of runc, crun or youki
     #[arg(long, value_name = "PATH")]
     pub runtime: Option<PathBuf>,
     /// Configuration file
@@ -81,7 +81,7 @@ struct File {
     disk_pressure_threshold: Option<u8>,
 }
 
-/// The address that gets data for OpenTelemetry: `[otlp]`.
+/// The OpenTelemetry collector to export to: `[otlp]`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Otlp {
@@ -92,14 +92,14 @@ pub struct Otlp {
     pub headers: BTreeMap<String, String>,
 }
 
-/// The TCP port for Docker's clients on other machines.
+/// The TCP listener for remote Docker clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DockerPort {
     /// The address to listen on.
     pub addr: SocketAddr,
-    /// Certificates (PEM) of the authorities that sign those of clients.
+    /// The CA certificates (PEM) that verify client certificates.
     pub ca: PathBuf,
-    /// The port's own certificate (PEM).
+    /// The server certificate (PEM).
     pub cert: PathBuf,
     /// The key of that certificate (PEM).
     pub key: PathBuf,
@@ -111,14 +111,14 @@ pub struct DockerPort {
 pub struct Registry {
     /// Mirrors that are tried before the registry itself, in this order: hosts or URLs.
     pub mirrors: Vec<String>,
-    /// Certificate (PEM) of the authority that signs the registry's, in addition to those the machine trusts.
+    /// The CA certificate (PEM) for the registry, in addition to the system trust store.
     pub ca: Option<PathBuf>,
     /// The registry is used without TLS. `insecure` is the former name of this key.
     #[serde(rename = "plain-http", alias = "insecure")]
     pub insecure: bool,
 }
 
-/// A daemon's configuration, complete.
+/// The daemon's resolved configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The directory of the node's identity, log, images and containers.
@@ -127,36 +127,36 @@ pub struct Config {
     pub run_dir: PathBuf,
     /// The API's unix socket.
     pub socket: PathBuf,
-    /// Control group under which the containers' groups are made.
+    /// The parent cgroup for containers.
     pub cgroup_parent: String,
-    /// Whether a flag or the file sets `cgroup_parent`. If not, a cgroup that systemd delegates takes its place.
+    /// Whether a flag or the file sets `cgroup_parent`. If not, a cgroup delegated by systemd is used.
     pub has_own_cgroup_parent: bool,
     /// The listen address for `init` and `join` if they are given none.
     pub listen_addr: SocketAddr,
-    /// The address of the metrics, which everybody who reaches it can read; none: they are only at Docker's socket.
+    /// The unauthenticated metrics listener. If `None`, metrics are only served on the Docker socket.
     pub metrics_addr: Option<SocketAddr>,
-    /// Whether managers get more time to answer one another: heartbeats twice a second, elections after 1.5
+    /// Whether to use longer Raft timeouts: two heartbeats per second, and elections after 1.5
     /// to 3 s.
     pub patient: bool,
-    /// The machine's ids for containers with user ids of their own.
+    /// The host ID range for containers with their own user namespace.
     pub user_ids: UserIds,
-    /// The OCI runtime that creates the containers; none: their shims do.
+    /// The OCI runtime that creates containers. If `None`, the shims do.
     pub runtime: Option<PathBuf>,
     /// The directories of CDI files, which define devices. A later directory overrides an earlier one.
     pub cdi_spec_dirs: Vec<PathBuf>,
     /// Directories that hold the same files on other nodes, so that tasks are not pinned to this one by them.
     pub shared_paths: Vec<PathBuf>,
-    /// The port for Docker's clients on other machines; none: it is closed.
+    /// The listener for remote Docker clients, if enabled.
     pub docker_port: Option<DockerPort>,
     /// Registries that are used without TLS, as "host:port".
     pub insecure_registries: Vec<String>,
     /// The labels that constraints read as `engine.labels.KEY`.
     pub labels: Labels,
-    /// Further resources that this machine offers to tasks.
+    /// The generic resources that this machine offers to tasks.
     pub generic: Stocks,
-    /// Settings of single registries, by "host" or "host:port".
+    /// Per-registry settings, by "host" or "host:port".
     pub registries: BTreeMap<String, Registry>,
-    /// The address that gets data for OpenTelemetry; none: nothing is sent.
+    /// The OpenTelemetry collector. If `None`, nothing is exported.
     pub otlp: Option<Otlp>,
     /// Where the egress probe sends its packet.
     pub egress_target: EgressTarget,
@@ -174,15 +174,15 @@ impl Config {
         Self::new(Flags::from_arg_matches(&matches)?, None)
     }
 
-    /// Combines flags, file and defaults. A missing file counts as an empty one.
+    /// Combines flags, file and defaults. A missing file is treated as empty.
     pub fn new(flags: Flags, socket: Option<PathBuf>) -> Result<Self> {
         let file = read(&flags.config)?;
         let path = flags.config.display().to_string();
-        let unusable = || format!("{path} cannot be used");
+        let unusable = || format!("invalid configuration file {path}");
         let docker_port = docker_port(&file).with_context(unusable)?;
         let socket = socket.or(file.socket);
-        let beside = socket.as_deref().and_then(Path::parent).map(Path::to_path_buf);
-        let run_dir = flags.run_dir.or(file.run_dir).or(beside).unwrap_or_else(|| "/run/rswarm".into());
+        let socket_dir = socket.as_deref().and_then(Path::parent).map(Path::to_path_buf);
+        let run_dir = flags.run_dir.or(file.run_dir).or(socket_dir).unwrap_or_else(|| "/run/rswarm".into());
         Ok(Self {
             state_dir: flags.state_dir.or(file.state_dir).unwrap_or_else(|| "/var/lib/rswarm".into()),
             socket: socket.unwrap_or_else(|| run_dir.join("rswarm.sock")),
@@ -236,11 +236,11 @@ fn percent(key: &str, value: Option<u8>) -> Result<Option<u8>> {
     Ok(value)
 }
 
-/// Clients of this port may do everything, so it never opens without certificates for them.
+/// Clients of this port have full access, so it always requires client certificates.
 fn docker_port(file: &File) -> Result<Option<DockerPort>> {
     let Some(addr) = file.docker_addr else { return Ok(None) };
     let given = |key: &str, path: &Option<PathBuf>| {
-        path.clone().with_context(|| format!("docker-addr needs {key}: its clients must have certificates"))
+        path.clone().with_context(|| format!("docker-addr needs {key}: client certificates are required"))
     };
     Ok(Some(DockerPort {
         addr,
@@ -255,26 +255,26 @@ fn labels(texts: &[String]) -> Result<Labels> {
     let mut labels = Labels::new();
     for text in texts {
         let (key, value) = text.split_once('=').unwrap_or((text, ""));
-        let sound =
+        let is_valid =
             !key.is_empty() && key.len() <= 255 && !key.chars().any(|c| c.is_whitespace() || c.is_control());
-        anyhow::ensure!(sound, "label `{text}`: write KEY=VALUE, the key without spaces");
+        anyhow::ensure!(is_valid, "label `{text}`: expected KEY=VALUE, with no spaces in the key");
         anyhow::ensure!(labels.insert(key.into(), value.into()).is_none(), "label `{key}` is given twice");
     }
     Ok(labels)
 }
 
 /// A path below the root of the hierarchies: `/rswarm` and `rswarm` are the same group.
-fn cgroup_parent(said: Option<String>) -> Result<String> {
-    let said = said.unwrap_or_else(|| "rswarm".into());
-    let path = said.trim_matches('/');
-    let sound = !path.is_empty() && path.split('/').all(|part| !matches!(part, "" | "." | ".."));
-    anyhow::ensure!(sound, "`{said}` is not a control group below the root, for example rswarm or lab/n1");
+fn cgroup_parent(value: Option<String>) -> Result<String> {
+    let value = value.unwrap_or_else(|| "rswarm".into());
+    let path = value.trim_matches('/');
+    let is_valid = !path.is_empty() && path.split('/').all(|part| !matches!(part, "" | "." | ".."));
+    anyhow::ensure!(is_valid, "`{value}` is not a cgroup path below the root, for example rswarm or lab/n1");
     Ok(path.to_owned())
 }
 
 fn read(path: &Path) -> Result<File> {
     match std::fs::read_to_string(path) {
-        Ok(text) => toml::from_str(&text).with_context(|| format!("{} cannot be used", path.display())),
+        Ok(text) => toml::from_str(&text).with_context(|| format!("invalid configuration file {}", path.display())),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(File::default()),
         Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
     }
@@ -309,7 +309,7 @@ pub fn advertise_addr(given: &str, port: u16) -> Result<SocketAddr> {
     let addresses: Vec<_> = addresses.into_iter().filter(|(_, ip)| ip.is_ipv4() == has_ipv4).collect();
     match addresses.as_slice() {
         [(_, ip)] => Ok(SocketAddr::new(*ip, port)),
-        [] => anyhow::bail!("this machine has no address but loopback; say one with --advertise-addr"),
+        [] => anyhow::bail!("this machine has only a loopback address; specify an address with --advertise-addr"),
         _ => anyhow::bail!(
             "could not choose an address to advertise: this machine has {}; choose one with --advertise-addr",
             listing(&addresses)
@@ -333,8 +333,8 @@ fn specified(addr: SocketAddr) -> Result<SocketAddr> {
 }
 
 fn listing(addresses: &[(String, IpAddr)]) -> String {
-    let words: Vec<String> = addresses.iter().map(|(name, ip)| format!("{ip} ({name})")).collect();
-    if words.is_empty() { "none but loopback".into() } else { words.join(", ") }
+    let entries: Vec<String> = addresses.iter().map(|(name, ip)| format!("{ip} ({name})")).collect();
+    if entries.is_empty() { "only loopback".into() } else { entries.join(", ") }
 }
 
 /// This machine's addresses with their interfaces, IPv4 first, without loopback and link-local ones, and without
@@ -356,10 +356,10 @@ fn addresses() -> Result<Vec<(String, IpAddr)>> {
     Ok(found)
 }
 
-/// Whether `said`, which may lack a port, is the same address as `addr`, an `ip:port`.
-pub fn same_address(said: &str, addr: &str) -> bool {
-    let Ok(addr) = addr.parse::<SocketAddr>() else { return said == addr };
-    advertise_addr(said, addr.port()).is_ok_and(|said| said == addr)
+/// Whether `value`, which may lack a port, is the same address as `addr`, an `ip:port`.
+pub fn same_address(value: &str, addr: &str) -> bool {
+    let Ok(addr) = addr.parse::<SocketAddr>() else { return value == addr };
+    advertise_addr(value, addr.port()).is_ok_and(|value| value == addr)
 }
 
 fn absolute_paths(paths: Vec<PathBuf>) -> Result<Vec<PathBuf>> {
@@ -435,7 +435,7 @@ mod tests {
         assert_eq!(good.generic["gpu"].len(), 2);
         for bad in ["labels = [\"=x\"]", "labels = [\"a=1\", \"a=2\"]", "generic-resources = [\"gpu\"]"] {
             let error = format!("{:#}", config(bad).unwrap_err());
-            assert!(error.contains("rswarm.toml cannot be used"), "{error}");
+            assert!(error.contains("rswarm.toml: "), "{error}");
         }
     }
 

@@ -1,6 +1,6 @@
-//! Starts the parts of a node in order, and shuts them down. The only file that knows all of them.
+//! Starts the components of a node in order, and shuts them down. This is the only file that knows all of them.
 //!
-//! Order of shutdown: leadership is handed over, sessions and listeners close, then the process ends.
+//! Shutdown order: leadership is transferred, sessions and listeners close, then the process exits.
 //! Containers are the children of their shims and keep running, unless the whole machine is shutting down.
 
 use crate::address_change;
@@ -33,11 +33,11 @@ use tokio_stream::StreamExt as _;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
 
-/// How long an orderly shutdown may take before the process ends anyway.
-const SHUTDOWN: Duration = Duration::from_secs(5);
+/// How long a graceful shutdown may take before the process exits anyway.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs a node until it is told to stop. Containers' sockets for Docker's API are handed to `sockets`, and `state` is
-/// that of this node from then on.
+/// Runs a node until it receives a stop signal. Containers' Docker API sockets are sent to `sockets`, and `state` is
+/// connected to this node.
 pub fn run(
     config: Config,
     sockets: mpsc::Sender<TaskSocket>,
@@ -51,13 +51,13 @@ pub fn run(
 async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state: OwnState) -> Result<()> {
     let _locks = lock(&config)?;
     if let Err(error) = crate::machine::raise_file_limit() {
-        tracing::warn!(%error, "cannot raise the limit of open files");
+        tracing::warn!(%error, "cannot raise the open file limit");
     }
     if let Err(error) = crate::machine::without_huge_pages() {
-        tracing::warn!(%error, "cannot do without huge pages: more memory is held than is used");
+        tracing::warn!(%error, "cannot disable transparent huge pages; memory usage will be higher");
     }
     if let Err(error) = crate::machine::without_dumped_memory() {
-        tracing::warn!(%error, "cannot keep memory out of core dumps: they may show secrets");
+        tracing::warn!(%error, "cannot exclude memory from core dumps; they may contain secrets");
     }
     let mut service = systemd::Service::detect();
     if let Some(service) = &mut service
@@ -68,10 +68,10 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
     }
     config.obsolete.iter().for_each(|warning| tracing::warn!("{warning}"));
     let config = Arc::new(config);
-    // Before the socket is there: a program that sees the daemon answer may stop it in an orderly way.
-    let told_to_stop = told_to_stop()?;
+    // Before the socket exists, so that a client that sees the daemon respond can stop it gracefully.
+    let stop_signal = stop_signal()?;
     let stop = CancellationToken::new();
-    let arrivals = listen::unix(&config.socket, stop.clone()).await?;
+    let incoming = listen::unix(&config.socket, stop.clone()).await?;
     let images = Store::open(config.state_dir.join("images"))
         .with_context(|| format!("cannot open the image store in {}", config.state_dir.display()))?;
     let volumes = Volumes::open(config.state_dir.join("volumes"), config.run_dir.join("mounts"))
@@ -102,10 +102,10 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
 
     crate::background::spawn(address_change::follow(daemon.clone(), stop.child_token()));
 
-    let whose = daemon.clone();
-    let control = api::control::Control::new(Arc::new(move || whose.member().ok()));
-    let whose = daemon.clone();
-    let manager = Arc::new(move || whose.member().ok().and_then(|member| member.manager()));
+    let owner = daemon.clone();
+    let control = api::control::Control::new(Arc::new(move || owner.member().ok()));
+    let owner = daemon.clone();
+    let manager = Arc::new(move || owner.member().ok().and_then(|member| member.manager()));
     let router = Server::builder()
         .initial_stream_window_size(windows::LOCAL_STREAM_BYTES)
         .initial_connection_window_size(windows::CONNECTION_BYTES)
@@ -124,25 +124,25 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
             move || daemon.member()
         }))
         .add_service(pb::local_server::LocalServer::new(api::local::Local::new(daemon.clone())));
-    let served = crate::background::spawn(router.serve_with_incoming(arrivals.merge(from_containers)));
+    let served = crate::background::spawn(router.serve_with_incoming(incoming.merge(from_containers)));
     tracing::info!(socket = %config.socket.display(), state = %config.state_dir.display(), "ready");
     systemd::notify("READY=1");
 
-    let why = told_to_stop.await;
+    let why = stop_signal.await;
     systemd::notify("STOPPING=1");
     let is_shutdown = match &service {
         Some(service) => service.is_system_stopping().await,
         None => false,
     };
     if !is_shutdown {
-        tracing::info!(why, "stopping; containers go on");
+        tracing::info!(why, "stopping; containers keep running");
         if let Ok(member) = daemon.member() {
             member.agent().announce_restart().await;
         }
     } else if let Err(error) = systemd::with_extended_timeout(crate::shutdown::prepare(&daemon)).await {
         tracing::error!("{error:#}");
     }
-    let goodbye = async {
+    let shutdown = async {
         let _changing = daemon.changing.lock().await;
         let Membership::Active(member) = daemon.membership() else { return Ok(()) };
         let sockets = member.stop().await;
@@ -154,13 +154,13 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
         }
         anyhow::Ok(())
     };
-    match tokio::time::timeout(SHUTDOWN, goodbye).await {
+    match tokio::time::timeout(SHUTDOWN_TIMEOUT, shutdown).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::warn!(
             error = format!("{error:#}"),
-            "cannot pass sockets on to the next daemon: connections are refused until it has started"
+            "cannot hand over sockets to the next daemon; connections will be refused until it starts"
         ),
-        Err(_) => tracing::warn!("did not stop in {} s, ending anyway", SHUTDOWN.as_secs()),
+        Err(_) => tracing::warn!("shutdown timed out after {} s, exiting anyway", SHUTDOWN_TIMEOUT.as_secs()),
     }
     stop.cancel();
     served.abort();
@@ -220,7 +220,7 @@ fn registries(config: &Config) -> Registries {
         }
         for mirror in &settings.mirrors {
             if let Err(error) = registries.add_mirror(host, mirror) {
-                tracing::warn!("a mirror of {host} is not used: {error}");
+                tracing::warn!("ignoring a mirror of {host}: {error}");
             }
         }
         if let Some(ca) = &settings.ca {
@@ -260,7 +260,7 @@ fn lock_directory(dir: &Path, name: &str, what: &str, flag: &str) -> Result<File
             Ok(()) => {}
             Err(std::fs::TryLockError::WouldBlock) => {
                 anyhow::bail!(
-                    "another daemon uses the {what} {}: give this one its own {flag}",
+                    "another daemon uses the {what} {}: start this one with a different {flag}",
                     dir.display()
                 )
             }
@@ -271,8 +271,8 @@ fn lock_directory(dir: &Path, name: &str, what: &str, flag: &str) -> Result<File
     }
 }
 
-/// Receives signals from now on, and waits for one.
-fn told_to_stop() -> Result<impl Future<Output = &'static str>> {
+/// Installs the signal handlers, and returns a future that waits for a stop signal.
+fn stop_signal() -> Result<impl Future<Output = &'static str>> {
     use tokio::signal::unix::{SignalKind, signal};
     let mut term = signal(SignalKind::terminate()).context("cannot wait for signals")?;
     let mut int = signal(SignalKind::interrupt()).context("cannot wait for signals")?;

@@ -1,6 +1,6 @@
-//! Failpoints for tests. `RSWARM_DIES_AT=init.founded` makes the daemon end like a killed process at one of
-//! the steps that handle certificates and keys. `FAILPOINTS=panic.session`, which labs pass on, makes a part
-//! of the daemon panic once at its start. Builds without debug assertions ignore both.
+//! Failpoints for tests. `RSWARM_DIES_AT=init.founded` aborts the daemon at one of the steps that handle certificates
+//! and keys. `FAILPOINTS=panic.session`, which labs pass through, makes a component of the daemon panic once when it
+//! starts. Builds without debug assertions ignore both.
 
 /// All failpoints: the steps of replacing any small file, of `init`, of `join`, and of a renewal.
 pub const POINTS: [&str; 13] = [
@@ -29,19 +29,19 @@ pub fn renews() -> bool {
     armed().is_some_and(|at| at.starts_with("renewal."))
 }
 
-/// Ends the process if the failpoint `point` is set.
+/// Aborts the process if the failpoint `point` is set.
 #[inline]
 pub fn reach(point: &str) {
-    debug_assert!(POINTS.contains(&point), "{point} is missing among the points");
+    debug_assert!(POINTS.contains(&point), "{point} is not a registered failpoint");
     if armed().is_some_and(|at| at == point) {
         std::process::abort();
     }
 }
 
-/// Panics if the failpoint of `part` is set. Called when a part starts for the first time.
+/// Panics if the failpoint of `part` is set. Called when a component starts for the first time.
 pub fn panic(part: &str) {
     let points =
         cfg!(debug_assertions).then(|| std::env::var("FAILPOINTS").ok()).flatten().unwrap_or_default();
     let panics = points.split(',').any(|point| point.strip_prefix("panic.") == Some(part));
-    assert!(!panics, "a test wants it");
+    assert!(!panics, "failpoint triggered");
 }

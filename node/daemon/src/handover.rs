@@ -1,5 +1,5 @@
-//! The sockets that a stopping daemon leaves to the next one, so that no client is refused in between. A
-//! separate process holds them, for [`HELD`] at most.
+//! Hands listening sockets from a stopping daemon to the next one, so that no connection is refused in between. A
+//! separate process holds them, for [`HOLD_TIMEOUT`] at most.
 
 use anyhow::{Context, Result};
 use rswarm_netoverlay::Sockets;
@@ -20,17 +20,17 @@ use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
 /// How long the sockets are held for the next daemon.
-const HELD: Timespec = Timespec { tv_sec: 5, tv_nsec: 0 };
+const HOLD_TIMEOUT: Timespec = Timespec { tv_sec: 5, tv_nsec: 0 };
 /// The command that holds the sockets.
-const HOLD: &str = "hold-sockets";
+const HOLD_COMMAND: &str = "hold-sockets";
 /// The unix socket at which the next daemon asks for them, in the run directory.
-const DOOR: &str = "next.sock";
+const HANDOVER_SOCKET: &str = "next.sock";
 /// Sockets in one message; the kernel allows 253.
-const TOGETHER: usize = 250;
+const FDS_PER_MESSAGE: usize = 250;
 /// The longest list of their names, in bytes.
 const NAMES_MAX: usize = 64 << 10;
 
-/// Leaves the sockets to the next daemon with the same run directory. Returns the process that holds them.
+/// Hands the sockets over to the next daemon with the same run directory. Returns the PID of the holder process.
 pub fn leave(run_dir: &Path, sockets: Sockets) -> Result<Option<u32>> {
     if sockets.is_empty() {
         return Ok(None);
@@ -39,28 +39,28 @@ pub fn leave(run_dir: &Path, sockets: Sockets) -> Result<Option<u32>> {
     // Messages stay in the receiving end for as long as a process holds it.
     let (sender, held) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, flags, None)?;
     let sockets: Vec<(String, OwnedFd)> = sockets.into_iter().collect();
-    for together in sockets.chunks(TOGETHER) {
-        let names: Vec<&str> = together.iter().map(|(name, _)| name.as_str()).collect();
-        let descriptors: Vec<BorrowedFd<'_>> = together.iter().map(|(_, socket)| socket.as_fd()).collect();
+    for batch in sockets.chunks(FDS_PER_MESSAGE) {
+        let names: Vec<&str> = batch.iter().map(|(name, _)| name.as_str()).collect();
+        let descriptors: Vec<BorrowedFd<'_>> = batch.iter().map(|(_, socket)| socket.as_fd()).collect();
         send(sender.as_fd(), names.join("\n").as_bytes(), &descriptors).context("too many sockets")?;
     }
-    let door = run_dir.join(DOOR);
-    let _ = std::fs::remove_file(&door);
+    let socket_path = run_dir.join(HANDOVER_SOCKET);
+    let _ = std::fs::remove_file(&socket_path);
     let listener =
-        UnixListener::bind(&door).with_context(|| format!("cannot listen on {}", door.display()))?;
+        UnixListener::bind(&socket_path).with_context(|| format!("cannot listen on {}", socket_path.display()))?;
     let mut holder = Command::new("/proc/self/exe");
-    holder.arg0("rswarm").arg(HOLD).arg(&door).current_dir("/").env_clear();
+    holder.arg0("rswarm").arg(HOLD_COMMAND).arg(&socket_path).current_dir("/").env_clear();
     holder.stdin(held).stdout(OwnedFd::from(listener)).stderr(Stdio::null());
-    holder.spawn().map(|child| Some(child.id())).context("cannot start the process that holds them")
+    holder.spawn().map(|child| Some(child.id())).context("cannot start the socket holder process")
 }
 
 /// The sockets that the previous daemon with this run directory has left, if it stopped only a moment ago.
 pub fn receive(run_dir: &Path) -> Sockets {
-    let door = run_dir.join(DOOR);
-    let Ok(stream) = UnixStream::connect(&door) else { return Sockets::new() };
+    let socket_path = run_dir.join(HANDOVER_SOCKET);
+    let Ok(stream) = UnixStream::connect(&socket_path) else { return Sockets::new() };
     let received = received(stream);
     received
-        .inspect_err(|error| tracing::warn!(%error, "the previous daemon's sockets are lost"))
+        .inspect_err(|error| tracing::warn!(%error, "cannot take over the previous daemon's sockets"))
         .unwrap_or_default()
 }
 
@@ -81,17 +81,17 @@ fn received(stream: UnixStream) -> io::Result<Sockets> {
 /// Holds sockets, if this process was started for that purpose.
 pub fn dispatch() -> Option<ExitCode> {
     let mut arguments = std::env::args_os().skip(1);
-    let door = arguments.next().filter(|first| first == OsStr::new(HOLD)).and_then(|_| arguments.next())?;
+    let socket_path = arguments.next().filter(|first| first == OsStr::new(HOLD_COMMAND)).and_then(|_| arguments.next())?;
     // Nobody reads this process's output, so an error is only an exit code.
-    Some(if hold(Path::new(&door)).is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Some(if hold(Path::new(&socket_path)).is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Waits for the next daemon, and sends it the socket pair's end that is this process's standard input.
-fn hold(door: &Path) -> io::Result<()> {
+fn hold(socket_path: &Path) -> io::Result<()> {
     let listener = UnixListener::from(io::stdout().as_fd().try_clone_to_owned()?);
-    let asked = rustix::event::poll(&mut [PollFd::new(&listener, PollFlags::IN)], Some(&HELD))?;
-    std::fs::remove_file(door)?;
-    if asked > 0 {
+    let ready_count = rustix::event::poll(&mut [PollFd::new(&listener, PollFlags::IN)], Some(&HOLD_TIMEOUT))?;
+    std::fs::remove_file(socket_path)?;
+    if ready_count > 0 {
         let (next, _) = listener.accept()?;
         // The receiver will serve in our place, so it must run as the same user.
         if socket_peercred(&next)?.uid != rustix::process::getuid() {
@@ -104,7 +104,7 @@ fn hold(door: &Path) -> io::Result<()> {
 
 /// Sends a message with descriptors.
 pub(crate) fn send(to: BorrowedFd<'_>, bytes: &[u8], descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(TOGETHER))];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FDS_PER_MESSAGE))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     control.push(SendAncillaryMessage::ScmRights(descriptors));
     sendmsg(to, &[IoSlice::new(bytes)], &mut control, SendFlags::NOSIGNAL)?;
@@ -114,7 +114,7 @@ pub(crate) fn send(to: BorrowedFd<'_>, bytes: &[u8], descriptors: &[BorrowedFd<'
 /// Receives a message with its descriptors; there are none at the end.
 pub(crate) fn take(from: BorrowedFd<'_>) -> io::Result<(String, Vec<OwnedFd>)> {
     let mut bytes = vec![0; NAMES_MAX];
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(TOGETHER))];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FDS_PER_MESSAGE))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let flags = RecvFlags::CMSG_CLOEXEC;
     let length = recvmsg(from, &mut [IoSliceMut::new(&mut bytes)], &mut control, flags)?.bytes;

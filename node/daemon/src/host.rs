@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 /// The services of this machine that a member uses.
 #[derive(Clone)]
-#[allow(missing_docs, reason = "the names and types say it")]
+#[allow(missing_docs, reason = "the names and types are self-explanatory")]
 pub struct HostServices {
     pub activity: Arc<Activity>,
     pub config: Arc<Config>,

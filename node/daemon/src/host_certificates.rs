@@ -18,7 +18,7 @@ pub fn all(state: &State) -> (Vec<HostsCertificate>, Vec<(String, String)>) {
     for content in state.contents().filter(|content| content.is_certificate()) {
         let Some(payload) = state.payload(content.current().1.payload) else { continue };
         let is_renewed = content.labels.contains_key(ORDERED_LABEL);
-        // Loading a key is slow, and the cluster has made those of its own certificates.
+        // Loading a key is slow, so skip keys that the cluster generated itself.
         match parse(&content.name, &payload.bytes.0, is_renewed, !is_renewed) {
             Ok(certificate) => usable.push(certificate),
             Err(error) => unusable.push((content.name.clone(), format!("{error:#}"))),

@@ -1,16 +1,16 @@
-//! Lets idle threads return the memory that they no longer need. The allocator keeps freed memory for the thread
-//! that had it, and gives it back only while that thread goes on allocating: without this, a daemon would hold what
-//! its busiest minute needed until it ends.
+//! Lets idle threads release memory that they no longer need. The allocator caches freed memory per thread, and
+//! releases it only while that thread keeps allocating. Without this, a daemon would hold its peak memory usage until
+//! it exits.
 
 use std::cell::Cell;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 use tokio::runtime::Builder;
 
-/// How often a thread considers to return memory.
-const EVERY: Duration = Duration::from_secs(10);
-/// A thread that worked for more than this part of the time is busy. It would need the memory again at once.
-const BUSY: u32 = 10;
+/// How often a thread checks whether to release memory.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// A thread that worked for more than 1/N of the time is busy, and would need the memory again immediately.
+const BUSY_DIVISOR: u32 = 10;
 
 static RELEASE: OnceLock<fn()> = OnceLock::new();
 
@@ -18,7 +18,7 @@ thread_local! {
     static WORK: Cell<Option<Work>> = const { Cell::new(None) };
 }
 
-/// Sets the function that returns the free memory of the calling thread. Only the program knows its allocator.
+/// Sets the function that releases the calling thread's free memory. Only the binary knows its allocator.
 pub fn release_with(release: fn()) {
     // Only one program runs in a process, so a second call sets the same function.
     let _ = RELEASE.set(release);
@@ -43,7 +43,7 @@ fn pause() {
     }
 }
 
-/// The work of a thread since it last considered to return memory.
+/// A thread's busy time since it last checked whether to release memory.
 #[derive(Clone, Copy)]
 struct Work {
     since: Instant,
@@ -57,13 +57,13 @@ impl Work {
         Self { since: now, resumed: now, busy: Duration::ZERO }
     }
 
-    /// The work after a thread has run out of it, and whether the thread should return memory now.
+    /// Accounts for a thread going idle. Also returns whether it should release memory now.
     fn pause(self, now: Instant) -> (Self, bool) {
         let busy = self.busy + now.saturating_duration_since(self.resumed);
         let passed = now.saturating_duration_since(self.since);
-        match passed < EVERY {
+        match passed < CHECK_INTERVAL {
             true => (Self { busy, resumed: now, ..self }, false),
-            false => (Self::new(now), busy * BUSY <= passed),
+            false => (Self::new(now), busy * BUSY_DIVISOR <= passed),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The daemon: everything that rswarm does on a machine while no command is typed.
+//! The rswarm daemon: the long-running process on every node.
 
 mod activity;
 mod address;

@@ -7,7 +7,7 @@ use rswarm_control::model::{Description, Resources, Stock, Stocks};
 use rswarm_netoverlay::peer::Underlay;
 use rswarm_shim::huge_pages;
 
-/// The machine's host name.
+/// The machine's hostname.
 pub fn hostname() -> String {
     nix::unistd::gethostname()
         .ok()
@@ -27,7 +27,7 @@ pub async fn describe(host_services: &HostServices, underlay: Underlay) -> Descr
         .cloned()
         .chain(rswarm_containers::host_path::shared_mounts());
     Description {
-        capacity: said().unwrap_or(Resources { nano_cpus: nano_cpus(), memory_bytes: memory_bytes() }),
+        capacity: lab_capacity().unwrap_or(Resources { nano_cpus: nano_cpus(), memory_bytes: memory_bytes() }),
         os: std::env::consts::OS.into(),
         arch: std::env::consts::ARCH.into(),
         kernel: kernel.map(|names| names.release().to_string_lossy().into_owned()).unwrap_or_default(),
@@ -63,19 +63,18 @@ fn huge_pages(sizes: Vec<u64>, count: impl Fn(u64) -> u64) -> Stocks {
     there.filter(|(_, stock)| !stock.is_empty()).collect()
 }
 
-/// For tests of clusters with daemons of different versions: the highest level that this daemon claims to
-/// understand.
+/// For mixed-version tests: caps the feature level that this daemon reports.
 const LEVEL_MAX: &str = "RSWARM_LEVEL_MAX";
 
-/// The highest level of the log that this daemon understands.
+/// The highest feature level of the Raft log that this daemon supports.
 pub fn level() -> u32 {
-    let most = std::env::var(LEVEL_MAX).ok().and_then(|text| text.parse().ok());
-    most.map_or(level::LATEST, |most: u32| most.clamp(level::OLDEST, level::LATEST))
+    let max = std::env::var(LEVEL_MAX).ok().and_then(|text| text.parse().ok());
+    max.map_or(level::LATEST, |max: u32| max.clamp(level::OLDEST, level::LATEST))
 }
 
-/// The capacity of a lab's node, which shares its machine with others: `RSWARM_LAB_CAPACITY` holds billionths
-/// of processors and bytes of memory. Only labs set it.
-fn said() -> Option<Resources> {
+/// The capacity of a lab node, which shares its machine with others: `RSWARM_LAB_CAPACITY` holds nano-CPUs and bytes
+/// of memory. Only labs set it.
+fn lab_capacity() -> Option<Resources> {
     read(&std::env::var("RSWARM_LAB_CAPACITY").ok()?)
 }
 
@@ -113,7 +112,7 @@ pub fn memory_bytes() -> u64 {
     crate::machine_load::memory().0
 }
 
-/// The machine's processors, in billionths.
+/// The machine's CPU capacity, in nano-CPUs.
 pub fn nano_cpus() -> u64 {
     cpus() * 1_000_000_000
 }

@@ -1,8 +1,8 @@
-//! Resources in use on this machine, by all programs, read from the kernel.
+//! System-wide resource usage, read from the kernel.
 
 use std::fs;
 
-/// The time used by all processors together, in ticks of the kernel.
+/// The total time of all CPUs, in kernel ticks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ticks {
     busy: u64,
@@ -23,7 +23,7 @@ impl Ticks {
         Self { busy: of(&[0, 1, 2, 5, 6]), all: of(&[0, 1, 2, 3, 4, 5, 6, 7]) }
     }
 
-    /// The mean use since `then`, in billionths of a processor; the machine has `nano_cpus`.
+    /// The mean usage since `then`, in nano-CPUs; the machine has `nano_cpus`.
     pub fn used_since(self, then: Self, nano_cpus: u64) -> u64 {
         let (busy, all) = (self.busy.saturating_sub(then.busy), self.all.saturating_sub(then.all));
         match all {
@@ -47,12 +47,12 @@ fn read_memory(text: &str) -> (u64, u64) {
     (total, total.saturating_sub(field("MemAvailable:").unwrap_or(total)))
 }
 
-/// The limit of processes and threads, and their present number.
+/// The limit on processes and threads, and their current number.
 pub fn processes() -> (u64, u64) {
     let number = |path| fs::read_to_string(path).ok()?.trim().parse::<u64>().ok();
     let limits = ["/proc/sys/kernel/pid_max", "/proc/sys/kernel/threads-max"].map(number);
-    let most = limits.into_iter().flatten().min().unwrap_or(0);
-    (most, read_processes(&fs::read_to_string("/proc/loadavg").unwrap_or_default()).unwrap_or(0))
+    let max = limits.into_iter().flatten().min().unwrap_or(0);
+    (max, read_processes(&fs::read_to_string("/proc/loadavg").unwrap_or_default()).unwrap_or(0))
 }
 
 fn read_processes(text: &str) -> Option<u64> {
@@ -88,7 +88,7 @@ mod tests {
         assert!(Ticks::now().all > 0);
         let (total, used) = memory();
         assert!(0 < used && used < total, "{used} of {total}");
-        let (most, there) = processes();
-        assert!(0 < there && there < most, "{there} of {most}");
+        let (max, there) = processes();
+        assert!(0 < there && there < max, "{there} of {max}");
     }
 }

@@ -40,10 +40,10 @@ use tokio_util::task::TaskTracker;
 use tonic::Status;
 use tonic::transport::Channel;
 
-/// How many heartbeats a call waits for an election to end.
-const ELECTION: u32 = 30;
+/// How many heartbeats a call waits for an election to finish.
+const ELECTION_HEARTBEATS: u32 = 30;
 
-/// Answers other nodes' calls to a member at its control port.
+/// Serves other nodes' calls on a member's control port.
 pub type Serve = fn(&Arc<Member>, TcpListener) -> Result<()>;
 
 /// This machine as a member of a cluster.
@@ -66,45 +66,45 @@ pub struct Member {
     renewing: tokio::sync::Mutex<()>,
     /// Held while the manager is started or stopped.
     changing: tokio::sync::Mutex<()>,
-    /// The reason why the manager's log was lost, while it waits for another seat.
+    /// The reason why the manager's log was lost, while it waits for a new Raft member ID.
     lost: Mutex<Option<String>>,
-    /// The state of this manager's seat, which the agent reports to the leader.
+    /// The state of this manager's Raft membership, which the agent reports to the leader.
     seat_status: watch::Sender<SeatStatus>,
-    /// Set when the cluster refuses this node in its present role.
+    /// Set when the cluster rejects this node in its current role.
     refused: watch::Sender<Option<Denial>>,
 }
 
-/// The reason why the cluster refuses this node in its present role, and the cure.
+/// The reason why the cluster rejects this node in its current role, and the fix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Denial {
     /// The reason.
     pub words: String,
-    /// The command that helps.
-    pub cure: String,
+    /// The command that fixes it.
+    pub fix: String,
 }
 
 impl std::fmt::Display for Denial {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}: {}", self.words, self.cure)
+        write!(f, "{}: {}", self.words, self.fix)
     }
 }
 
 impl Member {
-    /// Takes part with the identity on disk. `founded` is given if the manager runs already; `serve` answers the
-    /// calls that arrive at `listener`.
+    /// Starts the member with the stored identity. `founded` is set if the manager is already running; `serve` handles
+    /// the calls that arrive at `listener`.
     pub async fn start(
         host_services: HostServices,
         identity: Identity,
         listener: TcpListener,
-        founded: Option<Founded>,
+        bootstrap: Option<BootstrapManager>,
         serve: Serve,
     ) -> Result<Arc<Self>> {
-        let node: NodeId = identity.node.parse().context("the identity on disk has a malformed node id")?;
+        let node: NodeId = identity.node.parse().context("the node identity file has an invalid node ID")?;
         let cluster: ClusterId =
-            identity.cluster.parse().context("the identity on disk has a malformed cluster id")?;
+            identity.cluster.parse().context("the node identity file has an invalid cluster ID")?;
         // A manager that runs already keeps its credentials, so that they are replaced in one place.
-        let (manager, (credentials, dialer)) = match founded {
-            Some(founded) => (Some(founded.manager), founded.connections),
+        let (manager, (credentials, dialer)) = match bootstrap {
+            Some(bootstrap) => (Some(bootstrap.manager), bootstrap.connections),
             None => (None, connections(&identity)?),
         };
         let stop = CancellationToken::new();
@@ -114,35 +114,35 @@ impl Member {
         let state_dir = host_services.config.state_dir.clone();
 
         let mut lost = None;
-        let seat = identity.raft_id.filter(|_| identity.superseded.is_none());
-        let manager = match (manager, seat) {
+        let member_id = identity.raft_id.filter(|_| identity.superseded.is_none());
+        let manager = match (manager, member_id) {
             (Some(manager), _) => Some(manager),
-            (None, Some(seat)) => {
-                let place =
-                    manager_role::place(&state_dir, cluster, &identity, seat, host_services.config.patient);
-                match Manager::start(place, dialer.clone(), None).await {
+            (None, Some(member_id)) => {
+                let location =
+                    manager_role::log_location(&state_dir, cluster, &identity, member_id, host_services.config.patient);
+                match Manager::start(location, dialer.clone(), None).await {
                     Ok(manager) => Some(manager),
                     Err(error) => {
-                        let Some(words) = manager::log_seat::lost(&error) else { return Err(error) };
+                        let Some(message) = manager::log_seat::lost(&error) else { return Err(error) };
                         tracing::error!(
-                            why = words,
-                            "this manager does not vote, and waits for another seat"
+                            why = message,
+                            "this manager has lost its Raft log and does not vote until it gets a new member ID"
                         );
-                        lost = Some(words);
+                        lost = Some(message);
                         None
                     }
                 }
             }
             (None, None) => None,
         };
-        let (seat_status, stands) = watch::channel(manager_role::seat_status(&identity, lost.is_some()));
+        let (seat_status, status_receiver) = watch::channel(manager_role::seat_status(&identity, lost.is_some()));
         let agent = Agent::start(agent::Settings {
             host_services: host_services.clone(),
             node,
             identity: identity.clone(),
             credentials: credentials.clone(),
             dialer: dialer.clone(),
-            seat_status: stands,
+            seat_status: status_receiver,
             stop: stop.child_token(),
             tracker: tracker.clone(),
         });
@@ -187,7 +187,7 @@ impl Member {
         member.keep("image garbage collector", image_gc::run);
         member.keep("uploads", uploads::keep);
         member.keep("role", Self::follow_role);
-        member.keep("manager's log", Self::watch_over);
+        member.keep("manager's log", Self::supervise_log);
         member.keep("certificate", Self::renew);
         member.keep("root certificates", Self::follow_roots);
         Ok(member)
@@ -226,19 +226,19 @@ impl Member {
         &self.dialer
     }
 
-    /// The reason why the cluster refuses this node in its present role, if it does.
+    /// The reason why the cluster rejects this node in its current role, if it does.
     pub fn refused(&self) -> Option<Denial> {
-        let said = self.refused.borrow().clone();
-        said.or_else(|| self.agent.is_left_behind().then(Denial::left_behind))
+        let denial = self.refused.borrow().clone();
+        denial.or_else(|| self.agent.is_left_behind().then(Denial::left_behind))
     }
 
-    /// Returns once the cluster refuses this node in its present role.
+    /// Returns once the cluster rejects this node in its current role.
     pub async fn denied(&self) {
-        // An error means that the member has ended, and with it all callers.
+        // An error means that the member has stopped, and with it all callers.
         let _ = self.refused.subscribe().wait_for(Option::is_some).await;
     }
 
-    /// Stops taking part; containers go on. Returns the overlay's sockets for the next daemon.
+    /// Stops the member; containers keep running. Returns the overlay's sockets for the next daemon.
     pub async fn stop(&self) -> Sockets {
         if let Some(manager) = self.manager() {
             // The node still serves calls meanwhile: the next leader needs this manager's vote, and this one
@@ -253,12 +253,12 @@ impl Member {
         self.agent.hand_over().await
     }
 
-    /// Cancelled when the node stops taking part.
+    /// Canceled when the member stops.
     pub fn stopping(&self) -> &CancellationToken {
         &self.stop
     }
 
-    /// The tasks that end before the node has stopped.
+    /// Tracks the tasks that must finish before the member has stopped.
     pub fn tracker(&self) -> &TaskTracker {
         &self.tracker
     }
@@ -273,7 +273,7 @@ impl Member {
 pub type Connections = (Arc<Credentials>, Arc<Dialer>);
 
 /// A cluster's first manager, which runs before its node is a member.
-pub struct Founded {
+pub struct BootstrapManager {
     /// The manager.
     pub manager: Arc<Manager>,
     /// The connections that the manager uses.
@@ -321,7 +321,7 @@ impl Roles for Member {
         self.agent.managers().iter().any(|manager| manager.node == text)
     }
 
-    fn is_seated(&self, node: NodeId) -> bool {
+    fn is_raft_member(&self, node: NodeId) -> bool {
         let text = node.to_string();
         let seated =
             |manager: &Arc<Manager>| manager.cluster().log().status().member_by_node(&text).is_some();
@@ -337,19 +337,19 @@ impl Roles for Member {
     }
 }
 
-/// The cure for a manager that has lost its log while no other manager is left to copy it from.
-pub const GIVE_UP: &str = "`rswarm leave --force` gives the membership up";
+/// The fix for a manager that has lost its log while no other manager is left to copy it from.
+pub const FORCE_LEAVE_HINT: &str = "`rswarm leave --force` removes this node from the cluster";
 
-/// A follower that has not heard its leader for 3.5 heartbeats forwards no calls to it until it is heard
+/// A follower that has not heard from its leader for 3.5 heartbeats forwards no calls to it until it is heard
 /// again or another manager leads.
 fn fresh(status: &rswarm_raft::Status) -> Duration {
     status.heartbeat * 7 / 2
 }
-/// A leader that was sent a call and has been silent for this many heartbeats will not answer it.
-const LOST: u32 = 30;
+/// A forwarded call is abandoned once the leader has been unresponsive for this many heartbeats.
+const LEADER_LOST_HEARTBEATS: u32 = 30;
 
-/// How many heartbeats a call looks for a leader after it has reached none: an election, with some reserve.
-const SEARCH: u32 = 30;
+/// How many heartbeats a call keeps looking for a leader after failing to reach one: an election, plus a margin.
+const LEADER_SEARCH_HEARTBEATS: u32 = 30;
 
 impl FindLeader for Member {
     fn reads(&self) -> bool {
@@ -367,7 +367,7 @@ impl FindLeader for Member {
         managers.iter().filter_map(channel).collect()
     }
 
-    fn remembers(&self) -> bool {
+    fn deduplicates_requests(&self) -> bool {
         let manager = self.manager.load();
         manager.as_ref().is_some_and(|manager| manager.cluster().state().level() >= level::REQUESTS)
     }
@@ -386,7 +386,7 @@ impl FindLeader for Member {
 
     fn search(&self) -> Duration {
         let manager = self.manager.load();
-        manager.as_ref().map_or(Duration::ZERO, |manager| manager.cluster().log().status().heartbeat * SEARCH)
+        manager.as_ref().map_or(Duration::ZERO, |manager| manager.cluster().log().status().heartbeat * LEADER_SEARCH_HEARTBEATS)
     }
 
     fn leader(&self) -> BoxFuture<'_, Result<Leader, Status>> {
@@ -396,13 +396,13 @@ impl FindLeader for Member {
             }
             if let Some(lost) = self.lost() {
                 return Err(Status::failed_precondition(format!(
-                    "this manager has lost its log ({lost}) and waits for the others to make it whole: ask one of \
-                     them; if there is none, its state is lost, and {GIVE_UP}"
+                    "this manager has lost its Raft log ({lost}) and is waiting to be restored from the other managers: \
+                    run the command on one of them; if there are none, the cluster state is lost, and {FORCE_LEAVE_HINT}"
                 )));
             }
             let Some(manager) = self.manager() else {
                 if self.stop.is_cancelled() {
-                    return Err(Status::unavailable("this node's daemon is stopping: ask another manager"));
+                    return Err(Status::unavailable("this node's daemon is stopping: run the command on another manager"));
                 }
                 let mut managers = self.agent.managers();
                 managers.sort_by(|one, other| one.addr.cmp(&other.addr));
@@ -416,15 +416,15 @@ impl FindLeader for Member {
             };
             let log = manager.cluster().log().clone();
             let (mut status, mut leadership) = (log.watch(), manager.watch_leadership());
-            let patience = log.status().heartbeat * ELECTION;
+            let election_timeout = log.status().heartbeat * ELECTION_HEARTBEATS;
             let found = async {
                 loop {
                     status.mark_unchanged();
                     let now = log.status();
                     match believed(&now) {
                         Some(leader) if leader.node == self.node.to_string() => {
-                            let in_office = leadership.borrow_and_update().is_some();
-                            if in_office {
+                            let is_active = leadership.borrow_and_update().is_some();
+                            if is_active {
                                 return Ok(Leader::Me);
                             }
                         }
@@ -447,7 +447,7 @@ impl FindLeader for Member {
                     }
                 }
             };
-            tokio::time::timeout(patience, found).await.unwrap_or_else(|_| Err(no_leader(&manager)))
+            tokio::time::timeout(election_timeout, found).await.unwrap_or_else(|_| Err(no_leader(&manager)))
         })
     }
 
@@ -460,7 +460,7 @@ impl FindLeader for Member {
                 status.mark_unchanged();
                 let now = log.status();
                 let another = now.leader.as_ref().is_some_and(|leader| leader.node != node);
-                if another || now.quorum_heard_at.is_some_and(|at| at.elapsed() > now.heartbeat * LOST) {
+                if another || now.quorum_heard_at.is_some_and(|at| at.elapsed() > now.heartbeat * LEADER_LOST_HEARTBEATS) {
                     return;
                 }
                 // The log is closed when this manager stops; no call waits then.
@@ -476,6 +476,6 @@ fn no_leader(manager: &Manager) -> Status {
     let managers = manager.cluster().state().nodes().filter(|node| node.role == Role::Manager).count();
     Status::unavailable(format!(
         "the cluster has no leader: more than half of its {managers} managers must be online and reach each \
-         other; containers go on running (see `rswarm status`)"
+         other; containers keep running (see `rswarm status`)"
     ))
 }

@@ -1,9 +1,9 @@
-//! Whether this machine is in a cluster, and its way back into it after a restart or an obstacle.
+//! Tracks whether this machine is in a cluster, and resumes its membership after a restart or a failure.
 
 use crate::address;
 use crate::host::HostServices;
 use crate::identity::Identity;
-use crate::member::{Founded, Member, Serve};
+use crate::member::{BootstrapManager, Member, Serve};
 use crate::rpc::access::Roles;
 use crate::rpc::forward::{FindLeader, Leader};
 use anyhow::Result;
@@ -20,8 +20,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::transport::Channel;
 
-/// How often the daemon tries again to take part in its cluster after it has failed to.
-const RESUME: Duration = Duration::from_secs(2);
+/// How often the daemon retries starting the member after a failure.
+const RESUME_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A running daemon.
 pub struct Daemon {
@@ -30,7 +30,7 @@ pub struct Daemon {
     /// The time of the daemon's start.
     pub started_at: SystemTime,
     membership: RwLock<Membership>,
-    /// Answers other nodes' calls.
+    /// Serves other nodes' calls.
     serve: Serve,
     /// Held while the membership changes, so that `init`, `join` and `leave` exclude each other.
     pub changing: Mutex<()>,
@@ -43,18 +43,18 @@ pub enum Membership {
     Inactive,
     /// The machine is a member.
     Active(Arc<Member>),
-    /// The machine has an identity, but cannot take part, for this reason.
+    /// The machine has an identity, but its member cannot start, for this reason.
     Failed(String),
 }
 
 impl Daemon {
-    /// A daemon that is in no cluster yet. `serve` answers the calls to the member that it becomes.
+    /// Creates a daemon that is not in a cluster yet. `serve` handles calls once it becomes a member.
     pub fn new(host_services: HostServices, serve: Serve) -> Self {
         let (membership, changing) = (RwLock::new(Membership::Inactive), Mutex::new(()));
         Self { host_services, started_at: wall_clock::now(), membership, serve, changing }
     }
 
-    /// The present membership.
+    /// The current membership.
     pub fn membership(&self) -> Membership {
         self.membership.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -69,54 +69,53 @@ impl Daemon {
         match self.membership() {
             Membership::Active(member) => Ok(member),
             Membership::Inactive => Err(Status::failed_precondition(format!(
-                "{}: make one with `rswarm init`, or join one with `rswarm join`",
+                "{}: create one with `rswarm init`, or join one with `rswarm join`",
                 errors::NO_CLUSTER
             ))),
             Membership::Failed(why) => Err(Status::failed_precondition(format!(
-                "this node cannot take part in its cluster: {why} (`rswarm leave --force` gives the membership up)"
+                "this node cannot participate in its cluster: {why} (use `rswarm leave --force` to leave the cluster)"
             ))),
         }
     }
 
-    /// Takes part again with the identity on disk. The obstacle may be temporary, such as a port in use or a
-    /// full disk, so this is repeated until it works or the membership is given up.
-    pub async fn resume(self: Arc<Self>, stop: CancellationToken, mut told: Option<String>) {
+    /// Restarts the member with the stored identity. The failure may be temporary, such as a port in use or a full
+    /// disk, so this retries until it succeeds or the node leaves the cluster.
+    pub async fn resume(self: Arc<Self>, stop: CancellationToken, mut last_error: Option<String>) {
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = tokio::time::sleep(RESUME) => {}
+                () = tokio::time::sleep(RESUME_INTERVAL) => {}
             }
-            if self.resumed(&mut told).await {
+            if self.resumed(&mut last_error).await {
                 return;
             }
         }
     }
 
     /// Makes one attempt. Returns whether no further one is needed.
-    pub async fn resumed(&self, told: &mut Option<String>) -> bool {
+    pub async fn resumed(&self, last_error: &mut Option<String>) -> bool {
         let _changing = self.changing.lock().await;
-        if told.is_some() && !matches!(self.membership(), Membership::Failed(_)) {
+        if last_error.is_some() && !matches!(self.membership(), Membership::Failed(_)) {
             return true;
         }
         let membership = match self.try_resume().await {
             Ok(Some(member)) => Membership::Active(member),
             Ok(None) => Membership::Inactive,
             Err(error) => {
-                let words = errors::words(&error);
-                if told.as_ref() != Some(&words) {
-                    tracing::error!(error = words, "cannot take part in the cluster");
-                    *told = Some(words.clone());
+                let message = errors::words(&error);
+                if last_error.as_ref() != Some(&message) {
+                    tracing::error!(error = message, "cannot participate in the cluster");
+                    *last_error = Some(message.clone());
                 }
-                Membership::Failed(words)
+                Membership::Failed(message)
             }
         };
         self.set_membership(membership.clone());
         !matches!(membership, Membership::Failed(_))
     }
 
-    /// Takes part again with the identity on disk after the member was stopped, with as many attempts as it
-    /// takes.
-    pub async fn take_up_again(self: &Arc<Self>) {
+    /// Restarts a stopped member with the stored identity, and keeps retrying in the background if that fails.
+    pub async fn restart_from_identity(self: &Arc<Self>) {
         let mut first = None;
         if !self.resumed(&mut first).await {
             crate::background::spawn(self.clone().resume(CancellationToken::new(), first));
@@ -126,17 +125,17 @@ impl Daemon {
     async fn try_resume(&self) -> Result<Option<Arc<Member>>> {
         let Some(identity) = Identity::load(&self.host_services.config.state_dir)? else { return Ok(None) };
         let (identity, listener) = address::bind(&self.host_services.config.state_dir, identity).await?;
-        self.take_part(identity, listener, None).await.map(Some)
+        self.start_member(identity, listener, None).await.map(Some)
     }
 
-    /// Takes part in the cluster that has issued this identity. `founded` is given if the manager runs already.
-    pub async fn take_part(
+    /// Starts a member of the cluster that issued this identity. `founded` is set if the manager is already running.
+    pub async fn start_member(
         &self,
         identity: Identity,
         listener: TcpListener,
-        founded: Option<Founded>,
+        bootstrap: Option<BootstrapManager>,
     ) -> Result<Arc<Member>> {
-        Member::start(self.host_services.clone(), identity, listener, founded, self.serve).await
+        Member::start(self.host_services.clone(), identity, listener, bootstrap, self.serve).await
     }
 }
 
@@ -153,7 +152,7 @@ impl Roles for Daemon {
         false
     }
 
-    fn is_seated(&self, _: NodeId) -> bool {
+    fn is_raft_member(&self, _: NodeId) -> bool {
         false
     }
 
@@ -171,8 +170,8 @@ impl FindLeader for Daemon {
         self.member().map_or_else(|_| Vec::new(), |member| member.managers())
     }
 
-    fn remembers(&self) -> bool {
-        self.member().is_ok_and(|member| member.remembers())
+    fn deduplicates_requests(&self) -> bool {
+        self.member().is_ok_and(|member| member.deduplicates_requests())
     }
 
     fn admits(&self, level: u32) -> BoxFuture<'_, Result<(), Status>> {

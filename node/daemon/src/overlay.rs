@@ -20,7 +20,7 @@ use tokio::sync::watch;
 const ALPN: &[u8] = b"rswarm-data/1";
 const DNS_PORT: u16 = 53;
 /// Interval at which the host's `resolv.conf` is read.
-const SERVERS_EVERY: Duration = Duration::from_secs(5);
+const RESOLV_CONF_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Starts the overlay with the sockets of the previous one, and logs its events.
 pub fn start(
@@ -31,9 +31,9 @@ pub fn start(
     sockets: Sockets,
 ) -> Result<Overlay> {
     let listen: SocketAddr =
-        identity.listen_addr.parse().context("the identity on disk has a malformed listen address")?;
+        identity.listen_addr.parse().context("the node identity file has an invalid listen address")?;
     let cluster = identity.cluster.clone();
-    let whose = move |chain: &[CertificateDer<'_>]| {
+    let node_of = move |chain: &[CertificateDer<'_>]| {
         let (its_cluster, node) = ca::subject(chain.first()?)?;
         (its_cluster == cluster).then(|| NodeId::new(node))
     };
@@ -46,7 +46,7 @@ pub fn start(
             server: tls::server(credentials.clone(), ALPN)?,
             client: tls::client(credentials, ALPN)?,
             server_name: ca::any_node(&identity.cluster),
-            identity: Arc::new(whose),
+            identity: Arc::new(node_of),
             reset_key: Some(reset_key.as_ref().try_into().context("SHA-256 has 32 bytes")?),
             underlay,
         },
@@ -57,25 +57,25 @@ pub fn start(
         sockets,
     };
     let (overlay, mut events) = Overlay::start(overlay).with_context(|| {
-        format!("cannot start the overlay on UDP {listen}: is another program using the port?")
+        format!("cannot start the overlay on UDP {listen}: is another process using the port?")
     })?;
     crate::background::spawn(follow_host_servers(host_servers));
     crate::background::spawn(async move {
         while let Some(event) = events.recv().await {
             match event {
-                Event::Peer(peer::Event::Suspect(node)) => tracing::info!(%node, "a peer does not answer"),
-                Event::Peer(peer::Event::Recovered(node)) => tracing::info!(%node, "a peer answers again"),
+                Event::Peer(peer::Event::Suspect(node)) => tracing::info!(%node, "peer is unresponsive"),
+                Event::Peer(peer::Event::Recovered(node)) => tracing::info!(%node, "peer has recovered"),
                 // The overlay has logged this itself, at the proper level.
                 Event::Peer(peer::Event::Restarted { .. }) => {}
                 Event::Peer(event) => tracing::debug!(?event, "overlay"),
                 Event::Port(PortEvent { state: PortState::Failed(why), .. }) => {
-                    tracing::warn!(why, "a published port is not open")
+                    tracing::warn!(why, "cannot open a published port")
                 }
                 Event::Port(PortEvent { port, protocol, state: PortState::Open }) => {
-                    tracing::info!(port, %protocol, "a published port is open now")
+                    tracing::info!(port, %protocol, "opened a published port")
                 }
                 Event::Network { network, why } => {
-                    tracing::warn!(%network, why, "a network is not as it should be")
+                    tracing::warn!(%network, why, "cannot configure a network")
                 }
             }
         }
@@ -87,16 +87,16 @@ fn host_servers() -> Vec<SocketAddr> {
     name_servers(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default())
 }
 
-/// Keeps the host's name servers up to date: they change with its networks, and a VPN brings its own.
-async fn follow_host_servers(known: watch::Sender<Vec<SocketAddr>>) {
+/// Keeps the host's DNS servers up to date: they change with its networks, and a VPN brings its own.
+async fn follow_host_servers(servers: watch::Sender<Vec<SocketAddr>>) {
     loop {
         tokio::select! {
-            () = known.closed() => return,
-            () = tokio::time::sleep(SERVERS_EVERY) => {}
+            () = servers.closed() => return,
+            () = tokio::time::sleep(RESOLV_CONF_INTERVAL) => {}
         }
         let now = host_servers();
-        known.send_if_modified(|before| {
-            // A file that is just being written may name none.
+        servers.send_if_modified(|before| {
+            // The file may be empty while it is being rewritten.
             let differs = !now.is_empty() && now != *before;
             if differs {
                 *before = now;
@@ -106,7 +106,7 @@ async fn follow_host_servers(known: watch::Sender<Vec<SocketAddr>>) {
     }
 }
 
-/// The name servers of a `resolv.conf`. As for other programs, text after an address is a comment.
+/// The DNS servers in a `resolv.conf`. As in other resolvers, text after an address is ignored.
 fn name_servers(text: &str) -> Vec<SocketAddr> {
     text.lines()
         .filter_map(|line| {

@@ -1,5 +1,5 @@
-//! The cluster's state for parts of this program that answer clients by themselves, such as Docker's API: what the
-//! node's own gRPC API would read, without a message for each object.
+//! In-process access to the cluster state, for components that serve clients themselves, such as the Docker API. It
+//! returns what the node's gRPC API would read, without encoding a message for each object.
 
 use crate::manager::cluster::Cluster;
 use crate::membership::Daemon;
@@ -20,7 +20,7 @@ impl OwnState {
     }
 
     /// The state, at least as new as anything that was acknowledged before this call. There is none on a node that
-    /// passes reads on to a manager.
+    /// forwards reads to a manager.
     pub fn fresh(&self) -> BoxFuture<'static, Result<Option<Arc<State>>, Status>> {
         let cluster = self.cluster();
         Box::pin(async move {

@@ -12,7 +12,7 @@ pub fn with_bytes(registries: &Arc<Registries>, registry: &str, bytes: &[u8]) ->
         Ok(credentials) => Arc::new(registries.with_shared(registry, credentials)),
         Err(error) => {
             // The image may be public.
-            tracing::warn!(registry, %error, "cannot log in as the cluster");
+            tracing::warn!(registry, %error, "cannot parse the cluster's registry credentials");
             registries.clone()
         }
     }
@@ -20,8 +20,8 @@ pub fn with_bytes(registries: &Arc<Registries>, registry: &str, bytes: &[u8]) ->
 
 /// The settings of registries, with the credentials that the cluster keeps for `registry`, if there are any.
 pub fn with_state(registries: &Arc<Registries>, registry: &str, state: &State) -> Arc<Registries> {
-    let kept = state.content_named(ContentKind::Credential, registry);
-    match kept.and_then(|content| state.payload(content.current().1.payload)) {
+    let stored = state.content_named(ContentKind::Credential, registry);
+    match stored.and_then(|content| state.payload(content.current().1.payload)) {
         Some(payload) => with_bytes(registries, registry, &payload.bytes.0),
         None => registries.clone(),
     }

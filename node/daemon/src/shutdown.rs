@@ -25,7 +25,7 @@ pub(crate) async fn prepare(daemon: &Daemon) -> Result<usize> {
             && let Ok(Err(error)) =
                 tokio::time::timeout(TRANSFER_TIMEOUT, manager.cluster().log().transfer(None)).await
         {
-            tracing::info!(reason = %error, "leadership stays here");
+            tracing::info!(reason = %error, "leadership was not transferred");
         }
     }
     stop_containers(&host.executor, &host.config.run_dir).await?;

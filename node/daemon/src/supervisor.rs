@@ -1,4 +1,4 @@
-//! Long-lived parts of the daemon. A part that panics does not affect the others: it restarts after a pause.
+//! Supervises the daemon's long-lived components. One that panics restarts after a delay, without affecting others.
 //! `rswarm status` shows the panic's message, and those of all other panics in the process.
 
 use crate::failpoint;
@@ -13,19 +13,19 @@ use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
-/// The pause before a part restarts that has panicked shortly after its start: the first, and the longest.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(10));
-/// A part that has run for this long restarts at once.
-const CALM: Duration = Duration::from_secs(60);
-/// How many places of panics are remembered.
-const PLACES_MAX: usize = 32;
+/// The initial and maximum restart delay for a component that panics shortly after it starts.
+const RESTART_DELAY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(10));
+/// A component that has run for this long restarts immediately.
+const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(60);
+/// How many panic locations are remembered.
+const LOCATIONS_MAX: usize = 32;
 /// How many characters of a panic's message are kept.
 const MESSAGE_MAX: usize = 300;
 
-/// A place in the code at which the daemon has panicked.
+/// A source location at which the daemon has panicked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Panic {
-    /// The part, or the thread if the panic was in none.
+    /// The component, or the thread if the panic was outside any component.
     pub part: String,
     /// `node/daemon/src/agent/session.rs:210`
     pub place: String,
@@ -39,22 +39,22 @@ pub struct Panic {
     pub last_ms: u64,
 }
 
-type Seen = BTreeMap<(String, String), Panic>;
+type PanicRecords = BTreeMap<(String, String), Panic>;
 
-static SEEN: Mutex<Seen> = Mutex::new(Seen::new());
+static PANICS: Mutex<PanicRecords> = Mutex::new(PanicRecords::new());
 
 thread_local! {
-    /// The part that this thread is working for at the moment.
+    /// The component that this thread is currently running.
     static PART: Cell<&'static str> = const { Cell::new("") };
 }
 
-fn seen() -> MutexGuard<'static, Seen> {
-    SEEN.lock().unwrap_or_else(PoisonError::into_inner)
+fn records() -> MutexGuard<'static, PanicRecords> {
+    PANICS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The panics since the daemon's start.
 pub fn panics() -> Vec<Panic> {
-    seen().values().cloned().collect()
+    records().values().cloned().collect()
 }
 
 /// The beginning of a node's warning that its daemon has panicked.
@@ -62,15 +62,15 @@ pub const PANICKED: &str = "its daemon has panicked";
 
 /// The node's warning for the managers, if there was a panic.
 pub fn warning() -> Option<String> {
-    let seen = seen();
-    let last = seen.values().max_by_key(|panic| panic.last_ms)?;
+    let records = records();
+    let last = records.values().max_by_key(|panic| panic.last_ms)?;
     let Panic { part, place, message, .. } = last;
-    let times: u64 = seen.values().map(|panic| panic.times).sum();
+    let times: u64 = records.values().map(|panic| panic.times).sum();
     let times = if times == 1 { "once".to_owned() } else { format!("{times} times") };
     Some(format!("{PANICKED} {times} since it started, last in `{part}`: {message} ({place})"))
 }
 
-/// Records all panics from now on, including those that only end a call.
+/// Records all panics from now on, including those that only fail a single call.
 pub fn watch() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -86,16 +86,16 @@ fn note(panic: &PanicHookInfo<'_>) {
     let thread = std::thread::current();
     let file = panic.location().map_or("", |at| at.file());
     let part = match (PART.get(), thread.name()) {
-        ("", Some("tokio-rt-worker" | "main") | None) => folder(file),
+        ("", Some("tokio-rt-worker" | "main") | None) => crate_name(file),
         ("", Some(thread)) => thread,
         (part, _) => part,
     };
     let place = format!("{file}:{}", panic.location().map_or(0, |at| at.line()));
-    let message = panic.payload_as_str().unwrap_or("without words").chars().take(MESSAGE_MAX).collect();
+    let message = panic.payload_as_str().unwrap_or("no message").chars().take(MESSAGE_MAX).collect();
     let now_ms = crate::clock::now().0;
-    let mut seen = seen();
+    let mut records = records();
     let key = (part.to_owned(), place.clone());
-    if seen.len() >= PLACES_MAX && !seen.contains_key(&key) {
+    if records.len() >= LOCATIONS_MAX && !records.contains_key(&key) {
         return;
     }
     let new = || Panic {
@@ -106,17 +106,17 @@ fn note(panic: &PanicHookInfo<'_>) {
         first_ms: now_ms,
         last_ms: now_ms,
     };
-    let known = seen.entry(key.clone()).or_insert_with(new);
-    (known.times, known.last_ms, known.message) = (known.times + 1, now_ms, message);
+    let record = records.entry(key.clone()).or_insert_with(new);
+    (record.times, record.last_ms, record.message) = (record.times + 1, now_ms, message);
 }
 
 /// The crate that a source file belongs to: `netoverlay`, or `openraft-0.10.0`.
-fn folder(file: &str) -> &str {
+fn crate_name(file: &str) -> &str {
     let (before, _) = file.rsplit_once("/src/").unwrap_or((file, ""));
     before.rsplit('/').next().unwrap_or_default()
 }
 
-/// A part that restarts when it panics.
+/// A component that restarts when it panics.
 pub struct Supervised {
     name: &'static str,
     stop: CancellationToken,
@@ -125,13 +125,13 @@ pub struct Supervised {
 }
 
 impl Supervised {
-    /// A part that does not restart after `stop`.
+    /// Creates a component that does not restart after `stop`.
     pub fn new(name: &'static str, stop: &CancellationToken) -> Self {
         Self { name, stop: stop.clone(), pause: Duration::ZERO, has_begun: false }
     }
 
-    /// Runs the part's work until it ends. Returns whether it has panicked and is to restart; before that
-    /// comes a pause, which grows with repeated panics.
+    /// Runs the component's work to completion. Returns true if it panicked and should restart, after waiting for a
+    /// delay that grows with repeated panics.
     pub async fn panics(&mut self, work: impl Future<Output = ()>) -> bool {
         let (name, began) = (self.name, Instant::now());
         let is_first = !std::mem::replace(&mut self.has_begun, true);
@@ -152,7 +152,7 @@ impl Supervised {
             return false;
         }
         let pause = self.pause_after(began.elapsed());
-        tracing::error!(part = name, ?pause, "a part of the daemon has panicked, and restarts");
+        tracing::error!(part = name, ?pause, "a daemon component panicked; restarting it");
         tokio::select! {
             () = self.stop.cancelled() => false,
             () = tokio::time::sleep(pause) => true,
@@ -160,18 +160,18 @@ impl Supervised {
     }
 
     fn pause_after(&mut self, ran: Duration) -> Duration {
-        if ran >= CALM {
+        if ran >= BACKOFF_RESET_AFTER {
             self.pause = Duration::ZERO;
         }
         let pause = self.pause;
-        self.pause = (pause * 2).clamp(PAUSE.0, PAUSE.1);
+        self.pause = (pause * 2).clamp(RESTART_DELAY.0, RESTART_DELAY.1);
         pause
     }
 }
 
-/// Runs a part that has no state to keep: `begin` is called again after each panic.
+/// Runs a stateless component: `begin` is called again after each panic.
 ///
-/// The work is boxed, so that what keeps it, and the runtime's code for a task, are compiled once for all parts.
+/// The work is boxed, so that the supervision loop and the runtime's task code are compiled once for all components.
 pub fn keep<'a, W: Future<Output = ()> + Send + 'a>(
     name: &'static str,
     stop: CancellationToken,
@@ -181,10 +181,10 @@ pub fn keep<'a, W: Future<Output = ()> + Send + 'a>(
     Box::pin(keep_boxed(name, stop, Box::new(begin)))
 }
 
-/// Begins the work of a part.
-type Begin<'a> = Box<dyn Fn() -> BoxFuture<'a, ()> + Send + 'a>;
+/// Starts the work of a component.
+type StartFn<'a> = Box<dyn Fn() -> BoxFuture<'a, ()> + Send + 'a>;
 
-async fn keep_boxed(name: &'static str, stop: CancellationToken, begin: Begin<'_>) {
+async fn keep_boxed(name: &'static str, stop: CancellationToken, begin: StartFn<'_>) {
     let mut part = Supervised::new(name, &stop);
     while part.panics(begin()).await {}
 }

@@ -48,7 +48,7 @@ impl Service {
         let former = format!("system.slice/{}", self.companion);
         if cgroup.is_empty() && is_populated(&former) {
             // systemd cannot start a unit in a cgroup that passes controllers on to its children.
-            tracing::warn!(unit = self.companion, "the unit has ended; its containers stay in its cgroup");
+            tracing::warn!(unit = self.companion, "the unit has stopped; its containers stay in its cgroup");
             cgroup = former;
         } else if cgroup.is_empty() {
             self.start_companion(config).await?;
@@ -145,7 +145,7 @@ pub fn dispatch() -> Option<ExitCode> {
     let _ = [Signal::SIGTERM, Signal::SIGINT].into_iter().collect::<SigSet>().thread_block();
     // A cgroup with processes cannot pass controllers on to its children, so this process moves into a leaf first.
     let entered =
-        own_cgroup().as_deref().and_then(holder_cgroup).context("there are no cgroups").and_then(|leaf| {
+        own_cgroup().as_deref().and_then(holder_cgroup).context("cgroups are not mounted").and_then(|leaf| {
             // Without enabling controllers on the way.
             let plain = Cgroup { layout: Layout { unified_controls: false, ..leaf.layout }, path: leaf.path };
             Ok(plain.create().and_then(|()| plain.enter(false))?)

@@ -1,6 +1,6 @@
-//! The sockets at which containers find Docker's API. The daemon makes one for each container that mounts Docker's
-//! socket, and knows for whom it is. Deliberately absent is the API itself: the sockets are offered to the program
-//! that speaks it, with connections to the daemon that have the container's rights.
+//! Per-container Docker API sockets. The daemon creates one for each container that mounts the Docker socket, so it
+//! knows who is calling. The API itself is deliberately implemented elsewhere: each socket is handed to the API server,
+//! along with a way to connect to the daemon with the container's permissions.
 
 use crate::rpc::access::{IdentifiedConnection, Peer};
 use anyhow::{Context, Result};
@@ -15,10 +15,10 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
-/// The label of a container with the kind of its socket, and the beginning of those with its paths in the container.
+/// The container label that holds the kind of socket. Also the prefix of the labels that hold its mount paths.
 const LABEL: &str = "rswarm.api";
-/// Connections that may wait for the daemon.
-const WAITING: usize = 64;
+/// How many connections may wait to be accepted by the daemon.
+const ACCEPT_BACKLOG: usize = 64;
 
 type Connection = io::Result<IdentifiedConnection<UnixStream>>;
 
@@ -26,15 +26,15 @@ type Connection = io::Result<IdentifiedConnection<UnixStream>>;
 pub struct TaskSocket {
     /// The ID of the container's task.
     pub task: String,
-    /// Accepts the connections of the container's programs.
+    /// Accepts connections from the container's processes.
     pub listener: UnixListener,
-    /// Connects to the daemon with the container's rights.
+    /// Connects to the daemon with the container's permissions.
     pub access: TaskAccess,
-    /// Cancelled when the container has ended.
+    /// Canceled when the container has exited.
     pub ended: CancellationToken,
 }
 
-/// Connects to the daemon with the rights of one container.
+/// Connects to the daemon with the permissions of one container.
 #[derive(Clone)]
 pub struct TaskAccess {
     peer: Peer,
@@ -64,9 +64,9 @@ pub struct TaskSockets {
 }
 
 impl TaskSockets {
-    /// Offers new sockets to `offered`. Also returns the connections with the rights of containers.
+    /// Sends new sockets to `offered`. Also returns the stream of connections made with containers' permissions.
     pub fn new(offered: mpsc::Sender<TaskSocket>) -> (Self, ReceiverStream<Connection>) {
-        let (arrived, arrivals) = mpsc::channel(WAITING);
+        let (arrived, arrivals) = mpsc::channel(ACCEPT_BACKLOG);
         (Self { offered, arrived, open: Mutex::default() }, ReceiverStream::new(arrivals))
     }
 
@@ -81,19 +81,19 @@ impl TaskSockets {
         let paths = container.labels.iter().filter(|(key, _)| key.starts_with(LABEL) && *key != LABEL);
         let paths = paths.map(|(_, path)| path.clone()).collect();
         let listener = executor.listen(id, paths).await?;
-        let place = self.offered.reserve().await.context("nothing speaks Docker's API on this node")?;
+        let permit = self.offered.reserve().await.context("the Docker API server is not running on this node")?;
         let access = TaskAccess { peer: Peer::Container { task, socket }, arrived: self.arrived.clone() };
         let ended = CancellationToken::new();
         self.sockets().insert(id.clone(), ended.clone());
-        place.send(TaskSocket { task: id.clone(), listener, access, ended });
-        // Its end may have been noticed before the socket was listed.
+        permit.send(TaskSocket { task: id.clone(), listener, access, ended });
+        // The container's exit may have been handled before the socket was registered.
         if !executor.inspect(id).is_ok_and(|now| !matches!(now.state, State::Exited(_))) {
             self.close(id);
         }
         Ok(())
     }
 
-    /// Ends a container's socket and its connections, if it has any.
+    /// Closes a container's socket and its connections, if it has any.
     pub fn close(&self, container: &str) {
         if let Some(ended) = self.sockets().remove(container) {
             ended.cancel();

@@ -24,7 +24,7 @@ const LANES_MAX: u32 = 64;
 #[derive(Clone, PartialEq, Eq)]
 pub struct Key([u8; 32]);
 
-/// The error for a text that is no recovery key.
+/// The error for a string that is not a recovery key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "this is not a recovery key: expected {PREFIX} and {CHARS} characters, as `rswarm backup` printed it"
@@ -40,9 +40,9 @@ impl Key {
     /// The key with these 32 bytes.
     ///
     /// # Errors
-    /// If the length is another.
+    /// If the length is wrong.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self> {
-        ensure!(bytes.len() == 32, "a backup's key has 32 bytes, not {}", bytes.len());
+        ensure!(bytes.len() == 32, "a backup key must have 32 bytes, not {}", bytes.len());
         let mut key = [0; 32];
         key.copy_from_slice(bytes);
         Ok(Self(key))
@@ -58,29 +58,29 @@ impl Key {
     /// # Errors
     /// If the passphrase is empty.
     pub fn from_new_passphrase(passphrase: &[u8]) -> Result<(Self, pb::Argon2id)> {
-        let how = pb::Argon2id { salt: random::<16>().to_vec().into(), ..COST };
-        Ok((Self::from_passphrase(passphrase, &how)?, how))
+        let kdf = pb::Argon2id { salt: random::<16>().to_vec().into(), ..COST };
+        Ok((Self::from_passphrase(passphrase, &kdf)?, kdf))
     }
 
     /// Derives a key from a passphrase with the parameters in a file. It is slow on purpose.
     ///
     /// # Errors
     /// If the passphrase is empty, or the parameters are invalid or cost too much.
-    pub fn from_passphrase(passphrase: &[u8], how: &pb::Argon2id) -> Result<Self> {
+    pub fn from_passphrase(passphrase: &[u8], kdf: &pb::Argon2id) -> Result<Self> {
         ensure!(!passphrase.is_empty(), "the passphrase is empty");
         ensure!(
-            how.memory_kib <= MEMORY_KIB_MAX && how.passes <= PASSES_MAX && how.lanes <= LANES_MAX,
-            "the backup asks for {} KiB of memory, {} passes and {} lanes to try a passphrase, which is more than \
-             any rswarm has written",
-            how.memory_kib,
-            how.passes,
-            how.lanes
+            kdf.memory_kib <= MEMORY_KIB_MAX && kdf.passes <= PASSES_MAX && kdf.lanes <= LANES_MAX,
+            "the backup requires {} KiB of memory, {} passes and {} lanes for key derivation, which is more than \
+             any version of rswarm uses",
+            kdf.memory_kib,
+            kdf.passes,
+            kdf.lanes
         );
         let cannot = |error: argon2::Error| anyhow::anyhow!("the passphrase cannot be used: {error}");
-        let params = Params::new(how.memory_kib, how.passes, how.lanes, Some(32)).map_err(cannot)?;
+        let params = Params::new(kdf.memory_kib, kdf.passes, kdf.lanes, Some(32)).map_err(cannot)?;
         let mut key = [0; 32];
         Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
-            .hash_password_into(passphrase, &how.salt, &mut key)
+            .hash_password_into(passphrase, &kdf.salt, &mut key)
             .map_err(cannot)?;
         Ok(Self(key))
     }
@@ -157,11 +157,11 @@ mod tests {
 
     #[test]
     fn a_passphrase_gives_the_same_key_with_the_same_salt_only() {
-        let (key, how) = Key::from_new_passphrase(b"a long walk").unwrap();
-        assert_eq!(Key::from_passphrase(b"a long walk", &how).unwrap(), key);
-        assert_ne!(Key::from_passphrase(b"a long talk", &how).unwrap(), key);
+        let (key, kdf) = Key::from_new_passphrase(b"a long walk").unwrap();
+        assert_eq!(Key::from_passphrase(b"a long walk", &kdf).unwrap(), key);
+        assert_ne!(Key::from_passphrase(b"a long talk", &kdf).unwrap(), key);
         assert_ne!(Key::from_new_passphrase(b"a long walk").unwrap().0, key);
-        Key::from_passphrase(b"", &how).expect_err("it is empty");
+        Key::from_passphrase(b"", &kdf).expect_err("it is empty");
     }
 
     #[test]

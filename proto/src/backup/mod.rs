@@ -1,4 +1,4 @@
-//! Backups: the whole state of a cluster, including its CA's key and its join secrets, as one sealed file.
+//! Backups: the whole state of a cluster, including its CA key and its join secrets, as one encrypted file.
 //!
 //! A file consists of: eight bytes of magic; the header's length in four bytes, little-endian; the header, a
 //! message in the clear; SHA-256 of all that; and chunks. Each chunk is its length in four bytes, of which
@@ -42,11 +42,11 @@ pub enum Unusable {
     Foreign,
     /// The file was written by a newer version, and may contain data that this one would lose.
     #[error(
-        "the backup was written by rswarm {0}, and this is rswarm {VERSION}: restore it with {0} or a newer one"
+        "the backup was written by rswarm {0}, and this is rswarm {VERSION}: restore it with {0} or newer"
     )]
     Newer(String),
     /// The file has been changed.
-    #[error("the backup is damaged at byte {at}: {what}; use another copy of it")]
+    #[error("the backup is corrupt at byte {at}: {what}; use another copy of it")]
     Damaged {
         /// The position in the file.
         at: u64,
@@ -55,14 +55,14 @@ pub enum Unusable {
     },
     /// The file is incomplete.
     #[error(
-        "the backup ends at byte {0}, before its end was reached: it was cut short; use another copy of it"
+        "the backup is truncated at byte {0}; use another copy of it"
     )]
     Cut(u64),
     /// The key belongs to another backup.
-    #[error("the recovery key is not that of this backup")]
+    #[error("wrong recovery key for this backup")]
     WrongKey,
     /// The passphrase belongs to another backup.
-    #[error("the passphrase is not that of this backup")]
+    #[error("wrong passphrase for this backup")]
     WrongPassphrase,
 }
 
@@ -97,7 +97,7 @@ impl Head {
     /// # Errors
     /// [`Unusable`], or an error of `from`.
     pub fn read(from: &mut dyn Read) -> Result<Self> {
-        let mut from = Counted { from, at: 0 };
+        let mut from = CountingReader { from, at: 0 };
         let mut bytes = vec![0; MAGIC.len() + 4];
         let begun = from.fill(&mut bytes[..MAGIC.len()]);
         anyhow::ensure!(bytes.starts_with(MAGIC), Unusable::Foreign);
@@ -105,17 +105,17 @@ impl Head {
         from.fill(&mut bytes[MAGIC.len()..])?;
         let length = u32::from_le_bytes(bytes[MAGIC.len()..].try_into().expect("four bytes")) as usize;
         let damaged = |at: usize, what: &str| Unusable::Damaged { at: at as u64, what: what.into() };
-        anyhow::ensure!(length <= HEADER_BYTES_MAX, damaged(MAGIC.len(), "the header's length cannot be"));
+        anyhow::ensure!(length <= HEADER_BYTES_MAX, damaged(MAGIC.len(), "invalid header length"));
         let start = bytes.len();
         bytes.resize(start + length + SUM_BYTES, 0);
         from.fill(&mut bytes[start..])?;
         let (body, sum) = bytes.split_at(start + length);
         anyhow::ensure!(
             digest(&SHA256, body).as_ref() == sum,
-            damaged(start, "the header fails its checksum")
+            damaged(start, "header checksum mismatch")
         );
         let header =
-            BackupHeader::decode(&body[start..]).map_err(|_| damaged(start, "the header is no message"))?;
+            BackupHeader::decode(&body[start..]).map_err(|_| damaged(start, "cannot decode the header"))?;
         if header.format > FORMAT || newer(&header.version) {
             return Err(Unusable::Newer(header.version).into());
         }
@@ -189,7 +189,7 @@ fn seal(
     write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
 ) -> io::Result<()> {
     to.write_all(&head.bytes)?;
-    let mut chunks = Sealing {
+    let mut chunks = ChunkEncryptor {
         to,
         key: head.chunk_key(key),
         chunk: Vec::with_capacity(CHUNK_BYTES + TAG_BYTES),
@@ -200,19 +200,19 @@ fn seal(
     chunks.to.flush()
 }
 
-/// A writer that seals its bytes, chunk by chunk.
-struct Sealing<'a> {
+/// A writer that encrypts its input chunk by chunk.
+struct ChunkEncryptor<'a> {
     to: &'a mut dyn Write,
     key: LessSafeKey,
     chunk: Vec<u8>,
     count: u64,
 }
 
-impl Sealing<'_> {
+impl ChunkEncryptor<'_> {
     fn put(&mut self, last: bool) -> io::Result<()> {
         self.key
             .seal_in_place_append_tag(nonce(self.count), Aad::from([last.into()]), &mut self.chunk)
-            .map_err(|_| io::Error::other("a chunk cannot be sealed"))?;
+            .map_err(|_| io::Error::other("cannot encrypt a chunk"))?;
         self.count += 1;
         let length = u32::try_from(self.chunk.len()).expect("a chunk is small") | if last { LAST } else { 0 };
         self.to.write_all(&length.to_le_bytes())?;
@@ -222,7 +222,7 @@ impl Sealing<'_> {
     }
 }
 
-impl Write for Sealing<'_> {
+impl Write for ChunkEncryptor<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.chunk.len() == CHUNK_BYTES {
             self.put(false)?;
@@ -250,8 +250,8 @@ pub fn read(from: &mut dyn Read, key: &Key) -> Result<(BackupHeader, State)> {
             None => Unusable::WrongKey.into(),
         });
     }
-    let mut chunks = Opening {
-        from: Counted { from, at: head.bytes.len() as u64 },
+    let mut chunks = ChunkDecryptor {
+        from: CountingReader { from, at: head.bytes.len() as u64 },
         key: head.chunk_key(key),
         chunk: Vec::new(),
         plain: 0..0,
@@ -263,9 +263,9 @@ pub fn read(from: &mut dyn Read, key: &Key) -> Result<(BackupHeader, State)> {
     Ok((head.header, state))
 }
 
-/// A reader that opens sealed chunks, one by one.
-struct Opening<'a> {
-    from: Counted<'a>,
+/// A reader that decrypts chunks one by one.
+struct ChunkDecryptor<'a> {
+    from: CountingReader<'a>,
     key: LessSafeKey,
     chunk: Vec<u8>,
     plain: std::ops::Range<usize>,
@@ -273,7 +273,7 @@ struct Opening<'a> {
     ended: bool,
 }
 
-impl Opening<'_> {
+impl ChunkDecryptor<'_> {
     fn next(&mut self) -> io::Result<()> {
         let at = self.from.at;
         let damaged = |what: &str| Unusable::Damaged { at, what: what.into() };
@@ -282,12 +282,12 @@ impl Opening<'_> {
         let length = u32::from_le_bytes(length);
         let (last, length) = (length & LAST != 0, (length & !LAST) as usize);
         if length > CHUNK_BYTES + TAG_BYTES {
-            return Err(damaged("the length of a chunk cannot be").into());
+            return Err(damaged("invalid chunk length").into());
         }
         self.chunk.resize(length, 0);
         self.from.fill(&mut self.chunk)?;
         let opened = self.key.open_in_place(nonce(self.count), Aad::from([last.into()]), &mut self.chunk);
-        let plain = opened.map_err(|_| damaged("a chunk is not what was sealed"))?.len();
+        let plain = opened.map_err(|_| damaged("a chunk failed authentication"))?.len();
         (self.plain, self.ended) = (0..plain, last);
         self.count += 1;
         Ok(())
@@ -295,7 +295,7 @@ impl Opening<'_> {
 
     /// Checks that nothing follows the state.
     fn finish(&mut self) -> Result<()> {
-        let what = "something follows the state";
+        let what = "unexpected data after the state";
         let at = self.from.at;
         let over = Unusable::Damaged { at, what: what.into() };
         anyhow::ensure!(self.read(&mut [0])? == 0, over);
@@ -307,7 +307,7 @@ impl Opening<'_> {
     /// The error about the file that caused an error of the snapshot, if there is one.
     fn explain(&self, error: SnapshotError) -> anyhow::Error {
         let SnapshotError::Io(error) = error else {
-            return anyhow::Error::new(error).context("the backup is whole, but its state cannot be read");
+            return anyhow::Error::new(error).context("the backup is intact, but its state cannot be read");
         };
         match error.get_ref().and_then(|inner| inner.downcast_ref::<Unusable>()) {
             Some(unusable) => unusable.clone().into(),
@@ -317,7 +317,7 @@ impl Opening<'_> {
     }
 }
 
-impl Read for Opening<'_> {
+impl Read for ChunkDecryptor<'_> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         while self.plain.is_empty() {
             if self.ended {
@@ -333,12 +333,12 @@ impl Read for Opening<'_> {
 }
 
 /// A reader that counts its bytes.
-struct Counted<'a> {
+struct CountingReader<'a> {
     from: &'a mut dyn Read,
     at: u64,
 }
 
-impl Counted<'_> {
+impl CountingReader<'_> {
     /// Fills all of `out`, or reports where the file ends.
     fn fill(&mut self, out: &mut [u8]) -> io::Result<()> {
         let mut filled = 0;

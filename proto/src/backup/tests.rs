@@ -64,7 +64,7 @@ fn head() -> Head {
 /// A file with this head, whose chunks contain the given plain bytes.
 fn sealed(head: &Head, chunks: &[&[u8]]) -> Vec<u8> {
     let mut bytes = head.bytes.clone();
-    let mut to = Sealing { to: &mut bytes, key: head.chunk_key(&key()), chunk: Vec::new(), count: 0 };
+    let mut to = ChunkEncryptor { to: &mut bytes, key: head.chunk_key(&key()), chunk: Vec::new(), count: 0 };
     for (at, chunk) in chunks.iter().enumerate() {
         to.chunk.extend_from_slice(chunk);
         to.put(at + 1 == chunks.len()).unwrap();
@@ -215,8 +215,8 @@ fn a_large_state_is_many_chunks() {
     let mut bytes = Vec::new();
     seal(&head, &key(), &mut bytes, |to| to.write_all(&plain)).unwrap();
     let mut from = &bytes[head.bytes.len()..];
-    let mut chunks = Opening {
-        from: Counted { from: &mut from, at: 0 },
+    let mut chunks = ChunkDecryptor {
+        from: CountingReader { from: &mut from, at: 0 },
         key: head.chunk_key(&key()),
         chunk: Vec::new(),
         plain: 0..0,

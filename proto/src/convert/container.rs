@@ -16,7 +16,7 @@ impl OnWire<String> for Propagation {
             return Ok(Self::Private);
         }
         let unknown =
-            || Problem::Malformed(format!("`{wire}` is unknown; is the sender of a newer version?"));
+            || Problem::Malformed(format!("`{wire}` is unknown; the sender may be running a newer version"));
         Ok(Self::named(&wire).ok_or_else(unknown)?)
     }
 }
@@ -29,7 +29,7 @@ impl OnWire<String> for VolumeScope {
 
     fn from_wire(wire: String) -> Result<Self, Invalid> {
         let unknown =
-            || Problem::Malformed(format!("`{wire}` is unknown; is the sender of a newer version?"));
+            || Problem::Malformed(format!("`{wire}` is unknown; the sender may be running a newer version"));
         Ok(if wire.is_empty() { Self::Auto } else { Self::of(&wire).ok_or_else(unknown)? })
     }
 }

@@ -96,7 +96,7 @@ numbers! {
     Option<Ipv4Addr> = u32: |at| at.map_or(0, u32::from), |wire| (wire != 0).then(|| wire.into());
     Option<RaftId> = u64: |seat| seat.map_or(0, |seat| seat.0), |wire| (wire != 0).then_some(RaftId(wire));
     Option<u32> = u32: Option::unwrap_or_default, |wire| Some(wire).filter(|number| *number != 0);
-    // A prefix. None of a network is as long as the greatest number.
+    // A prefix length. Larger values saturate to `u8::MAX`, which is not valid for any network.
     Option<u8> = u32: |bits| bits.unwrap_or_default().into(), |wire| {
         Some(u8::try_from(wire).unwrap_or(u8::MAX)).filter(|bits| *bits != 0)
     };

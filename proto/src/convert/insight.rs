@@ -84,9 +84,9 @@ impl TryFrom<pb::Event> for Event {
 nested! { Event = pb::Event; }
 
 impl From<Explanation> for pb::Explanation {
-    fn from(told: Explanation) -> Self {
+    fn from(explanation: Explanation) -> Self {
         use pb::explanation::{Fact, Refusal};
-        let Explanation { id, name, summary, facts, waits, refusals, nearest, choice, past } = told;
+        let Explanation { id, name, summary, facts, waits, refusals, nearest, choice, past } = explanation;
         let fact = |(name, text): (&str, String)| Fact { name: name.into(), text };
         let refusal = |(reason, nodes)| Refusal { reason, nodes };
         Self {

@@ -48,17 +48,17 @@ pub enum Problem {
     #[error("is missing")]
     Missing,
     /// The number of an enum value is unknown; the sender may be newer.
-    #[error("has the unknown choice {0}; is the sender of a newer version?")]
+    #[error("has the unknown value {0}; the sender may be running a newer version")]
     UnknownChoice(i32),
     /// A number is too large.
-    #[error("is {value}, but can be {max} at most")]
+    #[error("is {value}, but the maximum is {max}")]
     TooLarge {
         /// The value.
         value: u64,
         /// The maximum.
         max: u64,
     },
-    /// Another error, in words.
+    /// Any other error, as a message.
     #[error("{0}")]
     Malformed(String),
 }

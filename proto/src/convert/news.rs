@@ -1,5 +1,4 @@
-//! Differences of the directory. Their lists are packed, since there may be many tasks, and every node reads
-//! them.
+//! Endpoint table deltas. Their lists are packed, since there may be many tasks, and every node reads them.
 
 use super::{Invalid, OnWire, Problem, choices, field, messages, pair, required};
 use crate::v1 as pb;
@@ -32,16 +31,16 @@ messages! {
 pair!((u64, NodeEntry) = pb::TableNode { number, .. });
 pair!((ServiceId, ServiceAccess) = pb::TableService { id, .. });
 
-/// Encodes a part's difference, in the form that is sent to all nodes.
+/// Encodes the delta of one part, in the form that is sent to all nodes.
 pub fn part(piece: &Piece) -> Bytes {
     let what = match piece {
-        Piece::Nodes(news) => pb::table_part::What::Nodes(news.into()),
-        Piece::Section(part, news) => {
+        Piece::Nodes(delta) => pb::table_part::What::Nodes(delta.into()),
+        Piece::Section(part, delta) => {
             let part = match part {
                 Part::Network(network) => Some(network.0),
                 Part::Nodes | Part::Published => None,
             };
-            pb::table_part::What::Section(pb::SectionNews { part, ..news.into() })
+            pb::table_part::What::Section(pb::SectionNews { part, ..delta.into() })
         }
     };
     pb::TablePart { what: Some(what) }.encode_to_vec().into()
@@ -51,11 +50,11 @@ pub fn part(piece: &Piece) -> Bytes {
 ///
 /// # Errors
 /// If one of them is invalid.
-pub fn pieces(news: &pb::TableNews) -> Result<Vec<Piece>, Invalid> {
+pub fn pieces(delta: &pb::TableNews) -> Result<Vec<Piece>, Invalid> {
     let read = |(index, bytes): (usize, &Bytes)| {
         piece(bytes.clone()).map_err(|error| error.within(format_args!("parts[{index}]")))
     };
-    news.parts.iter().enumerate().map(read).collect()
+    delta.parts.iter().enumerate().map(read).collect()
 }
 
 /// Decodes what [`part`] has encoded.
@@ -66,10 +65,10 @@ pub fn piece(bytes: Bytes) -> Result<Piece, Invalid> {
     let part = pb::TablePart::decode(bytes)
         .map_err(|error| Invalid::new("part", Problem::Malformed(error.to_string())))?;
     match required("what", part.what)? {
-        pb::table_part::What::Nodes(news) => field("nodes", news).map(Piece::Nodes),
-        pb::table_part::What::Section(news) => {
-            let part = news.part.map_or(Part::Published, |network| Part::Network(NetworkId(network)));
-            Ok(Piece::Section(part, field("section", news)?))
+        pb::table_part::What::Nodes(delta) => field("nodes", delta).map(Piece::Nodes),
+        pb::table_part::What::Section(delta) => {
+            let part = delta.part.map_or(Part::Published, |network| Part::Network(NetworkId(network)));
+            Ok(Piece::Section(part, field("section", delta)?))
         }
     }
 }
@@ -126,7 +125,7 @@ fn rows(group: &pb::TableRows, rows: &mut Vec<(NetworkAddress, TaskEntry)>) -> R
     let (addresses, slots) =
         (group.addresses.len() + group.address_steps.len(), group.slots.len() + group.slot_steps.len());
     if addresses != count || slots != count || ![0, count].contains(&group.tasks.len()) {
-        let problem = "the lists are not of one length".to_owned();
+        let problem = "the lists differ in length".to_owned();
         return Err(Invalid::new("nodes", Problem::Malformed(problem)));
     }
     rows.reserve(count);
@@ -136,7 +135,7 @@ fn rows(group: &pb::TableRows, rows: &mut Vec<(NetworkAddress, TaskEntry)>) -> R
     });
     let slots = group.slots.iter().copied().chain(steps);
     let mut tasks = group.tasks.iter().copied();
-    for (spot, (node, slot)) in spots(group).zip(group.nodes.iter().zip(slots)) {
+    for (address, (node, slot)) in network_addresses(group).zip(group.nodes.iter().zip(slots)) {
         let slot = match group.is_global {
             true => Slot::Node(NodeId(slot)),
             false => Slot::Replica(u32::try_from(slot).map_err(|_| {
@@ -146,7 +145,7 @@ fn rows(group: &pb::TableRows, rows: &mut Vec<(NetworkAddress, TaskEntry)>) -> R
         let (service, spec_version) = (ServiceId(group.service), group.spec_version);
         let (is_ailing, task) = (group.is_ailing, TaskId(tasks.next().unwrap_or_default()));
         rows.push((
-            spot,
+            address,
             TaskEntry { service, slot, node: *node, standing, spec_version, is_ailing, task, exposed_port },
         ));
     }
@@ -174,7 +173,7 @@ impl OnWire<Vec<pb::TableRows>> for Vec<(NetworkAddress, TrafficState)> {
         for (index, group) in wire.iter().enumerate() {
             let standing: TrafficState =
                 field("standing", group.standing).map_err(|error| error.within(format_args!("[{index}]")))?;
-            all.extend(spots(group).map(|spot| (spot, standing)));
+            all.extend(network_addresses(group).map(|address| (address, standing)));
         }
         Ok(all)
     }
@@ -196,7 +195,7 @@ impl OnWire<Vec<pb::TableRows>> for Vec<NetworkAddress> {
     }
 
     fn from_wire(wire: Vec<pb::TableRows>) -> Result<Self, Invalid> {
-        Ok(wire.iter().flat_map(spots).collect())
+        Ok(wire.iter().flat_map(network_addresses).collect())
     }
 }
 
@@ -212,7 +211,7 @@ fn address_step(last: &mut u32, address: Ipv4Addr) -> i32 {
 }
 
 /// The addresses in a group, from either of the two forms in which it may list them.
-fn spots(group: &pb::TableRows) -> impl Iterator<Item = NetworkAddress> {
+fn network_addresses(group: &pb::TableRows) -> impl Iterator<Item = NetworkAddress> {
     let steps = group.address_steps.iter().scan(0u32, |address, step| {
         *address = address.wrapping_add_signed(*step);
         Some(*address)

@@ -38,7 +38,7 @@ impl OnWire<Option<String>> for Seccomp {
     }
 }
 
-/// Whether the container may change something at a socket of its own.
+/// Whether the container's own API socket allows changes.
 impl OnWire<Option<bool>> for ApiSocket {
     fn to_wire(&self) -> Option<bool> {
         match self {

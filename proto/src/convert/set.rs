@@ -1,4 +1,4 @@
-//! The results of sets.
+//! The results of applying a set.
 
 use super::{OnWire, choices};
 use crate::v1::apply_set_response;

@@ -33,7 +33,7 @@ impl OnWire<Bytes> for RequestId {
     }
 }
 
-/// Only services, networks and contents are declared.
+/// Only services, networks, secrets, configs and credentials are declared.
 impl OnWire<Option<wire::declare::Object>> for Object {
     fn to_wire(&self) -> Option<wire::declare::Object> {
         match self {

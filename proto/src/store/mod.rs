@@ -1,5 +1,5 @@
 //! The formats on managers' disks: proposals, one for each log entry, and snapshots of the whole state. Both
-//! contain the number of their format, and a reader refuses unknown ones.
+//! contain a format version, and readers reject unknown versions.
 
 mod change;
 mod snapshot;

@@ -32,11 +32,11 @@ pub enum SnapshotError {
     #[error("this is not a snapshot, or one of a newer format; install a newer rswarm")]
     Format,
     /// A record is not a message, or is in the wrong place.
-    #[error("record {record} of the snapshot is damaged: {why}")]
+    #[error("record {record} of the snapshot is corrupt: {why}")]
     Damaged {
         /// The record's number, from 0.
         record: u64,
-        /// The reason, in words.
+        /// The reason.
         why: String,
     },
     /// A record contains an invalid value.
@@ -118,12 +118,12 @@ pub fn read_snapshot(from: &mut dyn Read) -> Result<State, SnapshotError> {
         let message = disk::Record::decode(buffer.as_slice()).map_err(|error| damaged(error.to_string()))?;
         let what = message.what.ok_or_else(|| damaged("it is of an unknown kind".into()))?;
         if matches!(what, What::Head(_)) != (record == 0) {
-            return Err(damaged("the head must come first, and once".into()));
+            return Err(damaged("the header must be the first record and appear only once".into()));
         }
         if let What::End(End { records }) = what {
             return match records == record {
                 true => Ok(State::restore(snapshot)),
-                false => Err(damaged(format!("{records} records were written, {record} are here"))),
+                false => Err(damaged(format!("expected {records} records, found {record}"))),
             };
         }
         take(&mut snapshot, &mut specs, what).map_err(|source| SnapshotError::Invalid { record, source })?;
@@ -220,7 +220,7 @@ impl Records<'_> {
         }
         self.buffer.clear();
         self.buffer.extend(u32::try_from(length).expect("RECORD_BYTES_MAX is below 2^32").to_le_bytes());
-        record.encode(&mut self.buffer).expect("a vector grows");
+        record.encode(&mut self.buffer).expect("a Vec grows as needed");
         self.written += 1;
         self.to.write_all(&self.buffer)
     }

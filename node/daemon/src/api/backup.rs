@@ -1,6 +1,6 @@
 //! Writes the whole cluster to a backup, and restores it from one.
 
-use super::local::{self, Local, READY};
+use super::local::{self, Local, READY_TIMEOUT};
 use crate::address;
 use crate::clock;
 use crate::identity::{Identity, ManagerAddr, ca};
@@ -21,12 +21,12 @@ use std::io::{self, Read, Write};
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
-/// A backup on its way to the client.
+/// A backup streamed to the client.
 pub type Chunks = Stream<pb::BackupChunk>;
 
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Sends a sealed backup with everything that was acknowledged before this call.
+/// Streams an encrypted backup that includes every write acknowledged before this call.
 pub(super) async fn back_up(daemon: &Daemon, request: pb::BackupRequest) -> Result<Chunks, Status> {
     let member = daemon.member()?;
     if let Some(denial) = member.refused() {
@@ -34,12 +34,12 @@ pub(super) async fn back_up(daemon: &Daemon, request: pb::BackupRequest) -> Resu
     }
     if let Some(lost) = member.lost() {
         return Err(Status::failed_precondition(format!(
-            "this manager has lost the cluster's state ({lost}): make the backup on another"
+            "this manager has lost the cluster state ({lost}): create the backup on another manager"
         )));
     }
     let manager = member.manager().ok_or_else(|| {
         Status::failed_precondition(
-            "this node is a worker and does not have the cluster's state: make the backup on a manager",
+            "this node is a worker and does not have the cluster state: create the backup on a manager",
         )
     })?;
     let key = Key::from_bytes(&request.key).map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -49,11 +49,11 @@ pub(super) async fn back_up(daemon: &Daemon, request: pb::BackupRequest) -> Resu
     let (sender, receiver) = mpsc::channel(4);
     // Ends with the backup, or when the client disconnects.
     crate::background::spawn_blocking(move || {
-        let mut out = io::BufWriter::with_capacity(CHUNK_BYTES, Pipe(sender.clone()));
+        let mut out = io::BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(sender.clone()));
         let written = backup::write(&state, header, &key, &mut out).and_then(|()| out.flush());
         let last = match written {
             Ok(()) => Ok(pb::BackupChunk { data: Bytes::new(), done: Some(summary(&state)) }),
-            Err(error) => Err(Status::internal(format!("the state cannot be written: {error}"))),
+            Err(error) => Err(Status::internal(format!("cannot write the cluster state: {error}"))),
         };
         let _ = sender.blocking_send(last);
     });
@@ -71,14 +71,14 @@ fn summary(state: &State) -> pb::BackupDone {
 }
 
 /// A writer that sends its bytes to the client.
-struct Pipe(Sink<pb::BackupChunk>);
+struct ChunkWriter(Sink<pb::BackupChunk>);
 
-impl Write for Pipe {
+impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let piece = &bytes[..bytes.len().min(CHUNK_BYTES)];
-        let chunk = pb::BackupChunk { data: Bytes::copy_from_slice(piece), done: None };
+        let slice = &bytes[..bytes.len().min(CHUNK_BYTES)];
+        let chunk = pb::BackupChunk { data: Bytes::copy_from_slice(slice), done: None };
         match self.0.blocking_send(Ok(chunk)) {
-            Ok(()) => Ok(piece.len()),
+            Ok(()) => Ok(slice.len()),
             Err(_) => Err(io::ErrorKind::BrokenPipe.into()),
         }
     }
@@ -89,16 +89,16 @@ impl Write for Pipe {
 }
 
 /// A reader of the bytes received from the client.
-struct Arriving {
-    pieces: mpsc::Receiver<Bytes>,
+struct ChunkReader {
+    chunks: mpsc::Receiver<Bytes>,
     piece: Bytes,
 }
 
-impl Read for Arriving {
+impl Read for ChunkReader {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         while self.piece.is_empty() {
-            match self.pieces.blocking_recv() {
-                Some(piece) => self.piece = piece,
+            match self.chunks.blocking_recv() {
+                Some(slice) => self.piece = slice,
                 None => return Ok(0),
             }
         }
@@ -109,10 +109,10 @@ impl Read for Arriving {
 }
 
 /// Reads the state from a backup that a client sends.
-async fn received(mut stream: Streaming<pb::RestoreChunk>, key: Key) -> Result<(BackupHeader, State)> {
-    let (sender, pieces) = mpsc::channel(4);
+async fn receive_backup(mut stream: Streaming<pb::RestoreChunk>, key: Key) -> Result<(BackupHeader, State)> {
+    let (sender, chunks) = mpsc::channel(4);
     let reading = crate::background::spawn_blocking(move || {
-        backup::read(&mut Arriving { pieces, piece: Bytes::new() }, &key)
+        backup::read(&mut ChunkReader { chunks, piece: Bytes::new() }, &key)
     });
     let feeding = async move {
         while let Some(chunk) = stream.message().await? {
@@ -125,12 +125,12 @@ async fn received(mut stream: Streaming<pb::RestoreChunk>, key: Key) -> Result<(
     };
     let (fed, read) = tokio::join!(feeding, reading);
     // If the client has disconnected, that is the error to report, and not the incomplete backup.
-    fed.map_err(|status| anyhow!("the backup did not arrive: {}", status.message()))?;
-    read.context("the reader has stopped")?
+    fed.map_err(|status| anyhow!("cannot receive the backup: {}", status.message()))?;
+    read.context("the backup reader task failed")?
 }
 
 impl Local {
-    /// Makes this machine the only manager of the cluster in a backup, in a new incarnation.
+    /// Restores the cluster from a backup, in a new cluster epoch and with this machine as its only manager.
     pub(super) async fn restore_cluster(
         &self,
         mut stream: Streaming<pb::RestoreChunk>,
@@ -138,7 +138,7 @@ impl Local {
         let _changing = self.daemon.changing.lock().await;
         self.inactive()?;
         let first = stream.message().await.ok().flatten().and_then(|first| first.head);
-        let head = first.context("a restore begins with its settings")?;
+        let head = first.context("the first message of a restore must contain its options")?;
         let key = Key::from_bytes(&head.key)?;
         let host_services = self.daemon.host_services.clone();
         let state_dir = host_services.config.state_dir.clone();
@@ -147,7 +147,7 @@ impl Local {
             local::addresses(&host_services, &head.listen_addr, &head.advertise_addr)?;
         let listener = listen::bind(listen_addr).await?;
 
-        let (header, backup) = received(stream, key).await?;
+        let (header, backup) = receive_backup(stream, key).await?;
         let founder = Founder {
             hostname: crate::machine::hostname(),
             addr: advertise.to_string(),
@@ -157,10 +157,10 @@ impl Local {
         let tail = u32::from_le_bytes(random());
         let of_backup = Incarnation(backup.cluster().map_or(1, |cluster| cluster.incarnation));
         let incarnation = of_backup.restored(clock::now().0 / 1000, tail);
-        let Restored { state, node, seat } = restore(&backup, &founder, incarnation.0, clock::now())?;
+        let Restored { state, node, seat: member_id } = restore(&backup, &founder, incarnation.0, clock::now())?;
         let nodes = backup.nodes().map(|node| node.hostname.clone()).collect();
         let services = u32::try_from(state.services().count()).unwrap_or(u32::MAX);
-        let cluster = state.cluster().context("the backup is of no cluster")?.clone();
+        let cluster = state.cluster().context("the backup contains no cluster")?.clone();
         let (key_pem, csr) = ca::request()?;
         let (node, cluster_id) = (node.to_string(), cluster.id.to_string());
         let (cert_pem, cross_pem) = super::join::sign(&cluster, &node, &csr)?;
@@ -175,44 +175,44 @@ impl Local {
             also_trusted: cluster.also_trusted().map(str::to_owned).collect(),
             cross_pem,
             advertise_addr: advertise.to_string(),
-            advertises_own: address::is_here(&advertise.to_string()),
+            advertises_own: address::is_local(&advertise.to_string()),
             listen_addr: listen_addr.to_string(),
-            raft_id: Some(seat.0),
-            managers: vec![ManagerAddr { node: node.clone(), addr: advertise.to_string(), raft_id: seat.0 }],
+            raft_id: Some(member_id.0),
+            managers: vec![ManagerAddr { node: node.clone(), addr: advertise.to_string(), raft_id: member_id.0 }],
             incarnation: incarnation.0,
             superseded: None,
         };
 
         // Without an identity, any files here are left from an unfinished attempt.
-        manager::log_seat::give_up(&state_dir).context("cannot remove an unfinished cluster")?;
-        manager::log_seat::claim(&state_dir, seat.0)?;
-        let place = manager::LogLocation {
+        manager::log_seat::give_up(&state_dir).context("cannot remove a partially created cluster")?;
+        manager::log_seat::claim(&state_dir, member_id.0)?;
+        let location = manager::LogLocation {
             state_dir: state_dir.clone(),
-            seat: seat.0,
+            seat: member_id.0,
             cluster: cluster.id,
             incarnation,
             patient: host_services.config.patient,
         };
-        let me = rswarm_raft::Member { id: RaftId(seat.0), addr: advertise.to_string(), node: node.clone() };
+        let me = rswarm_raft::Member { id: RaftId(member_id.0), addr: advertise.to_string(), node: node.clone() };
         let index = state.index();
         let written = crate::background::spawn_blocking(move || {
-            rswarm_raft::begin_with(&place.config(), &me, index, cluster::frozen(state))
+            rswarm_raft::begin_with(&location.config(), &me, index, cluster::frozen(state))
         });
         let begun = async {
             written
                 .await
-                .context("the log's writer has stopped")?
-                .context("cannot write the manager's log")?;
+                .context("the Raft log writer task failed")?
+                .context("cannot write the Raft log")?;
             // From here on the cluster exists, even after a crash.
             identity.save(&state_dir)?;
-            let member = self.daemon.take_part(identity, listener, None).await?;
-            ensure!(member.lost().is_none(), "the log was written and cannot be read again");
+            let member = self.daemon.start_member(identity, listener, None).await?;
+            ensure!(member.lost().is_none(), "the Raft log was written but cannot be read back");
             Ok(member)
         };
         let member = begun.await.inspect_err(|_: &anyhow::Error| local::forget(&state_dir))?;
         self.daemon.set_membership(Membership::Active(member.clone()));
         local::session(&member).await.with_context(|| {
-            format!("the cluster is restored, but does not answer within {} s yet", READY.as_secs())
+            format!("the cluster was restored, but did not respond within {} s", READY_TIMEOUT.as_secs())
         })?;
         Ok(pb::RestoreResponse {
             node_id: node,

@@ -1,9 +1,9 @@
-//! The certificates that the cluster orders, as clients see them. Their bytes never leave the managers this way.
+//! The client API for certificates that the cluster obtains. It never returns their PEM data.
 
-use super::control::{Control, once, refused};
+use super::control::{Control, request_id, refused};
 use crate::clock;
 use crate::manager::{certificates::covered, internal_ca::Root};
-use rswarm_control::admission::Request as Ask;
+use rswarm_control::admission::Request as AdmissionRequest;
 use rswarm_control::certificates;
 use rswarm_control::model::{Acme, HostCertificate};
 use rswarm_control::state::State;
@@ -15,7 +15,7 @@ impl Control {
         &self,
         request: Request<pb::RenewCertificatesRequest>,
     ) -> Result<pb::RenewCertificatesResponse, Status> {
-        let (once, state) = (once(&request)?, self.fresh().await?);
+        let (request_id, state) = (request_id(&request)?, self.fresh().await?);
         let host = Some(request.get_ref().host.as_str()).filter(|host| !host.is_empty());
         let wanted = certificates::to_renew(&state, &covered(&state), host, clock::now()).map_err(refused)?;
         let mut response = pb::RenewCertificatesResponse::default();
@@ -25,7 +25,7 @@ impl Control {
                 Err(refusal) => response.refusals.push(refusal.to_string()),
             }
         }
-        self.admit(once, Ask::RenewCertificates { hosts: response.hosts.clone() }).await?;
+        self.admit(request_id, AdmissionRequest::RenewCertificates { hosts: response.hosts.clone() }).await?;
         Ok(response)
     }
 
@@ -39,10 +39,10 @@ impl Control {
 }
 
 pub(super) fn ordered(state: &State) -> Vec<pb::OrderedCertificate> {
-    state.certificates().map(|certificate| told(certificate)).collect()
+    state.certificates().map(|certificate| to_message(certificate)).collect()
 }
 
-fn told(certificate: &HostCertificate) -> pb::OrderedCertificate {
+fn to_message(certificate: &HostCertificate) -> pb::OrderedCertificate {
     let failure = certificate.failure.as_ref();
     pb::OrderedCertificate {
         host: certificate.host.clone(),
@@ -55,7 +55,7 @@ fn told(certificate: &HostCertificate) -> pb::OrderedCertificate {
     }
 }
 
-/// The authority that an administrator wants; `None` for no more orders.
+/// The requested ACME settings; `None` disables ACME.
 pub(super) fn wanted(acme: pb::Acme) -> Option<Acme> {
     let pb::Acme { email, server, eab_kid, eab_secret } = acme;
     let server = if server.is_empty() { Acme::LETS_ENCRYPT.to_owned() } else { server };

@@ -1,6 +1,6 @@
 //! Handles requests about the volumes of the whole cluster.
 
-use super::control::{Control, once, refused};
+use super::control::{Control, request_id, refused};
 use super::fan_out;
 use crate::rpc::Stream;
 use crate::rpc::dial::Purpose;
@@ -54,7 +54,7 @@ impl Control {
         &self,
         request: Request<pb::ChangeVolumeRequest>,
     ) -> Result<pb::ChangeVolumeResponse, Status> {
-        let once = once(&request)?;
+        let request_id = request_id(&request)?;
         let pb::ChangeVolumeRequest { name, action } = request.into_inner();
         let action = match action.ok_or_else(|| Status::invalid_argument("action: is missing"))? {
             Action::Move(Move { to, downtime_max_ns }) => VolumeAction::Move {
@@ -68,7 +68,7 @@ impl Control {
             Action::RemoveStale(_) => VolumeAction::RemoveStale,
         };
         let (_, state) =
-            self.admit(once, admission::Request::ChangeVolume { name: name.clone(), action }).await?;
+            self.admit(request_id, admission::Request::ChangeVolume { name: name.clone(), action }).await?;
         let moving = volumes::moving_with(&state, &name).into_iter().map(|volume| volume.as_ref().into());
         Ok(pb::ChangeVolumeResponse { moving: moving.collect() })
     }
@@ -84,7 +84,7 @@ impl Control {
             node => find_node(&state, node).map_err(refused)?,
         };
         let unreachable =
-            |error| Status::unavailable(format!("node {} cannot be reached: {error:#}", node.hostname));
+            |error| Status::unavailable(format!("node {} is unreachable: {error:#}", node.hostname));
         let channel = self
             .dialer()?
             .live(&node.id.to_string(), &node.addr, Purpose::Volumes)

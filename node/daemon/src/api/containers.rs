@@ -5,7 +5,7 @@ use crate::agent::containers;
 use crate::gateway;
 use crate::member::Member;
 use crate::membership::Daemon;
-use crate::rpc::container_access::{is_viewer, only_looks};
+use crate::rpc::container_access::{is_viewer, read_only_error};
 use crate::rpc::{Reply, Stream, streamed};
 use rswarm_containers::executor::Error;
 use rswarm_proto::v1 as pb;
@@ -28,8 +28,8 @@ impl Containers {
     }
 }
 
-/// Events that may wait for a slow client.
-const AHEAD: usize = 64;
+/// How many events are buffered for a slow client.
+const EVENT_BUFFER: usize = 64;
 
 #[tonic::async_trait]
 impl pb::containers_server::Containers for Containers {
@@ -39,10 +39,10 @@ impl pb::containers_server::Containers for Containers {
     ) -> Reply<pb::ListContainersResponse> {
         let member = self.daemon.member().ok();
         let agent = member.as_deref().map(Member::agent);
-        let mut answer = containers::list(&self.daemon.host_services.executor, agent);
+        let mut response = containers::list(&self.daemon.host_services.executor, agent);
         if let Some(manager) = member.as_deref().and_then(Member::manager) {
             let state = manager.cluster().state();
-            for container in &mut answer.containers {
+            for container in &mut response.containers {
                 let service = container.assigned.as_ref().and_then(|task| task.service.parse().ok());
                 let declared = service.and_then(|service| state.service(service)?.declaration.as_ref());
                 container.owner = declared.map(|set| set.owner.clone()).unwrap_or_default();
@@ -50,22 +50,22 @@ impl pb::containers_server::Containers for Containers {
         }
         let &pb::ListContainersRequest { usage, without_pressure, sizes, health_logs } = request.get_ref();
         if let Some(agent) = agent.filter(|_| health_logs) {
-            containers::add_health_logs(agent, &mut answer.containers);
+            containers::add_health_logs(agent, &mut response.containers);
         }
-        for container in answer.containers.iter_mut().filter(|_| sizes) {
+        for container in response.containers.iter_mut().filter(|_| sizes) {
             let (executor, id) = (self.daemon.host_services.executor.clone(), container.task.clone());
             container.layer_bytes = super::volumes::measure(move || executor.layer_bytes(&id)).await;
         }
         if usage {
             let host = &self.daemon.host_services;
-            let measured = containers::measure(&host.executor, &mut answer.containers, !without_pressure);
+            let measured = containers::measure(&host.executor, &mut response.containers, !without_pressure);
             let ((), http) = tokio::join!(measured, gateway::counts(&host.config.run_dir));
-            answer.http = Some(http);
+            response.http = Some(http);
         }
         if is_viewer(&request) {
-            hidden::containers(&mut answer.containers);
+            hidden::containers(&mut response.containers);
         }
-        Ok(Response::new(answer))
+        Ok(Response::new(response))
     }
 
     type WatchContainersStream = Stream<pb::EventBatch>;
@@ -80,7 +80,7 @@ impl pb::containers_server::Containers for Containers {
             until => Duration::from_millis(until.saturating_sub(crate::clock::now().0)),
         };
         let executor = self.daemon.host_services.executor.clone();
-        let (sender, receiver) = mpsc::channel(AHEAD);
+        let (sender, receiver) = mpsc::channel(EVENT_BUFFER);
         let mut events = executor.events();
         crate::background::spawn(async move {
             let over = tokio::time::sleep(left);
@@ -111,7 +111,7 @@ impl pb::containers_server::Containers for Containers {
     ) -> Reply<Self::WatchActivityStream> {
         let (daemon, is_viewer) = (self.daemon.clone(), is_viewer(&request));
         let (mut events, mut later) = daemon.host_services.activity.subscribe(request.get_ref().since_ms);
-        let (sender, receiver) = mpsc::channel(AHEAD);
+        let (sender, receiver) = mpsc::channel(EVENT_BUFFER);
         crate::background::spawn(async move {
             loop {
                 if let Ok(member) = daemon.member() {
@@ -169,7 +169,7 @@ impl pb::containers_server::Containers for Containers {
 
     async fn ask(&self, request: Request<pb::TaskAsk>) -> Reply<pb::TaskAnswer> {
         if is_viewer(&request) && !matches!(request.get_ref().what(), What::Top | What::Stats) {
-            return Err(only_looks());
+            return Err(read_only_error());
         }
         let api = self.daemon.member()?.agent().node_api();
         api.ask(request).await

@@ -1,8 +1,8 @@
 //! Secrets, configs and credentials.
 
-use super::control::{Control, is_repeated, once, refused};
+use super::control::{Control, is_repeated, request_id, refused};
 use rswarm_control::ContentId;
-use rswarm_control::admission::{Answer, ContentSpec, Request as Ask, find_content};
+use rswarm_control::admission::{Answer, ContentSpec, Request as AdmissionRequest, find_content};
 use rswarm_control::model::{Content, ContentKind, Opaque};
 use rswarm_control::state::State;
 use rswarm_proto::v1 as pb;
@@ -14,10 +14,10 @@ impl Control {
         &self,
         request: Request<pb::AddPayloadRequest>,
     ) -> Result<pb::AddPayloadResponse, Status> {
-        let once = once(&request)?;
+        let request_id = request_id(&request)?;
         let bytes = Opaque(request.into_inner().bytes.as_ref().into());
-        let (answer, _) = self.admit(once, Ask::AddPayload(bytes)).await?;
-        let Answer::Payload(id) = answer else { return Err(Status::internal("no bytes were added")) };
+        let (answer, _) = self.admit(request_id, AdmissionRequest::AddPayload(bytes)).await?;
+        let Answer::Payload(id) = answer else { return Err(Status::internal("no payload was added")) };
         Ok(pb::AddPayloadResponse { payload: id.to_string() })
     }
 
@@ -25,11 +25,11 @@ impl Control {
         &self,
         request: Request<pb::CreateContentRequest>,
     ) -> Result<pb::CreateContentResponse, Status> {
-        let once = once(&request)?;
+        let request_id = request_id(&request)?;
         let spec = ContentSpec::try_from(request.into_inner())
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let (answer, _) = self.admit(once, Ask::CreateContent(spec)).await?;
-        let Answer::Content(id) = answer else { return Err(Status::internal("nothing was made")) };
+        let (answer, _) = self.admit(request_id, AdmissionRequest::CreateContent(spec)).await?;
+        let Answer::Content(id) = answer else { return Err(Status::internal("no object was created")) };
         Ok(pb::CreateContentResponse { id: id.to_string() })
     }
 
@@ -37,47 +37,47 @@ impl Control {
         &self,
         request: Request<pb::UpdateContentRequest>,
     ) -> Result<pb::UpdateContentResponse, Status> {
-        let once = once(&request)?;
+        let request_id = request_id(&request)?;
         let mut request = request.into_inner();
         let before = self.fresh().await?;
-        let (repeated, has_bytes) = (is_repeated(&before, once), !request.payload.is_empty());
+        let (repeated, has_bytes) = (is_repeated(&before, request_id), !request.payload.is_empty());
         let content = find_content(&before, kind(request.kind())?, &request.content).map_err(refused)?.id;
         request.content = content.to_string();
         let author = std::mem::take(&mut request.author);
-        let ask = Ask::By { author, request: Box::new(update(request)?) };
-        let (_, after) = self.admit(once, ask).await?;
-        let told = updated(&before, &after, content);
+        let operation = AdmissionRequest::By { author, request: Box::new(update(request)?) };
+        let (_, after) = self.admit(request_id, operation).await?;
+        let response = updated(&before, &after, content);
         if !repeated {
-            return Ok(told);
+            return Ok(response);
         }
         // The first attempt made the change, and its client still has to wait for the services.
         let services = if has_bytes { up_to_date(&after, content) } else { Vec::new() };
-        Ok(pb::UpdateContentResponse { changed: true, services, ..told })
+        Ok(pb::UpdateContentResponse { changed: true, services, ..response })
     }
 
     pub(super) async fn drop_content(
         &self,
         request: Request<pb::RemoveContentRequest>,
     ) -> Result<pb::RemoveContentResponse, Status> {
-        let once = once(&request)?;
+        let request_id = request_id(&request)?;
         let request = request.into_inner();
         let (kind, state) = (kind(request.kind())?, self.fresh().await?);
-        if is_repeated(&state, once) {
+        if is_repeated(&state, request_id) {
             return Ok(pb::RemoveContentResponse { id: request.content.clone(), name: request.content });
         }
         let content = find_content(&state, kind, &request.content).map_err(refused)?;
         let (id, name) = (content.id.to_string(), content.name.clone());
-        self.admit(once, Ask::RemoveContent { kind, content: id.clone() }).await?;
+        self.admit(request_id, AdmissionRequest::RemoveContent { kind, content: id.clone() }).await?;
         Ok(pb::RemoveContentResponse { id, name })
     }
 }
 
-/// The request to change a content, without its author.
-pub(super) fn update(request: pb::UpdateContentRequest) -> Result<Ask, Status> {
+/// The request to update a secret, config or credential, without its author.
+pub(super) fn update(request: pb::UpdateContentRequest) -> Result<AdmissionRequest, Status> {
     let kind = kind(request.kind())?;
     let payload = Some(request.payload).filter(|payload| !payload.is_empty());
     let payload = payload.map(|payload| payload.parse()).transpose();
-    Ok(Ask::UpdateContent {
+    Ok(AdmissionRequest::UpdateContent {
         kind,
         content: request.content,
         version: Some(request.version).filter(|version| *version != 0),
@@ -99,7 +99,7 @@ pub(super) fn updated(before: &State, after: &State, content: ContentId) -> pb::
     }
 }
 
-/// The services that have the current version of a content, apart from jobs, which no update changes.
+/// The services that use the current version of a secret or config. Jobs are excluded, since updates skip them.
 fn up_to_date(state: &State, id: ContentId) -> Vec<String> {
     let Some(content) = state.content(id) else { return Vec::new() };
     let (_, current) = content.current();
@@ -109,7 +109,7 @@ fn up_to_date(state: &State, id: ContentId) -> Vec<String> {
     users.map(|service| service.spec.name.clone()).collect()
 }
 
-/// The contents that a client asks for. The bytes of secrets and credentials stay here.
+/// Lists the requested objects. The data of secrets and credentials is never returned.
 pub(super) fn list(
     state: &State,
     request: &pb::ListContentsRequest,

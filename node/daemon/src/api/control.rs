@@ -3,9 +3,9 @@
 use super::certificates;
 use super::contents;
 use super::hidden;
-use super::image_digests::Meaning;
+use super::image_digests::ResolvedImages;
 use super::local::root_tokens;
-use super::logs::{self, Wanted, Whose};
+use super::logs::{self, LogSelection, LogTarget};
 use super::set;
 use super::watch;
 use super::{local_tasks, pools, rotation, routes};
@@ -17,10 +17,10 @@ use crate::manager::cluster::{Cluster, refused_status};
 use crate::member::Member;
 use crate::rpc::container_access::{is_viewer, is_worker, worker};
 use crate::rpc::dial::Dialer;
-use crate::rpc::stale::{self, Seen};
+use crate::rpc::stale::{self, ReadView};
 use crate::rpc::{Reply, Stream, streamed};
 use rswarm_control::admission::{
-    Answer, AskedTasks, DataPolicy, NetworkSpec, NodeUpdate, Refused, Request as Ask, find_network,
+    Answer, AskedTasks, DataPolicy, NetworkSpec, NodeUpdate, Refused, Request as AdmissionRequest, find_network,
     find_node, find_running_task, find_service,
 };
 use rswarm_control::model::{Availability, Filling, NodeStatus, Role, Secret, Service, ServiceSpec, Task};
@@ -46,12 +46,12 @@ pub struct Control {
     dialer: Arc<dyn Fn() -> Option<Arc<Dialer>> + Send + Sync>,
     pub(super) me: Arc<dyn Fn() -> String + Send + Sync>,
     pub(super) host_services: Arc<dyn Fn() -> Option<HostServices> + Send + Sync>,
-    /// Whether a manager keeps up with the log, as far as the leader has said.
-    follows: Arc<dyn Fn(&str) -> bool + Send + Sync>,
+    /// Whether a manager is keeping up with the Raft log, as last reported by the leader.
+    is_replicating: Arc<dyn Fn(&str) -> bool + Send + Sync>,
 }
 
-/// How long a change of a node's role waits for the change in the Raft group.
-const COUNTED: Duration = Duration::from_secs(5);
+/// How long a role change waits for the matching Raft membership change.
+const VOTER_CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Control {
     /// Serves the control port of this member.
@@ -60,16 +60,16 @@ impl Control {
         Self::new(Arc::new(move || Some(member.clone())))
     }
 
-    /// Serves whatever member this machine is at each call, if any.
+    /// Looks up this machine's current member, if any, on each call.
     pub fn new(member: Arc<dyn Fn() -> Option<Arc<Member>> + Send + Sync>) -> Self {
-        let (of_manager, of_dialer, of_ground) = (member.clone(), member.clone(), member.clone());
+        let (of_manager, of_dialer, of_host) = (member.clone(), member.clone(), member.clone());
         let of_agent = member.clone();
         Self {
             member: member.clone(),
             manager: Arc::new(move || of_manager()?.manager()),
             dialer: Arc::new(move || Some(of_dialer()?.dialer().clone())),
-            host_services: Arc::new(move || Some(of_ground()?.host_services().clone())),
-            follows: Arc::new(move |node| {
+            host_services: Arc::new(move || Some(of_host()?.host_services().clone())),
+            is_replicating: Arc::new(move |node| {
                 of_agent().is_none_or(|member| member.agent().behind_since(node).is_none())
             }),
             me: Arc::new(move || member().map(|member| member.node.to_string()).unwrap_or_default()),
@@ -84,35 +84,34 @@ impl Control {
         Ok(self.manager()?.cluster().clone())
     }
 
-    /// Waits until the Raft group has given a node its vote, or has taken it away, as its new role demands.
-    /// Returns false if that takes too long. A user who stops another manager right afterwards relies on it.
-    async fn counted(&self, node: &str, role: Role) -> Result<bool, Status> {
+    /// Waits until the node is a Raft voter, or no longer one, as its new role requires. Returns false on timeout.
+    /// A user who stops another manager immediately afterward relies on this wait.
+    async fn wait_for_voter_change(&self, node: &str, role: Role) -> Result<bool, Status> {
         let mut status = self.cluster()?.log().watch();
         let votes = status.wait_for(|status| {
             let votes = status.voters.iter().any(|voter| voter.node == node);
             votes == (role == Role::Manager) && !status.joint
         });
         // A node that is no longer a manager has no status to watch.
-        Ok(tokio::time::timeout(COUNTED, votes).await.is_ok())
+        Ok(tokio::time::timeout(VOTER_CHANGE_TIMEOUT, votes).await.is_ok())
     }
 
     pub(super) async fn fresh(&self) -> Result<Arc<State>, Status> {
         self.cluster()?.fresh().await
     }
 
-    /// The state for answering a read. It includes everything acknowledged before, unless the client accepts
-    /// an older one.
-    async fn look<T>(&self, request: &Request<T>) -> Result<Seen, Status> {
+    /// The state to serve a read from. The read is linearizable unless the client allows stale reads.
+    async fn read_state<T>(&self, request: &Request<T>) -> Result<ReadView, Status> {
         let cluster = self.cluster()?;
         if request.metadata().get(STALE).is_none() {
-            return Ok(Seen { state: cluster.fresh().await?, age: None });
+            return Ok(ReadView { state: cluster.fresh().await?, age: None });
         }
         let state = match (self.member)() {
             Some(member) => local_tasks::with_local_reports(cluster.state(), &member),
             None => cluster.state(),
         };
         let age = Some(stale::age(&state, &cluster.log().status()));
-        Ok(Seen { state, age })
+        Ok(ReadView { state, age })
     }
 
     pub(super) fn dialer(&self) -> Result<Arc<Dialer>, Status> {
@@ -121,65 +120,64 @@ impl Control {
 
     pub(super) async fn admit(
         &self,
-        once: Option<RequestId>,
-        ask: Ask,
+        request_id: Option<RequestId>,
+        operation: AdmissionRequest,
     ) -> Result<(Answer, Arc<State>), Status> {
-        self.commit(once, ask).await.map(|(answer, state, _)| (answer, state))
+        self.commit(request_id, operation).await.map(|(answer, state, _)| (answer, state))
     }
 
     /// As [`admit`](Self::admit), with the request's log entry. The state may be later than that.
     pub(super) async fn commit(
         &self,
-        once: Option<RequestId>,
-        ask: Ask,
+        request_id: Option<RequestId>,
+        operation: AdmissionRequest,
     ) -> Result<(Answer, Arc<State>, Commit), Status> {
         let cluster = self.cluster()?;
-        let earlier = once
-            .filter(|_| is_repeated(&cluster.state(), once))
+        let earlier = request_id
+            .filter(|_| is_repeated(&cluster.state(), request_id))
             .and_then(|id| cluster.state().answered_at(id));
         if earlier.is_none() {
-            self.check_uploads(&cluster.state(), &ask).await?;
+            self.check_uploads(&cluster.state(), &operation).await?;
         }
-        let (answer, index) = cluster.admit_once(once, &ask).await?;
+        let (answer, index) = cluster.admit_once(request_id, &operation).await?;
         Ok((answer, cluster.state(), earlier.map_or(Commit::Index(index), Commit::At)))
     }
 
-    pub(super) async fn check_uploads(&self, state: &State, ask: &Ask) -> Result<(), Status> {
+    pub(super) async fn check_uploads(&self, state: &State, operation: &AdmissionRequest) -> Result<(), Status> {
         let member =
             (self.member)().ok_or_else(|| Status::unavailable("this node is leaving the cluster"))?;
-        super::upload_checks::check(&member, state, ask).await
+        super::upload_checks::check(&member, state, operation).await
     }
 }
 
-/// The request id that the client has chosen, by which repetitions are recognised.
-pub(super) fn once<T>(request: &Request<T>) -> Result<Option<RequestId>, Status> {
-    let Some(said) = request.metadata().get(REQUEST_ID) else { return Ok(None) };
-    let id = said.to_str().ok().and_then(|text| text.parse().ok());
+/// The client's request ID, which is used to detect retries.
+pub(super) fn request_id<T>(request: &Request<T>) -> Result<Option<RequestId>, Status> {
+    let Some(value) = request.metadata().get(REQUEST_ID) else { return Ok(None) };
+    let id = value.to_str().ok().and_then(|text| text.parse().ok());
     let wrong = || Status::invalid_argument(format!("{REQUEST_ID}: {NotARequestId}"));
     id.map(Some).ok_or_else(wrong)
 }
 
-/// Whether the request was carried out before. The objects that it names may have changed or been removed
-/// since.
-pub(super) fn is_repeated(state: &State, once: Option<RequestId>) -> bool {
-    once.is_some_and(|id| state.answered(id).is_some())
+/// Whether the request has already been applied. The objects that it names may have changed or been removed since.
+pub(super) fn is_repeated(state: &State, request_id: Option<RequestId>) -> bool {
+    request_id.is_some_and(|id| state.answered(id).is_some())
 }
 
 pub(super) fn refused(error: Refused) -> Status {
     refused_status(&error)
 }
 
-fn version(said: u64) -> Option<u64> {
-    Some(said).filter(|version| *version != 0)
+fn version(value: u64) -> Option<u64> {
+    Some(value).filter(|version| *version != 0)
 }
 
-pub(super) fn spec(said: Option<pb::ServiceSpec>) -> Result<ServiceSpec, Status> {
-    let said = said.ok_or_else(|| Status::invalid_argument("spec: is missing"))?;
-    ServiceSpec::try_from(said).map_err(|error| Status::invalid_argument(format!("spec.{error}")))
+pub(super) fn spec(value: Option<pb::ServiceSpec>) -> Result<ServiceSpec, Status> {
+    let value = value.ok_or_else(|| Status::invalid_argument("spec: is missing"))?;
+    ServiceSpec::try_from(value).map_err(|error| Status::invalid_argument(format!("spec.{error}")))
 }
 
-/// Parses the texts of a field.
-fn rules<T: std::str::FromStr<Err: std::fmt::Display>>(
+/// Parses the strings of a repeated field.
+fn parse_all<T: std::str::FromStr<Err: std::fmt::Display>>(
     field: &str,
     texts: &[String],
 ) -> Result<Vec<T>, Status> {
@@ -214,17 +212,17 @@ pub(super) fn node_update(request: pb::UpdateNodeRequest) -> Result<NodeUpdate, 
         availability,
         labels_add: request.labels_add.into_iter().collect(),
         labels_rm: request.labels_rm,
-        taints_add: rules("taints_add", &request.taints_add)?,
-        taints_rm: rules("taints_rm", &request.taints_rm)?,
+        taints_add: parse_all("taints_add", &request.taints_add)?,
+        taints_rm: parse_all("taints_rm", &request.taints_rm)?,
     })
 }
 
-fn by(author: String, ask: Ask) -> Ask {
-    Ask::By { author, request: Box::new(ask) }
+fn by(author: String, operation: AdmissionRequest) -> AdmissionRequest {
+    AdmissionRequest::By { author, request: Box::new(operation) }
 }
 
-fn keeping_volumes(keeps: bool, ask: Ask) -> Ask {
-    if keeps { Ask::WithData { policy: DataPolicy::Keep, request: Box::new(ask) } } else { ask }
+fn keeping_volumes(keeps: bool, operation: AdmissionRequest) -> AdmissionRequest {
+    if keeps { AdmissionRequest::WithData { policy: DataPolicy::Keep, request: Box::new(operation) } } else { operation }
 }
 
 fn updated(
@@ -241,12 +239,12 @@ fn updated(
     pb::UpdateServiceResponse { id, changed, warnings, version, revision, images }
 }
 
-fn role(said: pb::Role) -> Result<Role, Status> {
-    Role::try_from(said).map_err(|problem: Problem| Status::invalid_argument(format!("role: {problem}")))
+fn role(value: pb::Role) -> Result<Role, Status> {
+    Role::try_from(value).map_err(|problem: Problem| Status::invalid_argument(format!("role: {problem}")))
 }
 
 fn tokens(state: &State) -> Result<pb::GetJoinTokensResponse, Status> {
-    let cluster = state.cluster().ok_or_else(|| Status::unavailable("the cluster is not initialised"))?;
+    let cluster = state.cluster().ok_or_else(|| Status::unavailable("the cluster is not initialized"))?;
     let tokens = root_tokens(&cluster.ca_cert_pem, &cluster.tokens);
     let (worker, manager) = tokens.map_err(|error| Status::internal(format!("{error:#}")))?;
     Ok(pb::GetJoinTokensResponse { worker, manager })
@@ -255,16 +253,16 @@ fn tokens(state: &State) -> Result<pb::GetJoinTokensResponse, Status> {
 #[tonic::async_trait]
 impl pb::control_server::Control for Control {
     async fn get_cluster(&self, request: Request<pb::GetClusterRequest>) -> Reply<pb::GetClusterResponse> {
-        let seen = self.look(&request).await?;
+        let view_state = self.read_state(&request).await?;
         let cluster =
-            seen.state.cluster().ok_or_else(|| Status::unavailable("the cluster is not initialised"))?;
-        seen.answer(pb::GetClusterResponse {
+            view_state.state.cluster().ok_or_else(|| Status::unavailable("the cluster is not initialized"))?;
+        view_state.answer(pb::GetClusterResponse {
             cluster_id: cluster.id.to_string(),
             name: cluster.name.clone(),
             created_at_ms: cluster.meta.created_at.0,
             ca_cert_pem: cluster.ca_cert_pem.clone(),
             ca_digest: rotation::digest(cluster)?,
-            rotation: rotation::progress(&seen.state),
+            rotation: rotation::progress(&view_state.state),
             version: cluster.meta.version,
             updated_at_ms: cluster.meta.updated_at.0,
             task_history_limit: cluster.settings.task_history_limit,
@@ -273,18 +271,18 @@ impl pb::control_server::Control for Control {
             address_pool_prefix: cluster.settings.address_pool_prefix.into(),
             http_labels: cluster.settings.http_labels,
             acme: cluster.settings.acme.as_ref().map(Into::into),
-            certificates: certificates::ordered(&seen.state),
+            certificates: certificates::ordered(&view_state.state),
             gateways: Some((&cluster.settings.gateways).into()),
-            http: rswarm_control::supports_http_options(&seen.state)
+            http: rswarm_control::supports_http_options(&view_state.state)
                 .ok()
                 .map(|()| (&cluster.settings.http).into()),
         })
     }
 
     async fn list_routes(&self, request: Request<pb::ListRoutesRequest>) -> Reply<pb::ListRoutesResponse> {
-        let seen = self.look(&request).await?;
-        let listed = routes::list(&seen.state, request.get_ref())?;
-        seen.answer(listed)
+        let view_state = self.read_state(&request).await?;
+        let listed = routes::list(&view_state.state, request.get_ref())?;
+        view_state.answer(listed)
     }
 
     async fn renew_certificates(
@@ -302,15 +300,15 @@ impl pb::control_server::Control for Control {
     }
 
     async fn rotate_root(&self, request: Request<pb::RotateRootRequest>) -> Reply<pb::RotateRootResponse> {
-        let once = once(&request)?;
+        let request_id = request_id(&request)?;
         let next = rotation::next(&*self.fresh().await?)?;
-        let (_, state) = self.admit(once, Ask::RotateRoot(next)).await?;
+        let (_, state) = self.admit(request_id, AdmissionRequest::RotateRoot(next)).await?;
         let digest = rotation::now(&state)?.digest;
         Ok(Response::new(pb::RotateRootResponse { digest }))
     }
 
     async fn end_rotation(&self, request: Request<pb::EndRotationRequest>) -> Reply<pb::EndRotationResponse> {
-        self.admit(once(&request)?, Ask::EndRotation).await?;
+        self.admit(request_id(&request)?, AdmissionRequest::EndRotation).await?;
         Ok(Response::new(pb::EndRotationResponse {}))
     }
 
@@ -328,10 +326,10 @@ impl pb::control_server::Control for Control {
         &self,
         request: Request<pb::UpdateClusterRequest>,
     ) -> Reply<pb::UpdateClusterResponse> {
-        let once = once(&request)?;
+        let request_id = request_id(&request)?;
         let request = request.into_inner();
         let state = self.fresh().await?;
-        let cluster = state.cluster().ok_or_else(|| Status::unavailable("the cluster is not initialised"))?;
+        let cluster = state.cluster().ok_or_else(|| Status::unavailable("the cluster is not initialized"))?;
         let mut settings = cluster.settings.clone();
         if request.placement.is_some() {
             settings.placement = Filling::try_from(request.placement())
@@ -345,7 +343,7 @@ impl pb::control_server::Control for Control {
         routes::apply(&mut settings, &request)?;
         let settings = pools::apply(settings, request.address_pools.as_ref())?;
         let (_, state) =
-            self.admit(once, Ask::UpdateSettings { version: Some(cluster.meta.version), settings }).await?;
+            self.admit(request_id, AdmissionRequest::UpdateSettings { version: Some(cluster.meta.version), settings }).await?;
         let warning = request.address_pools.and_then(|_| address_pools::default_network_warning(&state));
         Ok(Response::new(pb::UpdateClusterResponse { warnings: warning.into_iter().collect() }))
     }
@@ -361,60 +359,60 @@ impl pb::control_server::Control for Control {
         &self,
         request: Request<pb::RotateJoinTokenRequest>,
     ) -> Reply<pb::GetJoinTokensResponse> {
-        let once = once(&request)?;
+        let request_id = request_id(&request)?;
         let role = role(request.into_inner().role())?;
         let (_, state) =
-            self.admit(once, Ask::RotateToken { role, secret: Secret(token::secret(random())) }).await?;
+            self.admit(request_id, AdmissionRequest::RotateToken { role, secret: Secret(token::secret(random())) }).await?;
         tokens(&state).map(Response::new)
     }
 
     async fn list_nodes(&self, request: Request<pb::ListNodesRequest>) -> Reply<pb::ListNodesResponse> {
-        let seen = self.look(&request).await?;
-        let state = &seen.state;
+        let view_state = self.read_state(&request).await?;
+        let state = &view_state.state;
         let leader = crate::manager::believed(&self.cluster()?.log().status());
         let managers = state.nodes().filter(|node| node.role == Role::Manager);
-        seen.answer(pb::ListNodesResponse {
+        view_state.answer(pb::ListNodesResponse {
             nodes: state.nodes().map(|node| (&**node).into()).collect(),
             self_id: (self.me)(),
             leader_id: leader.map(|leader| leader.node).unwrap_or_default(),
             reachable_managers: managers
                 .filter(|node| matches!(node.status, NodeStatus::Ready | NodeStatus::Unknown))
                 .map(|node| node.id.to_string())
-                .filter(|node| (self.follows)(node))
+                .filter(|node| (self.is_replicating)(node))
                 .collect(),
             remaining: remaining(state),
         })
     }
 
     async fn update_node(&self, request: Request<pb::UpdateNodeRequest>) -> Reply<pb::UpdateNodeResponse> {
-        let once = once(&request)?;
+        let request_id = request_id(&request)?;
         let update = node_update(request.into_inner())?;
         let state = self.fresh().await?;
-        let repeated = is_repeated(&state, once);
+        let repeated = is_repeated(&state, request_id);
         let before = find_node(&state, &update.node).map_err(refused)?;
         let update = NodeUpdate { node: before.id.to_string(), ..update };
         let role = update.role;
-        let (_, state) = self.admit(once, Ask::UpdateNode(update)).await?;
+        let (_, state) = self.admit(request_id, AdmissionRequest::UpdateNode(update)).await?;
         let node =
             state.node(before.id).ok_or_else(|| Status::not_found("the node has just been removed"))?;
         let changed = repeated || node.meta.version != before.meta.version;
         let vote_pending = match role {
-            Some(role) => !self.counted(&node.id.to_string(), role).await?,
+            Some(role) => !self.wait_for_voter_change(&node.id.to_string(), role).await?,
             None => false,
         };
         Ok(Response::new(pb::UpdateNodeResponse { node: Some((&**node).into()), changed, vote_pending }))
     }
 
     async fn remove_node(&self, request: Request<pb::RemoveNodeRequest>) -> Reply<pb::RemoveNodeResponse> {
-        let once = once(&request)?;
+        let request_id = request_id(&request)?;
         let pb::RemoveNodeRequest { node, force, keep_volumes } = request.into_inner();
         let state = self.fresh().await?;
-        if is_repeated(&state, once) {
+        if is_repeated(&state, request_id) {
             return Ok(Response::new(pb::RemoveNodeResponse { id: node, warnings: Vec::new() }));
         }
         let id = find_node(&state, &node).map_err(refused)?.id;
-        let ask = keeping_volumes(keep_volumes, Ask::RemoveNode { node: id.to_string(), force });
-        let (_, after) = self.admit(once, ask).await?;
+        let operation = keeping_volumes(keep_volumes, AdmissionRequest::RemoveNode { node: id.to_string(), force });
+        let (_, after) = self.admit(request_id, operation).await?;
         Ok(Response::new(pb::RemoveNodeResponse {
             id: id.to_string(),
             warnings: volumes::left_behind(&state, &after, id),
@@ -425,20 +423,20 @@ impl pb::control_server::Control for Control {
         &self,
         request: Request<pb::CreateServiceRequest>,
     ) -> Reply<pb::CreateServiceResponse> {
-        let (once, typed_on) = (once(&request)?, self.typed_on(&request));
+        let (request_id, origin_node) = (request_id(&request)?, self.origin_node(&request));
         let request = request.into_inner();
         let mut spec = spec(request.spec)?;
-        let repeated = once.is_some() && is_repeated(&*self.fresh().await?, once);
-        let Meaning { images, mut warnings } = match repeated {
-            true => Meaning::default(),
-            false => self.pin(&typed_on, &mut spec, None).await?,
+        let repeated = request_id.is_some() && is_repeated(&*self.fresh().await?, request_id);
+        let ResolvedImages { images, mut warnings } = match repeated {
+            true => ResolvedImages::default(),
+            false => self.pin(&origin_node, &mut spec, None).await?,
         };
         if !repeated {
             warnings.extend(volumes::missed(&self.cluster()?.state(), &spec, None));
         }
-        let ask = Ask::CreateService { spec, networks: request.networks };
-        let (answer, state, commit) = self.commit(once, by(request.author, ask)).await?;
-        let Answer::Service(id) = answer else { return Err(Status::internal("no service was made")) };
+        let operation = AdmissionRequest::CreateService { spec, networks: request.networks };
+        let (answer, state, commit) = self.commit(request_id, by(request.author, operation)).await?;
+        let Answer::Service(id) = answer else { return Err(Status::internal("no service was created")) };
         let version = state.service(id).map_or(0, |service| commit.version(service));
         let warnings = [warnings, service_warnings(&state, id)].concat();
         Ok(Response::new(pb::CreateServiceResponse { id: id.to_string(), warnings, version, images }))
@@ -448,25 +446,25 @@ impl pb::control_server::Control for Control {
         &self,
         request: Request<pb::UpdateServiceRequest>,
     ) -> Reply<pb::UpdateServiceResponse> {
-        let (once, typed_on) = (once(&request)?, self.typed_on(&request));
+        let (request_id, origin_node) = (request_id(&request)?, self.origin_node(&request));
         let request = request.into_inner();
         let state = self.fresh().await?;
-        let repeated = is_repeated(&state, once);
+        let repeated = is_repeated(&state, request_id);
         let before = find_service(&state, &request.service).map_err(refused)?;
         let mut spec = spec(request.spec)?;
-        let Meaning { images, mut warnings } = match repeated {
-            true => Meaning::default(),
-            false => self.pin(&typed_on, &mut spec, Some(&before.spec)).await?,
+        let ResolvedImages { images, mut warnings } = match repeated {
+            true => ResolvedImages::default(),
+            false => self.pin(&origin_node, &mut spec, Some(&before.spec)).await?,
         };
         warnings.extend(volumes::missed(&state, &spec, Some(&before.spec)));
-        let ask = Ask::UpdateService {
+        let operation = AdmissionRequest::UpdateService {
             service: before.id.to_string(),
             version: version(request.version),
             spec,
             networks: request.networks,
         };
         let (_, state, commit) =
-            self.commit(once, by(request.author, ask.abandoning_data(request.abandon_data))).await?;
+            self.commit(request_id, by(request.author, operation.abandoning_data(request.abandon_data))).await?;
         let warnings = [warnings, service_warnings(&state, before.id)].concat();
         let updated = updated((&state, commit), &before, repeated, warnings);
         Ok(Response::new(pb::UpdateServiceResponse { images, ..updated }))
@@ -476,13 +474,13 @@ impl pb::control_server::Control for Control {
         &self,
         request: Request<pb::RollbackServiceRequest>,
     ) -> Reply<pb::UpdateServiceResponse> {
-        let once = once(&request)?;
+        let request_id = request_id(&request)?;
         let pb::RollbackServiceRequest { service, to, author, abandon_data } = request.into_inner();
         let state = self.fresh().await?;
-        let repeated = is_repeated(&state, once);
+        let repeated = is_repeated(&state, request_id);
         let before = find_service(&state, &service).map_err(refused)?;
-        let ask = Ask::RollbackService { service: before.id.to_string(), to: version(to) };
-        let (_, state, commit) = self.commit(once, by(author, ask.abandoning_data(abandon_data))).await?;
+        let operation = AdmissionRequest::RollbackService { service: before.id.to_string(), to: version(to) };
+        let (_, state, commit) = self.commit(request_id, by(author, operation.abandoning_data(abandon_data))).await?;
         Ok(Response::new(updated((&state, commit), &before, repeated, service_warnings(&state, before.id))))
     }
 
@@ -490,26 +488,26 @@ impl pb::control_server::Control for Control {
         &self,
         request: Request<pb::PauseUpdateRequest>,
     ) -> Reply<pb::UpdateServiceResponse> {
-        let once = once(&request)?;
+        let request_id = request_id(&request)?;
         let pb::PauseUpdateRequest { service, pause } = request.into_inner();
         let state = self.fresh().await?;
-        let repeated = is_repeated(&state, once);
+        let repeated = is_repeated(&state, request_id);
         let before = find_service(&state, &service).map_err(refused)?;
-        let ask = Ask::PauseUpdate { service: before.id.to_string(), pause };
-        let (_, state, commit) = self.commit(once, ask).await?;
+        let operation = AdmissionRequest::PauseUpdate { service: before.id.to_string(), pause };
+        let (_, state, commit) = self.commit(request_id, operation).await?;
         Ok(Response::new(updated((&state, commit), &before, repeated, Vec::new())))
     }
 
     async fn rebalance(&self, request: Request<pb::RebalanceRequest>) -> Reply<pb::RebalanceResponse> {
-        let once = once(&request)?;
+        let request_id = request_id(&request)?;
         let pb::RebalanceRequest { services, author } = request.into_inner();
         let before = self.fresh().await?;
         let named: Result<Vec<_>, _> = services.iter().map(|name| find_service(&before, name)).collect();
         let named: Vec<_> = named.map_err(refused)?.iter().map(|service| service.id).collect();
-        let ask = by(author, Ask::Rebalance { services });
-        let (_, state, commit) = self.commit(once, ask).await?;
-        let asked = |service: &&Arc<Service>| named.is_empty() || named.contains(&service.id);
-        let begun = state.services().filter(asked).filter(|service| service.rebalance.is_some());
+        let operation = by(author, AdmissionRequest::Rebalance { services });
+        let (_, state, commit) = self.commit(request_id, operation).await?;
+        let requested = |service: &&Arc<Service>| named.is_empty() || named.contains(&service.id);
+        let begun = state.services().filter(requested).filter(|service| service.rebalance.is_some());
         let begun = begun.map(|service| pb::rebalance_response::Begun {
             name: service.spec.name.clone(),
             service: Some(updated((&state, commit), service, true, Vec::new())),
@@ -521,23 +519,23 @@ impl pb::control_server::Control for Control {
         &self,
         request: Request<pb::RemoveServiceRequest>,
     ) -> Reply<pb::RemoveServiceResponse> {
-        let once = once(&request)?;
+        let request_id = request_id(&request)?;
         let pb::RemoveServiceRequest { service, stop_grace_ns } = request.into_inner();
         let state = self.fresh().await?;
-        if is_repeated(&state, once) {
+        if is_repeated(&state, request_id) {
             return Ok(Response::new(pb::RemoveServiceResponse { id: service.clone(), name: service }));
         }
         let (id, name) = match find_service(&state, &service) {
             Ok(found) => (found.id.to_string(), found.spec.name.clone()),
-            // Tasks may be left of a service that was removed before.
+            // A service that was already removed may still have tasks.
             Err(Refused::NotFound(_)) if stop_grace_ns.is_some() => (service.clone(), service),
             Err(error) => return Err(refused(error)),
         };
-        let ask = match stop_grace_ns.map(Duration::from_nanos) {
-            None => Ask::RemoveService { service: id },
-            Some(stop_grace) => Ask::RemoveServiceWithin { service: id, stop_grace },
+        let operation = match stop_grace_ns.map(Duration::from_nanos) {
+            None => AdmissionRequest::RemoveService { service: id },
+            Some(stop_grace) => AdmissionRequest::RemoveServiceWithin { service: id, stop_grace },
         };
-        let (answer, _) = self.admit(once, ask).await?;
+        let (answer, _) = self.admit(request_id, operation).await?;
         let Answer::Service(id) = answer else { return Err(Status::internal("no service was removed")) };
         Ok(Response::new(pb::RemoveServiceResponse { id: id.to_string(), name }))
     }
@@ -546,10 +544,10 @@ impl pb::control_server::Control for Control {
         &self,
         request: Request<pb::ListServicesRequest>,
     ) -> Reply<pb::ListServicesResponse> {
-        let (seen, is_viewer) = (self.look(&request).await?, is_viewer(&request));
-        let state = &seen.state;
+        let (view_state, is_viewer) = (self.read_state(&request).await?, is_viewer(&request));
+        let state = &view_state.state;
         let pb::ListServicesRequest { services: named, previous_max, without_tasks } = request.into_inner();
-        let previous_max = previous_max.map_or(usize::MAX, |most| most as usize);
+        let previous_max = previous_max.map_or(usize::MAX, |max| max as usize);
         let services: Vec<Arc<Service>> = if named.is_empty() {
             state.services().cloned().collect()
         } else {
@@ -568,20 +566,20 @@ impl pb::control_server::Control for Control {
         if is_viewer {
             hidden::services(&mut answer.services);
         }
-        seen.answer(answer)
+        view_state.answer(answer)
     }
 
     async fn list_tasks(&self, request: Request<pb::ListTasksRequest>) -> Reply<pb::ListTasksResponse> {
-        let (seen, is_viewer) = (self.look(&request).await?, is_viewer(&request));
-        let state = &seen.state;
+        let (view_state, is_viewer) = (self.read_state(&request).await?, is_viewer(&request));
+        let state = &view_state.state;
         let pb::ListTasksRequest { services, nodes, tasks, brief } = request.into_inner();
-        let asked = AskedTasks::find(state, &services, &nodes, &tasks).map_err(refused)?;
-        let tasks: Vec<&Task> = asked.of(state).map(|task| &**task).collect();
-        // Thousands of tasks have few services and nodes.
+        let requested = AskedTasks::find(state, &services, &nodes, &tasks).map_err(refused)?;
+        let tasks: Vec<&Task> = requested.of(state).map(|task| &**task).collect();
+        // Even thousands of tasks share only a few services and nodes.
         let services_of: BTreeMap<ServiceId, &String> =
             tasks.iter().map(|task| (task.service, &task.service_name)).collect();
         let nodes_of: BTreeSet<NodeId> = tasks.iter().filter_map(|task| task.node).collect();
-        let held = asked.services.iter().filter_map(|id| {
+        let held = requested.services.iter().filter_map(|id| {
             let service = state.service(*id)?;
             Some(format!("{} {}", service.spec.name, convergence::held(state, service)?))
         });
@@ -602,19 +600,19 @@ impl pb::control_server::Control for Control {
         if is_viewer {
             hidden::tasks(&mut answer.tasks);
         }
-        seen.answer(answer)
+        view_state.answer(answer)
     }
 
     async fn create_network(
         &self,
         request: Request<pb::CreateNetworkRequest>,
     ) -> Reply<pb::CreateNetworkResponse> {
-        let once = once(&request)?;
+        let request_id = request_id(&request)?;
         let request = request.into_inner();
-        let asked =
+        let requested =
             NetworkSpec::try_from(request).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let (answer, _) = self.admit(once, Ask::CreateNetwork(asked)).await?;
-        let Answer::Network(id) = answer else { return Err(Status::internal("no network was made")) };
+        let (answer, _) = self.admit(request_id, AdmissionRequest::CreateNetwork(requested)).await?;
+        let Answer::Network(id) = answer else { return Err(Status::internal("no network was created")) };
         Ok(Response::new(pb::CreateNetworkResponse { id: id.to_string() }))
     }
 
@@ -622,7 +620,7 @@ impl pb::control_server::Control for Control {
         &self,
         request: Request<pb::UpdateNetworkRequest>,
     ) -> Reply<pb::UpdateNetworkResponse> {
-        let once = once(&request)?;
+        let request_id = request_id(&request)?;
         let pb::UpdateNetworkRequest { network, isolated, subnet } = request.into_inner();
         if !subnet.is_empty() {
             if isolated.is_some() {
@@ -631,7 +629,7 @@ impl pb::control_server::Control for Control {
                 ));
             }
             let subnet = (subnet != "auto").then(|| pools::subnet("subnet", &subnet)).transpose()?;
-            let (answer, state) = self.admit(once, Ask::ReplaceDefaultNetwork { network, subnet }).await?;
+            let (answer, state) = self.admit(request_id, AdmissionRequest::ReplaceDefaultNetwork { network, subnet }).await?;
             let Answer::Network(id) = answer else { return Err(Status::internal("no network was replaced")) };
             let name = state.network(id).map(|network| network.name.clone()).unwrap_or_default();
             return Ok(Response::new(pb::UpdateNetworkResponse { id: id.to_string(), name }));
@@ -639,7 +637,7 @@ impl pb::control_server::Control for Control {
         let network = find_network(&*self.fresh().await?, &network).map_err(refused)?;
         let (id, name) = (network.id.to_string(), network.name.clone());
         let isolated = isolated.unwrap_or(network.isolated);
-        self.admit(once, Ask::UpdateNetwork { network: id.clone(), isolated }).await?;
+        self.admit(request_id, AdmissionRequest::UpdateNetwork { network: id.clone(), isolated }).await?;
         Ok(Response::new(pb::UpdateNetworkResponse { id, name }))
     }
 
@@ -647,14 +645,14 @@ impl pb::control_server::Control for Control {
         &self,
         request: Request<pb::RemoveNetworkRequest>,
     ) -> Reply<pb::RemoveNetworkResponse> {
-        let once = once(&request)?;
+        let request_id = request_id(&request)?;
         let (network, state) = (request.into_inner().network, self.fresh().await?);
-        if is_repeated(&state, once) {
+        if is_repeated(&state, request_id) {
             return Ok(Response::new(pb::RemoveNetworkResponse { id: network.clone(), name: network }));
         }
         let network = find_network(&state, &network).map_err(refused)?;
         let (id, name) = (network.id.to_string(), network.name.clone());
-        self.admit(once, Ask::RemoveNetwork { network: id.clone() }).await?;
+        self.admit(request_id, AdmissionRequest::RemoveNetwork { network: id.clone() }).await?;
         Ok(Response::new(pb::RemoveNetworkResponse { id, name }))
     }
 
@@ -662,8 +660,8 @@ impl pb::control_server::Control for Control {
         &self,
         request: Request<pb::ListNetworksRequest>,
     ) -> Reply<pb::ListNetworksResponse> {
-        let seen = self.look(&request).await?;
-        let state = &seen.state;
+        let view_state = self.read_state(&request).await?;
+        let state = &view_state.state;
         let named = request.into_inner().networks;
         let networks = if named.is_empty() {
             state.networks().cloned().collect()
@@ -672,7 +670,7 @@ impl pb::control_server::Control for Control {
             found.collect::<Result<Vec<_>, _>>().map_err(refused)?
         };
         let networks = networks.iter().map(|network| (&**network).into()).collect();
-        seen.answer(pb::ListNetworksResponse { networks })
+        view_state.answer(pb::ListNetworksResponse { networks })
     }
 
     async fn add_payload(&self, request: Request<pb::AddPayloadRequest>) -> Reply<pb::AddPayloadResponse> {
@@ -704,10 +702,10 @@ impl pb::control_server::Control for Control {
         &self,
         request: Request<pb::ListContentsRequest>,
     ) -> Reply<pb::ListContentsResponse> {
-        let (seen, is_worker) = (self.look(&request).await?, is_worker(&request));
+        let (view_state, is_worker) = (self.read_state(&request).await?, is_worker(&request));
         let mut request = request.into_inner();
         request.with_bytes &= !is_worker;
-        seen.answer(contents::list(&seen.state, &request)?)
+        view_state.answer(contents::list(&view_state.state, &request)?)
     }
 
     async fn apply_set(&self, request: Request<pb::DeclaredSet>) -> Reply<pb::ApplySetResponse> {
@@ -715,12 +713,12 @@ impl pb::control_server::Control for Control {
     }
 
     async fn list_sets(&self, request: Request<pb::ListSetsRequest>) -> Reply<pb::ListSetsResponse> {
-        let seen = self.look(&request).await?;
-        seen.answer(set::list(&seen.state, &request.get_ref().owners)?)
+        let view_state = self.read_state(&request).await?;
+        view_state.answer(set::list(&view_state.state, &request.get_ref().owners)?)
     }
 
     async fn rollback_set(&self, request: Request<pb::RollbackSetRequest>) -> Reply<pb::ApplySetResponse> {
-        self.return_to_release(request).await.map(Response::new)
+        self.roll_back_to_release(request).await.map(Response::new)
     }
 
     async fn remove_set(&self, request: Request<pb::RemoveSetRequest>) -> Reply<pb::ApplySetResponse> {
@@ -766,33 +764,33 @@ impl pb::control_server::Control for Control {
     async fn logs(&self, request: Request<pb::LogsRequest>) -> Reply<Self::LogsStream> {
         let (state, worker) = (self.fresh().await?, worker(&request)?);
         let request = request.into_inner();
-        let whose = match find_service(&state, &request.of) {
-            Ok(service) => Whose::Service(service.id),
+        let target = match find_service(&state, &request.of) {
+            Ok(service) => LogTarget::Service(service.id),
             Err(Refused::NotFound(nothing)) => {
                 let task = find_running_task(&state, &request.of);
                 // The error about services may suggest a similar name.
                 let nothing = nothing.replacen("no such service", "no such service or task", 1);
                 let task = task.map_err(|_| Status::not_found(nothing))?;
                 logs::check(&task, worker)?;
-                Whose::Task(task.id)
+                LogTarget::Task(task.id)
             }
             Err(error) => return Err(refused(error)),
         };
         let dialer = self.dialer()?;
         let view = self.cluster()?.view().clone();
         let (sender, receiver) = mpsc::channel(256);
-        let wanted = Wanted { whose, worker };
+        let wanted = LogSelection { target, worker };
         crate::background::spawn(logs::collect(view, wanted, request, dialer, sender));
         Ok(Response::new(streamed(receiver)))
     }
 
     async fn leave(&self, request: Request<pb::LeaveClusterRequest>) -> Reply<pb::LeaveClusterResponse> {
-        let once = once(&request)?;
+        let request_id = request_id(&request)?;
         let pb::LeaveClusterRequest { node, force, keep_volumes } = request.into_inner();
         let node =
             node.parse().map_err(|error| Status::invalid_argument(format!("node `{node}`: {error}")))?;
         let before = self.cluster()?.state();
-        let (_, after) = self.admit(once, keeping_volumes(keep_volumes, Ask::Leave { node, force })).await?;
+        let (_, after) = self.admit(request_id, keeping_volumes(keep_volumes, AdmissionRequest::Leave { node, force })).await?;
         Ok(Response::new(pb::LeaveClusterResponse { warnings: volumes::left_behind(&before, &after, node) }))
     }
 
@@ -800,9 +798,9 @@ impl pb::control_server::Control for Control {
         &self,
         request: Request<pb::ListClusterVolumesRequest>,
     ) -> Reply<pb::ListClusterVolumesResponse> {
-        let seen = self.look(&request).await?;
-        let listed = super::cluster_volumes::list(&seen.state)?;
-        seen.answer(listed)
+        let view_state = self.read_state(&request).await?;
+        let listed = super::cluster_volumes::list(&view_state.state)?;
+        view_state.answer(listed)
     }
 
     async fn measure_volumes(

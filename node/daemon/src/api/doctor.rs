@@ -1,5 +1,4 @@
-//! Checks how well the nodes reach each other over the overlay: the leader asks each node, and reports what
-//! is wrong.
+//! Checks overlay connectivity between nodes: the leader queries each node and reports the problems.
 
 use super::control::Control;
 use super::fan_out;
@@ -15,62 +14,62 @@ use tonic::Status;
 
 /// Clocks that differ by more than this are reported, in milliseconds: certificates and events depend on
 /// them.
-const CLOCKS_APART_MS: u64 = 2000;
+const CLOCK_SKEW_MAX_MS: u64 = 2000;
 /// A higher share of lost packets is reported, in thousandths.
 const LOSS_PER_MILLE: u64 = 5;
 /// Fewer lost packets are ignored: a check sends only about a hundred, and a busy machine may drop one.
 const LOST_MIN: u64 = 3;
 
-/// A node, and its answer to the leader.
-struct Asked {
+/// A node and its response to the leader.
+struct NodeResult {
     node: Arc<Node>,
-    /// The node's answer, with the leader's time when it arrived.
-    said: Result<(pb::PeersAnswer, u64), String>,
+    /// The node's response, with the leader's time when it arrived.
+    result: Result<(pb::PeersAnswer, u64), String>,
 }
 
 impl Control {
-    /// Asks all nodes of the cluster, and on request measures the throughput between them.
+    /// Queries all nodes of the cluster, and optionally measures the throughput between them.
     pub(super) async fn examine(&self, throughput: bool) -> Result<pb::DoctorReport, Status> {
         let state = self.fresh().await?;
         let dialer = self.dialer()?;
         let nodes: Vec<Arc<Node>> =
             state.nodes().filter(|node| node.status != NodeStatus::Left).cloned().collect();
-        let asked = fan_out::each(&dialer, nodes, |mut agent| async move {
-            let answer = agent.peers(pb::PeersRequest {}).await?;
+        let polled = fan_out::each(&dialer, nodes, |mut agent| async move {
+            let response = agent.peers(pb::PeersRequest {}).await?;
             // The node reads its clock last, so the times are comparable.
             let now = clock::now().0;
-            Ok(answer.map(|answer| (answer, now)))
+            Ok(response.map(|response| (response, now)))
         });
-        let asked: Vec<Asked> = asked.await.into_iter().map(|(node, said)| Asked { node, said }).collect();
+        let polled: Vec<NodeResult> = polled.await.into_iter().map(|(node, result)| NodeResult { node, result }).collect();
         let mtu = state.networks().map(|network| network.mtu).max().unwrap_or(0);
-        let mut report = report(&asked, mtu);
+        let mut report = report(&polled, mtu);
         if throughput {
-            measure(&dialer, &asked, &mut report).await;
+            measure(&dialer, &polled, &mut report).await;
         }
         Ok(report)
     }
 }
 
 /// Measures the throughput of all connections, and adds it to the report.
-async fn measure(dialer: &Dialer, asked: &[Asked], report: &mut pb::DoctorReport) {
+async fn measure(dialer: &Dialer, polled: &[NodeResult], report: &mut pb::DoctorReport) {
     let nodes: BTreeMap<String, &Node> =
-        asked.iter().map(|asked| (asked.node.id.to_string(), &*asked.node)).collect();
+        polled.iter().map(|polled| (polled.node.id.to_string(), &*polled.node)).collect();
     for round in rounds(report) {
         let measured = round.into_iter().filter_map(|(from, to)| {
             let node = *nodes.get(&from)?;
             Some(async move {
                 let request = pb::ThroughputRequest { node: to.clone() };
-                let answer =
+                let response =
                     fan_out::one(dialer, node, |mut agent| async move { agent.throughput(request).await });
                 let failed = |error| pb::ThroughputAnswer { error, ..Default::default() };
-                (from, to, answer.await.unwrap_or_else(failed))
+                (from, to, response.await.unwrap_or_else(failed))
             })
         });
-        for (from, to, answer) in join_all(measured).await {
-            let told = report.nodes.iter_mut().filter(|node| node.node == from);
-            let mut pairs = told.flat_map(|node| &mut node.peers);
+        for (from, to, response) in join_all(measured).await {
+            let node_report = report.nodes.iter_mut().filter(|node| node.node == from);
+            let mut pairs = node_report.flat_map(|node| &mut node.peers);
             if let Some(pair) = pairs.find(|pair| pair.peer.as_ref().is_some_and(|peer| peer.node == to)) {
-                pair.throughput = Some(answer);
+                pair.throughput = Some(response);
             }
         }
     }
@@ -92,35 +91,35 @@ fn rounds(report: &pb::DoctorReport) -> Vec<Vec<(String, String)>> {
     (1..nodes.len()).map(round).filter(|round| !round.is_empty()).collect()
 }
 
-fn report(asked: &[Asked], mtu: u32) -> pb::DoctorReport {
-    let known: BTreeMap<String, &Asked> =
-        asked.iter().map(|asked| (asked.node.id.to_string(), asked)).collect();
-    let nodes = asked.iter().map(|asked| {
-        let mut told = pb::NodeReport {
-            node: asked.node.id.to_string(),
-            hostname: asked.node.hostname.clone(),
+fn report(polled: &[NodeResult], mtu: u32) -> pb::DoctorReport {
+    let by_id: BTreeMap<String, &NodeResult> =
+        polled.iter().map(|polled| (polled.node.id.to_string(), polled)).collect();
+    let nodes = polled.iter().map(|polled| {
+        let mut node_report = pb::NodeReport {
+            node: polled.node.id.to_string(),
+            hostname: polled.node.hostname.clone(),
             ..Default::default()
         };
-        match &asked.said {
+        match &polled.result {
             Err(why) => {
-                told.trouble = format!(
-                    "does not answer the managers at {}: {why}\nhelp: is the machine on, and `rswarm daemon` running there?",
-                    asked.node.addr
+                node_report.trouble = format!(
+                    "does not respond to the managers at {}: {why}\nhelp: check that the machine is up and that `rswarm daemon` is running on it",
+                    polled.node.addr
                 );
             }
-            Ok((answer, now)) => {
-                let own = [clock_trouble(answer.at_ms, *now), restart_trouble(answer.restarts)];
-                let troubles = own.into_iter().filter(|trouble| !trouble.is_empty());
-                told.trouble = troubles.chain(answer.troubles.clone()).collect::<Vec<_>>().join("\n");
-                told.peers = answer.peers.iter().map(|peer| pair(peer, &known, mtu)).collect();
+            Ok((response, now)) => {
+                let own = [clock_problem(response.at_ms, *now), restart_problem(response.restarts)];
+                let problems = own.into_iter().filter(|trouble| !trouble.is_empty());
+                node_report.trouble = problems.chain(response.troubles.clone()).collect::<Vec<_>>().join("\n");
+                node_report.peers = response.peers.iter().map(|peer| pair(peer, &by_id, mtu)).collect();
             }
         }
-        told
+        node_report
     });
     pb::DoctorReport { nodes: nodes.collect() }
 }
 
-fn restart_trouble(restarts: u64) -> String {
+fn restart_problem(restarts: u64) -> String {
     match restarts {
         0 => String::new(),
         _ => format!(
@@ -129,81 +128,79 @@ fn restart_trouble(restarts: u64) -> String {
     }
 }
 
-fn clock_trouble(its: u64, ours: u64) -> String {
-    let apart = its.abs_diff(ours);
-    if apart < CLOCKS_APART_MS {
+fn clock_problem(node_ms: u64, leader_ms: u64) -> String {
+    let skew = node_ms.abs_diff(leader_ms);
+    if skew < CLOCK_SKEW_MAX_MS {
         return String::new();
     }
-    let side = if its > ours { "ahead of" } else { "behind" };
+    let side = if node_ms > leader_ms { "ahead of" } else { "behind" };
     format!(
-        "its clock is {}.{} s {side} the leader's\nhelp: run a time service (chrony, systemd-timesyncd) on both",
-        apart / 1000,
-        apart % 1000 / 100
+        "its clock is {}.{} s {side} the leader's\nhelp: run a time synchronization service (chrony, systemd-timesyncd) on both nodes",
+        skew / 1000,
+        skew % 1000 / 100
     )
 }
 
-fn pair(peer: &pb::OverlayPeer, known: &BTreeMap<String, &Asked>, mtu: u32) -> pb::PairReport {
-    let other = known.get(&peer.node);
-    let answers = other.is_some_and(|other| other.said.is_ok());
+fn pair(peer: &pb::OverlayPeer, by_id: &BTreeMap<String, &NodeResult>, mtu: u32) -> pb::PairReport {
+    let other = by_id.get(&peer.node);
+    let is_responsive = other.is_some_and(|other| other.result.is_ok());
     pb::PairReport {
         peer: Some(peer.clone()),
         hostname: other.map(|other| other.node.hostname.clone()).unwrap_or_default(),
-        trouble: pair_trouble(peer, answers, mtu),
+        trouble: pair_problem(peer, is_responsive, mtu),
         throughput: None,
     }
 }
 
-/// The problem between two nodes, if there is one. `answers` says whether the other node answers the
-/// managers.
-fn pair_trouble(peer: &pb::OverlayPeer, answers: bool, mtu: u32) -> String {
+/// The problem between two nodes, if any. `is_responsive` is whether the peer responds to the managers.
+fn pair_problem(peer: &pb::OverlayPeer, is_responsive: bool, mtu: u32) -> String {
     let addr = &peer.addr;
     let refused = peer.error.contains("certificate");
     if refused && !(peer.connected && peer.answered > 0) {
         return format!(
-            "the certificate is refused: {}\nhelp: compare both clocks; a node that was removed has to join again",
+            "the certificate was rejected: {}\nhelp: compare the clocks of both nodes; a node that was removed must join again",
             peer.error
         );
     }
     if !peer.connected || peer.suspect || (peer.asked > 0 && peer.answered == 0) {
-        let silent = peer.silent_ms;
-        if !answers {
+        let silent_ms = peer.silent_ms;
+        if !is_responsive {
             return format!(
-                "silent for {silent} ms, and does not answer the managers either: it is down, or cut off"
+                "unresponsive for {silent_ms} ms, and does not respond to the managers either: it is down or partitioned"
             );
         }
         // Packets that have just arrived rule out a firewall that blocks both directions.
-        return match (u128::from(silent) < SUSPECT_AFTER.as_millis(), peer.connected) {
+        return match (u128::from(silent_ms) < SUSPECT_AFTER.as_millis(), peer.connected) {
             (true, false) => format!(
-                "there is no overlay connection to {addr}, and no sign of a blocked path\nhelp: the nodes may be reconnecting; if this lasts, restart the daemon on this node and upgrade it"
+                "there is no overlay connection to {addr}, and no sign of a blocked path\nhelp: the nodes may be reconnecting; if this persists, restart the daemon on this node and upgrade it"
             ),
             (true, true) => format!(
-                "packets arrive from UDP {addr}, but it acknowledges none\nhelp: allow UDP to {addr} in every firewall on the way; `rswarm status` shows the command if it is a node's own"
+                "packets arrive from UDP {addr}, but it acknowledges none\nhelp: allow UDP to {addr} in every firewall on the path; for a node's own firewall, `rswarm status` shows the command"
             ),
             (false, _) => format!(
-                "no packet comes from UDP {addr} for {silent} ms, though the node answers the managers by TCP\nhelp: let UDP to {addr} and back through every firewall on the way; `rswarm status` shows the command if it is a node's own"
+                "no packets received from UDP {addr} for {silent_ms} ms, although the node responds to the managers over TCP\nhelp: allow UDP to and from {addr} in every firewall on the path; for a node's own firewall, `rswarm status` shows the command"
             ),
         };
     }
-    let mut troubles = Vec::new();
-    if loses(peer.packets_lost, peer.packets_sent) {
-        troubles.push(format!(
-            "packets are lost: {} of {} just now\nhelp: look at both machines' links (`ip -s link`) and at what is between",
+    let mut problems = Vec::new();
+    if is_lossy(peer.packets_lost, peer.packets_sent) {
+        problems.push(format!(
+            "packet loss: {} of {} packets were lost during this check\nhelp: check the links of both machines (`ip -s link`) and the network between them",
             peer.packets_lost, peer.packets_sent
         ));
     }
-    // Reported separately from losses, because packets that are too large are how QUIC finds the path's
-    // limit.
+    // Reported separately from packet loss, because QUIC's path MTU discovery sends oversized packets on purpose.
     if peer.packet_max > 0 && peer.packet_max < mtu {
-        troubles.push(format!(
-            "the path carries packets of {} bytes, but a network has an MTU of {mtu}: larger ones are refused by ICMP\nhelp: raise the MTU of the links between, or make networks with `--mtu {}`",
+        problems.push(format!(
+            "the path carries packets of up to {} bytes, but a network has an MTU of {mtu}: larger packets are rejected with ICMP errors\nhelp: raise the MTU of the links between the nodes, or create networks with `--mtu {}`",
             peer.packet_max, peer.packet_max
         ));
     }
-    troubles.join("\n")
+    problems.join("\n")
 }
 
 /// Whether the loss is higher than a healthy link's.
-fn loses(lost: u64, sent: u64) -> bool {
+fn is_lossy(lost: u64, sent: u64) -> bool {
     lost >= LOST_MIN && lost.saturating_mul(1000) > sent.saturating_mul(LOSS_PER_MILLE)
 }
 
@@ -226,34 +223,34 @@ mod tests {
 
     #[test]
     fn each_trouble_is_named() {
-        let told = |change: fn(&mut pb::OverlayPeer), answers| {
+        let node_report = |change: fn(&mut pb::OverlayPeer), is_responsive| {
             let mut peer = well();
             change(&mut peer);
-            pair_trouble(&peer, answers, 1400)
+            pair_problem(&peer, is_responsive, 1400)
         };
-        assert_eq!(told(|_| {}, true), "");
-        let silent = told(|peer| (peer.answered, peer.silent_ms) = (0, 900), true);
-        assert!(silent.contains("let UDP to 192.0.2.1:2377"), "{silent}");
-        assert!(told(|peer| peer.answered = 0, true).contains("it acknowledges none"));
-        let unconnected = told(|peer| (peer.connected, peer.silent_ms) = (false, 26), true);
+        assert_eq!(node_report(|_| {}, true), "");
+        let silent_ms = node_report(|peer| (peer.answered, peer.silent_ms) = (0, 900), true);
+        assert!(silent_ms.contains("allow UDP to and from 192.0.2.1:2377"), "{silent_ms}");
+        assert!(node_report(|peer| peer.answered = 0, true).contains("it acknowledges none"));
+        let unconnected = node_report(|peer| (peer.connected, peer.silent_ms) = (false, 26), true);
         assert!(unconnected.contains("no overlay connection") && !unconnected.contains("firewall"));
-        assert!(told(|peer| peer.connected = false, false).contains("it is down, or cut off"));
-        assert!(told(|peer| peer.packet_max = 1162, true).contains("--mtu 1162"));
-        assert!(told(|peer| peer.packets_lost = 11, true).starts_with("packets are lost: 11 of 110"));
-        let both = told(|peer| (peer.packets_lost, peer.packet_max) = (4, 1162), true);
-        assert!(both.starts_with("packets are lost") && both.contains("--mtu 1162"), "{both}");
+        assert!(node_report(|peer| peer.connected = false, false).contains("it is down or partitioned"));
+        assert!(node_report(|peer| peer.packet_max = 1162, true).contains("--mtu 1162"));
+        assert!(node_report(|peer| peer.packets_lost = 11, true).starts_with("packet loss: 11 of 110"));
+        let both = node_report(|peer| (peer.packets_lost, peer.packet_max) = (4, 1162), true);
+        assert!(both.starts_with("packet loss") && both.contains("--mtu 1162"), "{both}");
         let refused = |peer: &mut pb::OverlayPeer| {
             peer.connected = false;
             peer.error = "the cryptographic handshake failed: invalid peer certificate: Expired".into();
         };
-        assert!(told(refused, true).contains("compare both clocks"));
+        assert!(node_report(refused, true).contains("compare the clocks"));
     }
 
     #[test]
     fn a_healthy_link_or_a_busy_machine_is_no_loss() {
         for (lost, sent, answered) in [(0, 110, 50), (2, 110, 50), (0, 110, 45), (40, 10_000, 50)] {
             let peer = pb::OverlayPeer { packets_lost: lost, packets_sent: sent, answered, ..well() };
-            assert_eq!(pair_trouble(&peer, true, 1400), "", "{lost} of {sent}, {answered} answered");
+            assert_eq!(pair_problem(&peer, true, 1400), "", "{lost} of {sent}, {answered} answered");
         }
     }
 
@@ -284,7 +281,7 @@ mod tests {
 
     #[test]
     fn clocks_that_agree_are_not_reported() {
-        assert_eq!(clock_trouble(10_000, 11_500), "");
-        assert!(clock_trouble(70_200, 10_000).starts_with("its clock is 60.2 s ahead"));
+        assert_eq!(clock_problem(10_000, 11_500), "");
+        assert!(clock_problem(70_200, 10_000).starts_with("its clock is 60.2 s ahead"));
     }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status};
 
-/// The most events in one message.
+/// The maximum number of events in one message.
 const BATCH_MAX: usize = 500;
 
 #[tonic::async_trait]
@@ -22,40 +22,40 @@ impl pb::event_log_server::EventLog for Control {
     async fn events(&self, request: Request<pb::EventsRequest>) -> Reply<Self::EventsStream> {
         let manager = self.manager().map_err(|_| {
             Status::failed_precondition(format!(
-                "{} and keeps no events\nhelp: ask on a manager; `rswarm status` names them",
+                "{} and does not store events\nhelp: run the command on a manager; `rswarm status` lists the managers",
                 errors::IS_WORKER
             ))
         })?;
         let view = manager.cluster().view().clone();
         let (sender, receiver) = mpsc::channel(16);
-        crate::background::spawn(tell(view, request.into_inner(), sender));
+        crate::background::spawn(send_events(view, request.into_inner(), sender));
         Ok(Response::new(streamed(receiver)))
     }
 }
 
 /// Sends the requested events until all are sent, or until the client disconnects.
-async fn tell(view: View, asked: pb::EventsRequest, sink: Sink<pb::EventBatch>) {
+async fn send_events(view: View, request: pb::EventsRequest, sink: Sink<pb::EventBatch>) {
     let mut watch = view.watch();
-    let mut told = None;
+    let mut last_sent = None;
     loop {
         watch.mark_unchanged();
         let state = view.state();
-        let news: Vec<Arc<Event>> = {
-            let after = told.unwrap_or_default();
+        let new_events: Vec<Arc<Event>> = {
+            let after = last_sent.unwrap_or_default();
             // Searched from the end, because most events have been sent already.
-            let new = state.events().rev().take_while(|event| told.is_none() || event.index > after);
-            let mut news: Vec<_> = new.filter(|event| in_time(event, &asked)).cloned().collect();
-            news.reverse();
-            news
+            let new = state.events().rev().take_while(|event| last_sent.is_none() || event.index > after);
+            let mut new_events: Vec<_> = new.filter(|event| is_in_range(event, &request)).cloned().collect();
+            new_events.reverse();
+            new_events
         };
-        let forgotten = match told {
-            // A client that reads too slowly or begins late is told which events have been dropped.
-            None if asked.since_ms == 0 => state.forgotten(),
-            Some(told) if state.forgotten() > told => state.forgotten(),
+        let forgotten = match last_sent {
+            // Notifies a client that reads too slowly or subscribes late that events were dropped.
+            None if request.since_ms == 0 => state.forgotten(),
+            Some(last_sent) if state.forgotten() > last_sent => state.forgotten(),
             _ => 0,
         };
-        told = Some(state.index());
-        let mut batches: Vec<pb::EventBatch> = news
+        last_sent = Some(state.index());
+        let mut batches: Vec<pb::EventBatch> = new_events
             .chunks(BATCH_MAX)
             .map(|events| pb::EventBatch {
                 events: events.iter().map(|event| (&**event).into()).collect(),
@@ -70,21 +70,21 @@ async fn tell(view: View, asked: pb::EventsRequest, sink: Sink<pb::EventBatch>) 
                 return;
             }
         }
-        let left = match asked.until_ms {
+        let remaining = match request.until_ms {
             0 => Duration::MAX,
             until => Duration::from_millis(until.saturating_sub(crate::clock::now().0)),
         };
-        if !asked.follow || left.is_zero() {
+        if !request.follow || remaining.is_zero() {
             return;
         }
         tokio::select! {
             () = sink.closed() => return,
             changed = watch.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(left) => {}
+            () = tokio::time::sleep(remaining) => {}
         }
     }
 }
 
-fn in_time(event: &Event, asked: &pb::EventsRequest) -> bool {
-    event.at.0 >= asked.since_ms && (asked.until_ms == 0 || event.at.0 < asked.until_ms)
+fn is_in_range(event: &Event, request: &pb::EventsRequest) -> bool {
+    event.at.0 >= request.since_ms && (request.until_ms == 0 || event.at.0 < request.until_ms)
 }

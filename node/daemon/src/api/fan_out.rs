@@ -1,4 +1,4 @@
-//! Sends the same question from the leader to many nodes at once.
+//! Sends the same request from the leader to many nodes concurrently.
 
 use crate::rpc::Reply;
 use crate::rpc::dial::{Dialer, Purpose};
@@ -10,50 +10,50 @@ use std::time::Duration;
 use tonic::Status;
 use tonic::transport::Channel;
 
-/// The most nodes asked at the same time.
-const AT_ONCE: usize = 64;
-/// How long one node may take to answer.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// The maximum number of concurrent requests.
+const CONCURRENCY_MAX: usize = 64;
+/// The timeout for each node's response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The answers of all nodes, in the order of `nodes`; for a node that does not answer, the reason.
+/// Returns each node's response or error, in the order of `nodes`.
 pub(super) async fn each<T, F>(
     dialer: &Arc<Dialer>,
     nodes: Vec<Arc<Node>>,
-    ask: impl Fn(AgentClient<Channel>) -> F,
+    call: impl Fn(AgentClient<Channel>) -> F,
 ) -> Vec<(Arc<Node>, Result<T, String>)>
 where
     F: Future<Output = Reply<T>>,
 {
-    let ask = &ask;
-    let asked = nodes.into_iter().map(|node| async move {
-        let answer = one(dialer, &node, ask).await;
-        (node, answer)
+    let call = &call;
+    let pending = nodes.into_iter().map(|node| async move {
+        let response = one(dialer, &node, call).await;
+        (node, response)
     });
-    stream::iter(asked).buffered(AT_ONCE).collect().await
+    stream::iter(pending).buffered(CONCURRENCY_MAX).collect().await
 }
 
-/// The answer of one node, or the reason why there is none.
+/// Returns one node's response or error.
 pub(super) async fn one<T, F>(
     dialer: &Dialer,
     node: &Node,
-    ask: impl FnOnce(AgentClient<Channel>) -> F,
+    call: impl FnOnce(AgentClient<Channel>) -> F,
 ) -> Result<T, String>
 where
     F: Future<Output = Reply<T>>,
 {
-    let asked = async {
+    let pending = async {
         let channel = dialer.live(&node.id.to_string(), &node.addr, Purpose::Bulk).await;
         let channel = channel.map_err(|error| Status::unavailable(format!("{error:#}")))?;
-        ask(AgentClient::new(channel)).await
+        call(AgentClient::new(channel)).await
     };
-    let answer = tokio::time::timeout(PATIENCE, asked).await;
-    let answer = answer.map_err(|_| format!("no answer in {} s", PATIENCE.as_secs()))?;
-    Ok(answer.map_err(|status| unanswered(&status))?.into_inner())
+    let response = tokio::time::timeout(RESPONSE_TIMEOUT, pending).await;
+    let response = response.map_err(|_| format!("no response within {} s", RESPONSE_TIMEOUT.as_secs()))?;
+    Ok(response.map_err(|status| error_message(&status))?.into_inner())
 }
 
-fn unanswered(status: &Status) -> String {
+fn error_message(status: &Status) -> String {
     match status.code() {
-        tonic::Code::Unimplemented => "it runs an older version that cannot tell".to_owned(),
+        tonic::Code::Unimplemented => "it runs an older version that does not support this request".to_owned(),
         _ => status.message().to_owned(),
     }
 }

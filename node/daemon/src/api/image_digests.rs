@@ -1,6 +1,6 @@
 //! Resolves the image names of a spec to digests, so that all tasks run the same image even if a tag moves.
-//! The leader does this with the answers of the managers, first of the one on which the command was typed;
-//! `control::images` chooses.
+//! The leader queries the managers, starting with the one where the command was run, and `control::images` chooses
+//! among the results.
 
 use super::control::Control;
 use crate::registry_credentials;
@@ -20,42 +20,42 @@ use std::time::Duration;
 use tonic::Request;
 
 /// How long a manager may take to find an image in its own store.
-const HELD: Duration = Duration::from_secs(1);
-/// How long a manager may take to answer for its registry: longer than it waits for the registry itself.
-const SAID: Duration = Duration::from_secs(7);
-/// After this time, or an answer without the image, the other managers ask the registry too.
-const ALONE: Duration = Duration::from_secs(1);
+const LOCAL_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a manager may take to query the registry. This is longer than its own registry timeout.
+const REGISTRY_LOOKUP_TIMEOUT: Duration = Duration::from_secs(7);
+/// After this delay, or a response without the image, the other managers query the registry too.
+const FAN_OUT_DELAY: Duration = Duration::from_secs(1);
 
 /// The result of resolving the images of a spec.
 #[derive(Default)]
-pub(super) struct Meaning {
-    /// The image that each name stands for and the source of that answer, for users.
+pub(super) struct ResolvedImages {
+    /// For users: the image that each name resolved to, and the source of that result.
     pub images: Vec<String>,
     /// Warnings about results that a user may not expect.
     pub warnings: Vec<String>,
 }
 
 impl Control {
-    /// The manager on which a command was typed: this one, or the one that forwarded the request.
-    pub(super) fn typed_on<T>(&self, request: &Request<T>) -> String {
+    /// The manager where a request originated: this one, or the one that forwarded it.
+    pub(super) fn origin_node<T>(&self, request: &Request<T>) -> String {
         match access::peer(request) {
             Ok(Peer::Remote { node: Some(node), .. }) => node.to_string(),
             _ => (self.me)(),
         }
     }
 
-    /// Resolves the images of a spec to digests. If no registry answers and no manager has the image, the
-    /// name stays as it is, with a warning, because a node may still have the image.
+    /// Resolves the images of a spec to digests. If no registry responds and no manager has the image, the
+    /// name stays unresolved, with a warning, because a node may still have the image.
     ///
     /// # Errors
     /// If a name is malformed, or if its registry has no such image and no manager has one.
     pub(super) async fn pin(
         &self,
-        typed_on: &str,
+        origin_node: &str,
         spec: &mut ServiceSpec,
         before: Option<&ServiceSpec>,
-    ) -> Result<Meaning, tonic::Status> {
-        let mut meaning = Meaning::default();
+    ) -> Result<ResolvedImages, tonic::Status> {
+        let mut resolution = ResolvedImages::default();
         let has_chosen_platforms = spec.has_chosen_platforms();
         let task = Arc::make_mut(&mut spec.task);
         // A node must be able to run all containers of a task; the platforms of the first one stand for all.
@@ -63,7 +63,7 @@ impl Control {
         for (index, container) in task.containers.iter_mut().enumerate() {
             let same = before.and_then(|before| before.task.containers.get(index));
             let same = same.filter(|same| same.image == container.image);
-            // A client that wants a new look-up leaves the digest out.
+            // A client omits the digest to request a new lookup.
             if container.image_digest.is_some()
                 && same.is_some_and(|same| same.image_digest == container.image_digest)
             {
@@ -77,7 +77,7 @@ impl Control {
                 Err(_) if was_unknown => continue,
                 Err(error) => return Err(tonic::Status::invalid_argument(error.to_string())),
             };
-            // A client that has chosen the digest, as Docker's do, names the platforms too.
+            // A client that pins the digest itself, as Docker clients do, also sets the platforms.
             if reference.digest().is_some() {
                 continue;
             }
@@ -85,22 +85,22 @@ impl Control {
             if is_builtin(&reference) {
                 continue;
             }
-            match self.meaning(typed_on, container, &reference).await {
+            match self.choose_image(origin_node, container, &reference).await {
                 Ok(Choice { image, from, warning }) => {
-                    meaning.images.push(format!("{} is {}, {from}", container.image, rswarm_control::images::short(&image.digest)));
-                    meaning.warnings.extend(warning);
+                    resolution.images.push(format!("{} is {}, {from}", container.image, rswarm_control::images::short(&image.digest)));
+                    resolution.warnings.extend(warning);
                     container.image_digest = Some(image.digest);
                     platforms = Some(image.platforms);
                 }
-                Err(Unknown::Nowhere(words)) if !was_unknown => {
+                Err(Unknown::Nowhere(message)) if !was_unknown => {
                     return Err(tonic::Status::failed_precondition(format!(
-                        "{words}, and no manager has it\nhelp: look for a typing error, push the image, or load it on a \
+                        "{message}, and no manager has it\nhelp: check the name for typos, push the image, or load it on a \
                          manager with `rswarm image load`"
                     )));
                 }
-                Err(Unknown::Nowhere(words) | Unknown::Perhaps(words)) => meaning.warnings.push(format!(
-                    "image {} could not be resolved to a digest ({words}); each node will look for it itself, and they \
-                     may find different versions",
+                Err(Unknown::Nowhere(message) | Unknown::Perhaps(message)) => resolution.warnings.push(format!(
+                    "image {} could not be resolved to a digest ({message}); each node will resolve it independently, so nodes \
+                     may run different versions",
                     container.image
                 )),
             }
@@ -108,13 +108,13 @@ impl Control {
         if let Some(platforms) = platforms.filter(|_| !has_chosen_platforms) {
             task.placement.platforms = platforms;
         }
-        Ok(meaning)
+        Ok(resolution)
     }
 
     /// The image that a new service would run for a name.
     pub(super) async fn look_up(
         &self,
-        typed_on: &str,
+        origin_node: &str,
         name: &str,
     ) -> Result<pb::LookUpAnswer, tonic::Status> {
         let reference: Reference = match name.parse() {
@@ -124,7 +124,7 @@ impl Control {
         if is_builtin(&reference) {
             return Ok(pb::LookUpAnswer::default());
         }
-        Ok(match self.meaning(typed_on, &ContainerSpec::new(name), &reference).await {
+        Ok(match self.choose_image(origin_node, &ContainerSpec::new(name), &reference).await {
             Ok(Choice { image: Pinned { digest, platforms }, .. }) => {
                 let platforms = platforms.iter().map(Into::into).collect();
                 pb::LookUpAnswer { digest, platforms, ..Default::default() }
@@ -134,56 +134,56 @@ impl Control {
         })
     }
 
-    async fn meaning(
+    async fn choose_image(
         &self,
-        typed_on: &str,
+        origin_node: &str,
         container: &ContainerSpec,
         reference: &Reference,
     ) -> Result<Choice, Unknown> {
         let managers: Vec<Arc<Node>> = match self.cluster() {
-            Ok(cluster) => cluster.state().nodes().filter(|node| is_there(node)).cloned().collect(),
+            Ok(cluster) => cluster.state().nodes().filter(|node| is_ready_manager(node)).cloned().collect(),
             Err(_) => Vec::new(),
         };
-        let held = managers.iter().map(|manager| self.held(typed_on, manager, &container.image));
-        let (answer, held) = tokio::join!(self.answer(typed_on, &managers, reference), join_all(held));
+        let held = managers.iter().map(|manager| self.held(origin_node, manager, &container.image));
+        let (answer, held) = tokio::join!(self.answer(origin_node, &managers, reference), join_all(held));
         choose(&container.image, answer, held.into_iter().flatten().collect())
     }
 
-    /// The registry's answer to the manager on which the command was typed. If it has none, the answer to any
-    /// other manager, which may have credentials or a route that the first one lacks.
-    async fn answer(&self, typed_on: &str, managers: &[Arc<Node>], reference: &Reference) -> Answer {
-        let is_first = |manager: &&Arc<Node>| manager.id.to_string() == typed_on;
-        let mut asked: FuturesUnordered<BoxFuture<'_, Answer>> = FuturesUnordered::new();
-        let mut words = Answer::None("no manager could ask the registry".into());
+    /// Queries the registry from the originating manager. If that does not find the image, queries it from the other
+    /// managers, which may have credentials or a route that the first one lacks.
+    async fn answer(&self, origin_node: &str, managers: &[Arc<Node>], reference: &Reference) -> Answer {
+        let is_first = |manager: &&Arc<Node>| manager.id.to_string() == origin_node;
+        let mut pending: FuturesUnordered<BoxFuture<'_, Answer>> = FuturesUnordered::new();
+        let mut message = Answer::None("no manager could query the registry".into());
         if let Some(first) = managers.iter().find(is_first) {
-            asked.push(self.ask_registry(first, reference).boxed());
-            match tokio::time::timeout(ALONE, asked.next()).await {
+            pending.push(self.query_registry(first, reference).boxed());
+            match tokio::time::timeout(FAN_OUT_DELAY, pending.next()).await {
                 Ok(Some(answer @ Answer::Has { .. })) => return answer,
-                Ok(Some(answer)) => words = answer,
+                Ok(Some(answer)) => message = answer,
                 Ok(None) | Err(_) => {}
             }
         }
-        asked.extend(
+        pending.extend(
             managers
                 .iter()
                 .filter(|manager| !is_first(manager))
-                .map(|at| self.ask_registry(at, reference).boxed()),
+                .map(|at| self.query_registry(at, reference).boxed()),
         );
-        while let Some(answer) = asked.next().await {
+        while let Some(answer) = pending.next().await {
             match answer {
                 Answer::Has { .. } => return answer,
-                Answer::Lacks(_) if !matches!(words, Answer::Lacks(_)) => words = answer,
+                Answer::Lacks(_) if !matches!(message, Answer::Lacks(_)) => message = answer,
                 _ => {}
             }
         }
-        words
+        message
     }
 
-    async fn ask_registry(&self, manager: &Node, reference: &Reference) -> Answer {
+    async fn query_registry(&self, manager: &Node, reference: &Reference) -> Answer {
         let node = manager.id.to_string();
         if node == (self.me)() {
             let Some(host_services) = (self.host_services)() else {
-                return Answer::None("this node is leaving".into());
+                return Answer::None("this node is leaving the cluster".into());
             };
             let registries = match self.cluster() {
                 Ok(cluster) => registry_credentials::with_state(
@@ -197,17 +197,17 @@ impl Control {
                 Ok(Found { digest, platforms, host }) => {
                     Answer::Has { image: Pinned { digest: digest.to_string(), platforms }, host }
                 }
-                Err(NotFound { lacks: true, words }) => Answer::Lacks(words),
-                Err(NotFound { words, .. }) => Answer::None(words),
+                Err(NotFound { lacks: true, words: message }) => Answer::Lacks(message),
+                Err(NotFound { words: message, .. }) => Answer::None(message),
             };
         }
-        let silent = |why: &str| Answer::None(format!("manager {} {why}", manager.hostname));
+        let failure = |why: &str| Answer::None(format!("manager {} {why}", manager.hostname));
         let channel =
             self.dialer().ok().and_then(|dialer| dialer.channel(&node, &manager.addr, Purpose::Calls).ok());
-        let Some(channel) = channel else { return silent("cannot be reached") };
+        let Some(channel) = channel else { return failure("is unreachable") };
         let mut registries = RegistriesClient::new(channel);
         let request = pb::LookUpRequest { name: reference.to_string() };
-        match tokio::time::timeout(SAID, registries.look_up(request)).await {
+        match tokio::time::timeout(REGISTRY_LOOKUP_TIMEOUT, registries.look_up(request)).await {
             Ok(Ok(answer)) => {
                 let pb::LookUpAnswer { digest, platforms, host, why, lacks } = answer.into_inner();
                 let platforms = platforms.into_iter().map(Into::into).collect();
@@ -217,39 +217,39 @@ impl Control {
                     (true, false) => Answer::None(why),
                 }
             }
-            // An older manager does not know this call.
-            Ok(Err(status)) => silent(&format!("cannot ask the registry: {}", status.message())),
-            Err(_) => silent("does not answer"),
+            // An older manager does not implement this call.
+            Ok(Err(status)) => failure(&format!("cannot query the registry: {}", status.message())),
+            Err(_) => failure("does not respond"),
         }
     }
 
     /// The image that a manager has under a name. Workers are not asked, because they are not trusted to
     /// resolve names.
-    async fn held(&self, typed_on: &str, manager: &Node, name: &str) -> Option<LocalImage> {
+    async fn held(&self, origin_node: &str, manager: &Node, name: &str) -> Option<LocalImage> {
         let node = manager.id.to_string();
-        let known = if node == (self.me)() {
+        let local = if node == (self.me)() {
             let (images, name) = ((self.host_services)()?.images, name.to_owned());
             crate::background::spawn_blocking(move || images.known_as(&name)).await.ok()??
         } else {
             let channel = self.dialer().ok()?.channel(&node, &manager.addr, Purpose::Calls).ok()?;
             let request = pb::FindImageRequest { name: name.to_owned() };
-            let answer = tokio::time::timeout(HELD, AgentClient::new(channel).find_image(request)).await;
+            let answer = tokio::time::timeout(LOCAL_LOOKUP_TIMEOUT, AgentClient::new(channel).find_image(request)).await;
             let pb::FindImageAnswer { digest, os, architecture, by_service } =
                 answer.ok()?.ok()?.into_inner();
             Known { digest: digest.parse().ok()?, os, architecture, by_service }
         };
-        let Known { digest, os, architecture: arch, by_service } = known;
-        let told = !os.is_empty() && !arch.is_empty();
-        let platforms = told.then_some(Platform { os, arch }).into_iter().collect();
+        let Known { digest, os, architecture: arch, by_service } = local;
+        let has_platform = !os.is_empty() && !arch.is_empty();
+        let platforms = has_platform.then_some(Platform { os, arch }).into_iter().collect();
         Some(LocalImage {
             manager: manager.hostname.clone(),
             image: Pinned { digest: digest.to_string(), platforms },
-            typed: node == typed_on,
+            typed: node == origin_node,
             by_hand: !by_service,
         })
     }
 }
 
-fn is_there(node: &Node) -> bool {
+fn is_ready_manager(node: &Node) -> bool {
     node.role == Role::Manager && node.status == NodeStatus::Ready
 }

@@ -63,8 +63,8 @@ pub async fn tag(host_services: &HostServices, request: pb::TagImageRequest) -> 
     let (store, activity) = (host_services.images.clone(), host_services.activity.clone());
     blocking(move || {
         let target: Reference = request.target.parse()?;
-        anyhow::ensure!(target.digest().is_none(), "`{}`: a digest cannot be given away", request.target);
-        anyhow::ensure!(!is_builtin(&target), "`{}`: this name belongs to rswarm", request.target);
+        anyhow::ensure!(target.digest().is_none(), "`{}`: cannot create a tag with a digest reference", request.target);
+        anyhow::ensure!(!is_builtin(&target), "`{}`: this name is reserved for rswarm", request.target);
         let image = store.resolve(&request.source)?;
         store.tag(&image, &target)?;
         activity.image("tag", &image.id.to_string(), &target.familiar());
@@ -113,16 +113,16 @@ fn why_kept(image: &Image, services: &[String]) -> String {
     format!("{name}: {} {verb} it, or can go back to it", services.join(", "))
 }
 
-/// The pieces of an archive.
-pub type Pieces = Stream<pb::ImageChunk>;
+/// The chunks of an archive.
+pub type ImageChunks = Stream<pb::ImageChunk>;
 
 /// Writes images to an archive.
-pub fn save(host_services: &HostServices, names: Vec<String>) -> Pieces {
+pub fn save(host_services: &HostServices, names: Vec<String>) -> ImageChunks {
     let store = host_services.images.clone();
     let (sender, receiver) = mpsc::channel(4);
     // Ends with the archive, or when the client disconnects.
     crate::background::spawn_blocking(move || {
-        let out = std::io::BufWriter::with_capacity(CHUNK_BYTES, Pipe(sender.clone()));
+        let out = std::io::BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(sender.clone()));
         if let Err(error) = store.save(&names, out) {
             let _ = sender.blocking_send(Err(Status::failed_precondition(error.to_string())));
         }
@@ -133,14 +133,14 @@ pub fn save(host_services: &HostServices, names: Vec<String>) -> Pieces {
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// A writer that sends its bytes to the client.
-struct Pipe(Sink<pb::ImageChunk>);
+struct ChunkWriter(Sink<pb::ImageChunk>);
 
-impl std::io::Write for Pipe {
+impl std::io::Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        let piece = &bytes[..bytes.len().min(CHUNK_BYTES)];
-        let chunk = pb::ImageChunk { data: piece.to_vec().into() };
+        let slice = &bytes[..bytes.len().min(CHUNK_BYTES)];
+        let chunk = pb::ImageChunk { data: slice.to_vec().into() };
         match self.0.blocking_send(Ok(chunk)) {
-            Ok(()) => Ok(piece.len()),
+            Ok(()) => Ok(slice.len()),
             Err(_) => Err(std::io::ErrorKind::BrokenPipe.into()),
         }
     }
@@ -155,24 +155,24 @@ pub fn pull(host_services: &HostServices, request: &pb::PullImageRequest) -> Res
     let reference: Reference = request.reference.parse()?;
     let platform = match &*request.platform {
         "" => Platform::ours(),
-        said => said.parse()?,
+        value => value.parse()?,
     };
     let registries = registries(host_services, &reference, &request.credentials)?;
     let host_services = host_services.clone();
     let (sender, receiver) = mpsc::channel(64);
     crate::background::spawn(async move {
-        let known = host_services.images.resolve(&reference.to_string()).ok();
+        let existing = host_services.images.resolve(&reference.to_string()).ok();
         let (sizes, steps) = (Mutex::new(BTreeMap::new()), sender.clone());
         // A client that reads slowly misses steps, but not the last one.
         let report = |progress| {
-            for step in told(progress, &sizes, &PULL) {
+            for step in to_progress(progress, &sizes, &PULL) {
                 let _ = steps.try_send(Ok(step));
             }
         };
         let last = match host_services.images.pull_for(&platform, &reference, &registries, report).await {
             Ok(image) => {
                 host_services.activity.image("pull", &reference.familiar(), &reference.familiar());
-                let same = known.is_some_and(|known| known.digest == image.digest);
+                let same = existing.is_some_and(|existing| existing.digest == image.digest);
                 let status = if same { "Image is up to date" } else { "Downloaded newer image" };
                 Ok(pb::ImageProgress {
                     status: format!("{status} for {}", reference.familiar()),
@@ -198,7 +198,7 @@ pub fn push(host_services: &HostServices, request: &pb::PushImageRequest) -> Res
     crate::background::spawn(async move {
         let (sizes, steps) = (Mutex::new(BTreeMap::new()), sender.clone());
         let report = move |progress| {
-            for step in told(progress, &sizes, &PUSH) {
+            for step in to_progress(progress, &sizes, &PUSH) {
                 let _ = steps.try_send(Ok(step));
             }
         };
@@ -219,7 +219,7 @@ pub fn push(host_services: &HostServices, request: &pb::PushImageRequest) -> Res
     Ok(streamed(receiver))
 }
 
-/// The settings of registries, with the credentials that came with a request, if any did.
+/// The registry settings, with the request's credentials if it has any.
 fn registries(
     host_services: &HostServices,
     reference: &Reference,
@@ -232,25 +232,25 @@ fn registries(
     Ok(Arc::new(host_services.registries.with_given(reference.registry(), credentials)))
 }
 
-/// Docker's words for the progress of a layer.
-struct Terms {
+/// Docker's status strings for the progress of a layer.
+struct LayerStatuses {
     begun: &'static str,
     exists: &'static str,
     moving: &'static str,
     ready: &'static str,
 }
 
-const PULL: Terms = Terms {
+const PULL: LayerStatuses = LayerStatuses {
     begun: "Pulling fs layer",
     exists: "Already exists",
     moving: "Downloading",
     ready: "Pull complete",
 };
-const PUSH: Terms =
-    Terms { begun: "Preparing", exists: "Layer already exists", moving: "Pushing", ready: "Pushed" };
+const PUSH: LayerStatuses =
+    LayerStatuses { begun: "Preparing", exists: "Layer already exists", moving: "Pushing", ready: "Pushed" };
 
-/// Translates a step into Docker's words.
-fn told(progress: Progress, sizes: &Mutex<BTreeMap<Digest, u64>>, terms: &Terms) -> Vec<pb::ImageProgress> {
+/// Converts a progress event to Docker's status strings.
+fn to_progress(progress: Progress, sizes: &Mutex<BTreeMap<Digest, u64>>, statuses: &LayerStatuses) -> Vec<pb::ImageProgress> {
     let step = |layer: &Digest, status: &str, current, total| pb::ImageProgress {
         id: layer.short().to_owned(),
         status: status.to_owned(),
@@ -263,20 +263,20 @@ fn told(progress: Progress, sizes: &Mutex<BTreeMap<Digest, u64>>, terms: &Terms)
     match progress {
         Progress::Resolved { layers, .. } => {
             sizes.extend(layers.iter().cloned());
-            layers.iter().map(|(layer, size)| step(layer, terms.begun, 0, *size)).collect()
+            layers.iter().map(|(layer, size)| step(layer, statuses.begun, 0, *size)).collect()
         }
         Progress::Exists(layer) => {
             let size = size(&sizes, &layer);
-            vec![step(&layer, terms.exists, size, size)]
+            vec![step(&layer, statuses.exists, size, size)]
         }
-        Progress::Downloading { layer, done, total } => vec![step(&layer, terms.moving, done, total)],
+        Progress::Downloading { layer, done, total } => vec![step(&layer, statuses.moving, done, total)],
         Progress::Unpacking(layer) => {
             let size = size(&sizes, &layer);
             vec![step(&layer, "Extracting", size, size)]
         }
         Progress::Ready(layer) => {
             let size = size(&sizes, &layer);
-            vec![step(&layer, terms.ready, size, size)]
+            vec![step(&layer, statuses.ready, size, size)]
         }
     }
 }
@@ -337,8 +337,8 @@ pub async fn login(host_services: &HostServices, request: pb::LoginRequest) -> R
 pub async fn logout(host_services: &HostServices, request: pb::LogoutRequest) -> Result<pb::LogoutResponse> {
     let registries = host_services.registries.clone();
     blocking(move || {
-        let (registry, known) = registries.logout(&request.registry)?;
-        Ok(pb::LogoutResponse { registry, known })
+        let (registry, existing) = registries.logout(&request.registry)?;
+        Ok(pb::LogoutResponse { registry, known: existing })
     })
     .await
 }

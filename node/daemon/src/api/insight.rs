@@ -1,5 +1,5 @@
-//! Explains the state of services, tasks and nodes, and makes dry runs. The leader answers, because only it
-//! knows which nodes it hears.
+//! Diagnostics: explains the state of services, tasks and nodes, and performs dry runs. The leader serves these
+//! calls, because only it receives the nodes' heartbeats.
 
 use super::control::{Control, refused};
 use crate::clock;
@@ -13,21 +13,21 @@ use rswarm_proto::v1 as pb;
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
-/// The leader's basis for decisions at one time.
-pub(super) struct Moment {
+/// The inputs to the leader's decisions at one point in time.
+pub(super) struct DecisionInputs {
     pub(super) state: Arc<State>,
     pub(super) heard: Heartbeats,
     pub(super) now: Timestamp,
 }
 
 impl Control {
-    pub(super) async fn moment(&self) -> Result<Moment, Status> {
+    pub(super) async fn decision_inputs(&self) -> Result<DecisionInputs, Status> {
         let state = self.fresh().await?;
         let leadership = self.manager()?.leadership();
         let leadership =
-            leadership.ok_or_else(|| Status::unavailable("this manager no longer leads; try again"))?;
+            leadership.ok_or_else(|| Status::unavailable("this manager is no longer the leader; try again"))?;
         let now = clock::after(state.clock());
-        Ok(Moment { state, heard: leadership.heartbeats.heard(), now })
+        Ok(DecisionInputs { state, heard: leadership.heartbeats.heard(), now })
     }
 }
 
@@ -35,27 +35,27 @@ impl Control {
 impl pb::insight_server::Insight for Control {
     async fn why(&self, request: Request<pb::WhyRequest>) -> Reply<pb::Explanation> {
         let pb::WhyRequest { of, r#type } = request.into_inner();
-        let Moment { state, heard, now } = self.moment().await?;
+        let DecisionInputs { state, heard, now } = self.decision_inputs().await?;
         let about = find_any(&state, &of, &r#type).map_err(refused)?;
         // On a large cluster this takes milliseconds, which must not delay other calls.
-        let told = crate::background::spawn_blocking(move || explain(&state, &heard, now, about)).await;
-        let told = told.map_err(|error| Status::internal(format!("cannot explain: {error}")))?;
-        let told = told.ok_or_else(|| Status::not_found(format!("`{of}` has just gone")))?;
+        let response = crate::background::spawn_blocking(move || explain(&state, &heard, now, about)).await;
+        let response = response.map_err(|error| Status::internal(format!("cannot explain: {error}")))?;
+        let response = response.ok_or_else(|| Status::not_found(format!("`{of}` has just been removed")))?;
         let kind = match about {
             About::Task(_) => "task",
             About::Service(_) => "service",
             About::Node(_) => "node",
         };
-        Ok(Response::new(pb::Explanation { r#type: kind.into(), ..told.into() }))
+        Ok(Response::new(pb::Explanation { r#type: kind.into(), ..response.into() }))
     }
 
     async fn rehearse(&self, request: Request<pb::PlannedRequest>) -> Reply<pb::Rehearsal> {
-        let typed_on = self.typed_on(&request);
-        self.plan(&typed_on, request.into_inner()).await.map(Response::new)
+        let origin_node = self.origin_node(&request);
+        self.plan(&origin_node, request.into_inner()).await.map(Response::new)
     }
 
     async fn apply_plan(&self, request: Request<pb::ApplyPlanRequest>) -> Reply<pb::ApplyPlanResponse> {
-        self.carry_out(&request.into_inner().plan).await.map(Response::new)
+        self.execute_plan(&request.into_inner().plan).await.map(Response::new)
     }
 
     async fn doctor(&self, request: Request<pb::DoctorRequest>) -> Reply<pb::DoctorReport> {
@@ -67,7 +67,7 @@ impl pb::insight_server::Insight for Control {
     }
 
     async fn look_up_image(&self, request: Request<pb::LookUpRequest>) -> Reply<pb::LookUpAnswer> {
-        let typed_on = self.typed_on(&request);
-        self.look_up(&typed_on, &request.into_inner().name).await.map(Response::new)
+        let origin_node = self.origin_node(&request);
+        self.look_up(&origin_node, &request.into_inner().name).await.map(Response::new)
     }
 }

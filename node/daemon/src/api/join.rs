@@ -1,6 +1,6 @@
 //! Issues certificates to machines with a join token, and to nodes that present their old certificate.
 
-use super::control::once;
+use super::control::request_id;
 use crate::identity::ca;
 use crate::manager::Manager;
 use crate::manager::manager_list::{ManagerList, roots};
@@ -18,8 +18,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
-const ASK_THE_LEADER: &str = "this manager does not lead, and a new certificate is issued by the leader alone: it must see \
-                              the old one";
+const NOT_LEADER: &str = "this manager is not the leader; only the leader renews certificates, and the node must \
+    present its old certificate to it directly";
 
 /// The gRPC service `Join`.
 pub struct Join {
@@ -41,23 +41,23 @@ impl pb::join_server::Join for Join {
     ) -> Reply<pb::IssueCertificateResponse> {
         let manager = (self.manager)().ok_or_else(|| Status::unavailable("this node is not a manager"))?;
         let caller = caller(&request)?;
-        let proven = access::node(&request).ok();
-        let passed_on = request.metadata().contains_key(forward::HOP);
-        let once = once(&request)?;
+        let authenticated = access::node(&request).ok();
+        let is_forwarded = request.metadata().contains_key(forward::HOP);
+        let request_id = request_id(&request)?;
         let request = request.into_inner();
         if request.csr_pem.len() > 16 << 10 {
-            return Err(Status::invalid_argument("the certificate request is too long"));
+            return Err(Status::invalid_argument("the certificate signing request is too long"));
         }
-        let node = match (request.secret.is_empty(), proven) {
-            (false, _) => admit(&manager, once, &request, caller).await?,
+        let node = match (request.secret.is_empty(), authenticated) {
+            (false, _) => admit(&manager, request_id, &request, caller).await?,
             // The certificate of a forwarded call is that of the manager that forwarded it.
-            (true, Some(_)) if passed_on => return Err(Status::failed_precondition(ASK_THE_LEADER)),
+            (true, Some(_)) if is_forwarded => return Err(Status::failed_precondition(NOT_LEADER)),
             (true, Some(node)) => {
                 let state = manager.cluster().fresh().await?;
-                let known = state.node(node).cloned();
-                known.ok_or_else(|| Status::permission_denied("the node is not a member of the cluster"))?
+                let existing = state.node(node).cloned();
+                existing.ok_or_else(|| Status::permission_denied("the node is not a member of the cluster"))?
             }
-            (true, None) => return Err(Status::unauthenticated("a join token is needed to join")),
+            (true, None) => return Err(Status::unauthenticated("a join token is required")),
         };
         issue(&manager, &node, &request.csr_pem).map(Response::new)
     }
@@ -69,8 +69,8 @@ fn caller(request: &Request<pb::IssueCertificateRequest>) -> Result<Option<IpAdd
         Peer::Local | Peer::Container { .. } => None,
         // Only a manager forwards calls, and only a manager's header with the client's address is trusted.
         Peer::Remote { node: Some(_), addr, .. } => {
-            let said = request.metadata().get(CALLER).and_then(|text| text.to_str().ok()?.parse().ok());
-            Some(said.unwrap_or_else(|| addr.ip()))
+            let value = request.metadata().get(CALLER).and_then(|text| text.to_str().ok()?.parse().ok());
+            Some(value.unwrap_or_else(|| addr.ip()))
         }
         Peer::Remote { node: None, addr, .. } => Some(addr.ip()),
     })
@@ -78,11 +78,11 @@ fn caller(request: &Request<pb::IssueCertificateRequest>) -> Result<Option<IpAdd
 
 async fn admit(
     manager: &Manager,
-    once: Option<RequestId>,
+    request_id: Option<RequestId>,
     request: &pb::IssueCertificateRequest,
     caller: Option<IpAddr>,
 ) -> Result<Arc<Node>, Status> {
-    let addr = reachable(&request.addr, caller)?;
+    let addr = advertise_addr(&request.addr, caller)?;
     let description = request.description.clone().unwrap_or_default();
     let join = admission::Request::Join(admission::Join {
         secret: Secret(request.secret.clone()),
@@ -98,30 +98,30 @@ async fn admit(
             .try_into()
             .map_err(|error| Status::invalid_argument(format!("description.{error}")))?,
     });
-    let (answer, _) = manager.cluster().admit_once(once, &join).await?;
-    let Answer::Node(id) = answer else { return Err(Status::internal("joining did not make a node")) };
+    let (answer, _) = manager.cluster().admit_once(request_id, &join).await?;
+    let Answer::Node(id) = answer else { return Err(Status::internal("the join did not create a node")) };
     let state = manager.cluster().state();
-    state.node(id).cloned().ok_or_else(|| Status::internal("the node that joined is gone already"))
+    state.node(id).cloned().ok_or_else(|| Status::internal("the node was removed right after it joined"))
 }
 
-/// The address at which other nodes reach the new one: as it says, or if it names none, the address it called
-/// from.
-fn reachable(said: &str, caller: Option<IpAddr>) -> Result<SocketAddr, Status> {
-    let addr: SocketAddr = said
+/// The address at which other nodes reach the new one: its advertise address, or the request's source address if
+/// that is unspecified.
+fn advertise_addr(value: &str, caller: Option<IpAddr>) -> Result<SocketAddr, Status> {
+    let addr: SocketAddr = value
         .parse()
-        .map_err(|_| Status::invalid_argument(format!("`{said}` is not an address of the form ip:port")))?;
+        .map_err(|_| Status::invalid_argument(format!("`{value}` is not an address of the form ip:port")))?;
     match (addr.ip().is_unspecified(), caller) {
         (false, _) => Ok(addr),
         (true, Some(ip)) => Ok(SocketAddr::new(ip, addr.port())),
         (true, None) => {
-            Err(Status::invalid_argument("say an address that others can reach: --advertise-addr"))
+            Err(Status::invalid_argument("specify an address that other nodes can reach with --advertise-addr"))
         }
     }
 }
 
 fn issue(manager: &Manager, node: &Node, csr_pem: &str) -> Result<pb::IssueCertificateResponse, Status> {
     let state = manager.cluster().state();
-    let cluster = state.cluster().ok_or_else(|| Status::unavailable("the cluster is not initialised"))?;
+    let cluster = state.cluster().ok_or_else(|| Status::unavailable("the cluster is not initialized"))?;
     let (cert_pem, cross_pem) = sign(cluster, &node.id.to_string(), csr_pem)
         .map_err(|error| Status::invalid_argument(format!("{error:#}")))?;
     let list = ManagerList::of(manager.cluster()).for_node(&node.id.to_string(), Some(node));
@@ -131,7 +131,7 @@ fn issue(manager: &Manager, node: &Node, csr_pem: &str) -> Result<pb::IssueCerti
         cert_pem,
         ca_pem: cluster.ca_cert_pem.clone(),
         role: pb::Role::from(node.role).into(),
-        raft_id: node.raft.map_or(0, |seat| seat.0),
+        raft_id: node.raft.map_or(0, |member_id| member_id.0),
         managers: list.managers,
         incarnation: list.incarnation,
         addr: node.addr.clone(),
@@ -140,12 +140,12 @@ fn issue(manager: &Manager, node: &Node, csr_pem: &str) -> Result<pb::IssueCerti
     })
 }
 
-/// A certificate for a node. If the issuer is not the root that join tokens name, also the certificate that
-/// links the two.
+/// Signs a node certificate. If the issuer is not the root CA that join tokens pin, also returns the cross-signed
+/// certificate that links the two.
 pub(super) fn sign(cluster: &Cluster, node: &str, csr_pem: &str) -> Result<(String, Option<String>)> {
     let signer = cluster.signer();
     let root = ca::Root { cert_pem: signer.cert_pem.to_owned(), key_pem: signer.key_pem.0.clone() };
-    let life = cluster.settings.cert_expiry;
-    let cert_pem = root.sign(csr_pem, node, &cluster.id.to_string(), wall_clock::now(), life)?;
+    let lifetime = cluster.settings.cert_expiry;
+    let cert_pem = root.sign(csr_pem, node, &cluster.id.to_string(), wall_clock::now(), lifetime)?;
     Ok((cert_pem, signer.cross_pem.map(str::to_owned)))
 }

@@ -1,4 +1,4 @@
-//! Handles requests about this machine: making, joining and leaving a cluster, its status, its images and
+//! Handles requests about this machine: creating, joining and leaving a cluster, its status, its images and
 //! volumes.
 
 use super::status::status;
@@ -12,7 +12,7 @@ use crate::host::HostServices;
 use crate::identity::token::JoinToken;
 use crate::identity::{Identity, ManagerAddr, ca, token};
 use crate::manager::{self, Manager};
-use crate::member::{self, Founded, Member};
+use crate::member::{self, BootstrapManager, Member};
 use crate::membership::{Daemon, Membership};
 use crate::rpc::Reply;
 use crate::rpc::container_access::is_viewer;
@@ -38,9 +38,9 @@ use std::time::Duration;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 /// How long `init` waits for the first term, and `join` for the first session.
-pub(super) const READY: Duration = Duration::from_secs(20);
+pub(super) const READY_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a manager may take to catch up with the others.
-const CATCH_UP: Duration = Duration::from_secs(3);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The gRPC service `Local`.
 pub struct Local {
@@ -62,11 +62,11 @@ impl Local {
         match self.daemon.membership() {
             Membership::Inactive => Ok(()),
             Membership::Active(_) => bail!(
-                "this node is already part of a cluster: use `rswarm leave` to leave it before making or joining another"
+                "this node is already part of a cluster: use `rswarm leave` to leave it before creating or joining another"
             ),
             Membership::Failed(why) => bail!(
-                "this node is already part of a cluster, though it cannot take part in it now ({why}): mend that, or \
-                 give the membership up with `rswarm leave --force`"
+                "this node is already part of a cluster, but cannot participate in it ({why}): fix the problem, or \
+                 leave the cluster with `rswarm leave --force`"
             ),
         }
     }
@@ -110,9 +110,9 @@ impl Local {
         let (changes, _) = admission::init(&State::default(), &plan, clock::now())?;
 
         let (key_pem, csr) = ca::request()?;
-        let life = Settings::default().cert_expiry;
-        let cert_pem = root.sign(&csr, &node, &cluster.to_string(), now, life)?;
-        let seat = RaftId::FIRST.0;
+        let lifetime = Settings::default().cert_expiry;
+        let cert_pem = root.sign(&csr, &node, &cluster.to_string(), now, lifetime)?;
+        let member_id = RaftId::FIRST.0;
         let identity = Identity {
             format: Identity::FORMAT,
             node: node.clone(),
@@ -123,28 +123,28 @@ impl Local {
             also_trusted: Vec::new(),
             cross_pem: None,
             advertise_addr: advertise.to_string(),
-            advertises_own: address::is_here(&advertise.to_string()),
+            advertises_own: address::is_local(&advertise.to_string()),
             listen_addr: listen_addr.to_string(),
-            raft_id: Some(seat),
-            managers: vec![ManagerAddr { node: node.clone(), addr: advertise.to_string(), raft_id: seat }],
+            raft_id: Some(member_id),
+            managers: vec![ManagerAddr { node: node.clone(), addr: advertise.to_string(), raft_id: member_id }],
             incarnation: Incarnation::FIRST.0,
             superseded: None,
         };
 
         // Without an identity, any files here are left from an `init` that was not completed.
-        manager::log_seat::give_up(&state_dir).context("cannot remove an unfinished cluster")?;
-        manager::log_seat::claim(&state_dir, seat)?;
+        manager::log_seat::give_up(&state_dir).context("cannot remove a partially created cluster")?;
+        manager::log_seat::claim(&state_dir, member_id)?;
         failpoint::reach("init.claimed");
         let connections = member::connections(&identity)?;
-        let me = rswarm_raft::Member { id: rswarm_raft::RaftId(seat), addr: advertise.to_string(), node };
+        let me = rswarm_raft::Member { id: rswarm_raft::RaftId(member_id), addr: advertise.to_string(), node };
         let incarnation = Incarnation::FIRST;
         let patient = host_services.config.patient;
-        let place =
-            manager::LogLocation { state_dir: state_dir.clone(), seat, cluster, incarnation, patient };
-        let started = Manager::start(place, connections.1.clone(), Some(me)).await;
+        let location =
+            manager::LogLocation { state_dir: state_dir.clone(), seat: member_id, cluster, incarnation, patient };
+        let started = Manager::start(location, connections.1.clone(), Some(me)).await;
         let manager = started.inspect_err(|_| forget(&state_dir))?;
-        let founded = found(&manager, changes).await;
-        if let Err(error) = founded {
+        let bootstrap = found(&manager, changes).await;
+        if let Err(error) = bootstrap {
             manager.stop().await;
             forget(&state_dir);
             return Err(error);
@@ -154,8 +154,8 @@ impl Local {
         let begun = match identity.save(&state_dir) {
             Ok(()) => {
                 failpoint::reach("init.saved");
-                let founded = Founded { manager, connections };
-                self.daemon.take_part(identity, listener, Some(founded)).await
+                let bootstrap = BootstrapManager { manager, connections };
+                self.daemon.start_member(identity, listener, Some(bootstrap)).await
             }
             Err(error) => {
                 manager.stop().await;
@@ -163,7 +163,7 @@ impl Local {
             }
         };
         let member = begun.inspect_err(|_| forget(&state_dir))?;
-        let answer = pb::InitResponse {
+        let response = pb::InitResponse {
             node_id: member.node.to_string(),
             cluster_id: cluster.to_string(),
             worker_token,
@@ -173,8 +173,8 @@ impl Local {
             warnings,
         };
         self.daemon.set_membership(Membership::Active(member.clone()));
-        session(&member).await.context("the cluster is made, but this node does not answer itself yet")?;
-        Ok(answer)
+        session(&member).await.context("the cluster was created, but this node has not connected to its own manager yet")?;
+        Ok(response)
     }
 
     async fn join_cluster(&self, request: pb::JoinRequest) -> Result<pb::JoinResponse> {
@@ -192,7 +192,7 @@ impl Local {
             config::advertise_addr(&request.advertise_addr, listen_addr.port())?
         };
         let availability = availability(request.availability())?;
-        ensure!(!request.addrs.is_empty(), "say the address of a manager, for example 192.0.2.1:2377");
+        ensure!(!request.addrs.is_empty(), "specify the address of a manager, for example 192.0.2.1:2377");
         address::check_family(listen_addr, advertise)?;
         let listener = listen::bind(listen_addr).await?;
         let managers: Vec<_> =
@@ -202,7 +202,7 @@ impl Local {
         // The cluster has chosen its address pools already.
         warnings.retain(|check| check.name != doctor::routes::NAME);
         let (key_pem, csr_pem) = ca::request()?;
-        let ask = pb::IssueCertificateRequest {
+        let node_request = pb::IssueCertificateRequest {
             csr_pem,
             secret: token.secret.clone(),
             hostname: crate::machine::hostname(),
@@ -212,7 +212,7 @@ impl Local {
                 (&crate::machine::describe(&host_services, Underlay::of(advertise.ip()).await).await).into(),
             ),
         };
-        let mut issued = ask_to_join(&request.addrs, &token, ask).await?;
+        let mut issued = ask_to_join(&request.addrs, &token, node_request).await?;
         failpoint::reach("join.issued");
         ensure!(
             token::digest(&ca::der(&issued.ca_pem)?) == token.digest,
@@ -221,10 +221,10 @@ impl Local {
         );
         let role = issued.role();
         let also_trusted = issued.roots.take().map(|roots| roots.also).unwrap_or_default();
-        let raft_id = Some(issued.raft_id).filter(|seat| *seat != 0);
-        if let Some(seat) = raft_id {
+        let raft_id = Some(issued.raft_id).filter(|member_id| *member_id != 0);
+        if let Some(member_id) = raft_id {
             manager::log_seat::give_up(&state_dir)?;
-            manager::log_seat::claim(&state_dir, seat)?;
+            manager::log_seat::claim(&state_dir, member_id)?;
         }
         failpoint::reach("join.claimed");
         let identity = Identity {
@@ -236,7 +236,7 @@ impl Local {
             ca_pem: issued.ca_pem,
             also_trusted,
             cross_pem: Some(issued.cross_pem).filter(|pem| !pem.is_empty()),
-            advertises_own: address::is_here(&issued.addr),
+            advertises_own: address::is_local(&issued.addr),
             advertise_addr: issued.addr,
             listen_addr: listen_addr.to_string(),
             raft_id,
@@ -247,13 +247,13 @@ impl Local {
         let begun = match identity.save(&state_dir) {
             Ok(()) => {
                 failpoint::reach("join.saved");
-                self.daemon.take_part(identity, listener, None).await
+                self.daemon.start_member(identity, listener, None).await
             }
             Err(error) => Err(error),
         };
         let member = begun.inspect_err(|_| forget(&state_dir)).with_context(|| {
             format!(
-                "the cluster has taken this machine in as node {}, but it cannot take part; remove that node with \
+                "this machine joined the cluster as node {}, but the node failed to start; remove it with \
                  `rswarm node rm --force {0}` on a manager, and join again",
                 issued.node_id
             )
@@ -262,10 +262,10 @@ impl Local {
         let hints: String =
             warnings.iter().map(|check| format!("\nhelp: {}: {}", check.message, check.fix)).collect();
         session(&member).await.context(
-            "joined, but the cluster's leader does not answer this node yet; it goes on trying in the background",
+            "joined, but the leader has not responded yet; this node keeps retrying in the background",
         )?;
         if raft_id.is_some() {
-            voting(&member).await.map_err(|error| anyhow!("{error:#}{hints}"))?;
+            wait_until_voter(&member).await.map_err(|error| anyhow!("{error:#}{hints}"))?;
         }
         let (node_id, cluster_id) = (issued.node_id, issued.cluster_id);
         warnings.extend(
@@ -283,23 +283,23 @@ impl Local {
             Membership::Inactive => bail!("this node is not part of a cluster"),
             Membership::Failed(why) => ensure!(
                 force,
-                "this node cannot take part in its cluster ({why}), so it cannot say goodbye; leave with --force"
+                "this node cannot participate in its cluster ({why}), so it cannot notify the managers; use --force to leave anyway"
             ),
             Membership::Active(member) => {
                 let wanted = member.refused().is_none();
                 if wanted {
                     if let Some(manager) = member.manager().filter(|_| !force) {
                         // A manager that was just promoted may have to catch up first. Without a quorum, its
-                        // present state has to do.
-                        let _ = tokio::time::timeout(CATCH_UP, manager.cluster().log().read_index()).await;
-                        bail!("{}", leaving_manager(&manager, &member));
+                        // current state is used.
+                        let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, manager.cluster().log().read_index()).await;
+                        bail!("{}", manager_leave_error(&manager, &member));
                     }
                     match goodbye(&member, request).await {
-                        Ok(said) => warnings = said,
+                        Ok(value) => warnings = value,
                         Err(error) if force => {
                             tracing::warn!(
                                 error = format!("{error:#}"),
-                                "leaving without telling the managers"
+                                "leaving without notifying the managers"
                             );
                         }
                         Err(error) => match error.downcast_ref::<tonic::Status>() {
@@ -307,7 +307,7 @@ impl Local {
                                 bail!("{}", status.message())
                             }
                             _ => bail!(
-                                "cannot say goodbye to the cluster: {error:#}; leave anyway with --force"
+                                "cannot notify the managers: {error:#}; use --force to leave anyway"
                             ),
                         },
                     }
@@ -319,7 +319,7 @@ impl Local {
         let config = &self.daemon.host_services.config;
         gateway::end(&config.run_dir, &config.cgroup_parent).await;
         agent::forget_payloads(&config.run_dir);
-        unwritten(&state_dir)?;
+        remove_membership_files(&state_dir)?;
         self.daemon.set_membership(Membership::Inactive);
         Ok(warnings)
     }
@@ -335,15 +335,15 @@ pub(super) fn root_tokens(ca_pem: &str, tokens: &JoinTokens) -> Result<(String, 
 /// Removes the files of a membership that could not be completed. A failure here is only logged: the caller
 /// reports the original error, and the next attempt removes the rest.
 pub(super) fn forget(state_dir: &Path) {
-    if let Err(error) = unwritten(state_dir) {
+    if let Err(error) = remove_membership_files(state_dir) {
         tracing::warn!(error = format!("{error:#}"), "cannot clean up");
     }
 }
 
 /// Removes all files of a membership.
-fn unwritten(state_dir: &Path) -> Result<()> {
+fn remove_membership_files(state_dir: &Path) -> Result<()> {
     Identity::remove(state_dir)?;
-    rswarm_raft::wipe(&manager::raft_dir(state_dir)).context("cannot remove the manager's log")?;
+    rswarm_raft::wipe(&manager::raft_dir(state_dir)).context("cannot remove the Raft log")?;
     for left in ["raft.seat", "agent"] {
         let path = state_dir.join(left);
         let removed =
@@ -373,21 +373,21 @@ pub(super) fn addresses(
     Ok((listen, advertise))
 }
 
-fn listen_addr(said: &str, default: SocketAddr) -> Result<SocketAddr> {
-    if said.is_empty() {
+fn listen_addr(value: &str, default: SocketAddr) -> Result<SocketAddr> {
+    if value.is_empty() {
         return Ok(default);
     }
-    if let Ok(addr) = said.parse() {
+    if let Ok(addr) = value.parse() {
         return Ok(addr);
     }
-    if let Ok(ip) = said.parse() {
+    if let Ok(ip) = value.parse() {
         return Ok(SocketAddr::new(ip, default.port()));
     }
-    config::advertise_addr(said, default.port()).context("cannot choose the address to listen on")
+    config::advertise_addr(value, default.port()).context("cannot choose the address to listen on")
 }
 
-pub(super) fn availability(said: pb::Availability) -> Result<Availability> {
-    match said {
+pub(super) fn availability(value: pb::Availability) -> Result<Availability> {
+    match value {
         pb::Availability::Unspecified => Ok(Availability::Active),
         other => Ok(Availability::try_from(other)?),
     }
@@ -395,12 +395,12 @@ pub(super) fn availability(said: pb::Availability) -> Result<Availability> {
 
 /// Commits the first changes of a new cluster.
 async fn found(manager: &Manager, changes: Vec<Change>) -> Result<()> {
-    let committed = tokio::time::timeout(READY, async {
+    let committed = tokio::time::timeout(READY_TIMEOUT, async {
         loop {
             let now = clock::now();
             match manager.cluster().commit(changes.clone(), now).await {
                 Ok(Some(_)) => return Ok(()),
-                Ok(None) => bail!("the new cluster's log is not empty"),
+                Ok(None) => bail!("the new cluster's Raft log is not empty"),
                 // The first term has not begun yet.
                 Err(manager::cluster::WriteError::Propose(_)) => {
                     tokio::time::sleep(Duration::from_millis(10)).await;
@@ -409,18 +409,17 @@ async fn found(manager: &Manager, changes: Vec<Change>) -> Result<()> {
             }
         }
     });
-    committed.await.map_err(|_| anyhow!("the new cluster did not come to life in {} s", READY.as_secs()))?
+    committed.await.map_err(|_| anyhow!("the new cluster did not start within {} s", READY_TIMEOUT.as_secs()))?
 }
 
-/// Asks one manager after the other for a certificate. A refusal is final; if a manager cannot be reached,
-/// the next one is asked.
+/// Requests a certificate from each manager in turn. A rejection is final; an unreachable manager is skipped.
 pub async fn ask_to_join(
     addrs: &[String],
     token: &JoinToken,
-    ask: pb::IssueCertificateRequest,
+    node_request: pb::IssueCertificateRequest,
 ) -> Result<pb::IssueCertificateResponse> {
     let mut unreachable = Vec::new();
-    // The same id for all managers: one that did not answer may still have admitted this machine.
+    // The same ID for all managers: one that did not respond may still have admitted this machine.
     let id = request_id(random());
     for addr in addrs {
         let addr = match agent::manager_addr(addr) {
@@ -435,20 +434,20 @@ pub async fn ask_to_join(
                 continue;
             }
         };
-        let mut ask = Request::new(ask.clone());
-        ask.metadata_mut().insert(REQUEST_ID, id.clone());
-        let answer = pb::join_client::JoinClient::new(channel).issue_certificate(ask).await;
-        match answer {
+        let mut node_request = Request::new(node_request.clone());
+        node_request.metadata_mut().insert(REQUEST_ID, id.clone());
+        let response = pb::join_client::JoinClient::new(channel).issue_certificate(node_request).await;
+        match response {
             Ok(issued) => return Ok(issued.into_inner()),
             Err(status) if status.code() == Code::Unavailable => {
                 unreachable.push(format!("{addr}: {}", status.message()));
             }
-            Err(status) => bail!("{addr} refused: {}", status.message()),
+            Err(status) => bail!("{addr} rejected the join request: {}", status.message()),
         }
     }
     bail!(
         "{}\nhelp: check the address, and that firewalls allow TCP and UDP on its port; `rswarm doctor` on the manager \
-         checks that machine's own",
+         checks its firewall",
         unreachable.join("; ")
     )
 }
@@ -456,42 +455,42 @@ pub async fn ask_to_join(
 /// Waits until this node has a session with the leader.
 pub(super) async fn session(member: &Member) -> Result<()> {
     let mut contact = member.agent().contact();
-    let seen = tokio::time::timeout(READY, contact.wait_for(Option::is_some)).await;
+    let seen = tokio::time::timeout(READY_TIMEOUT, contact.wait_for(Option::is_some)).await;
     match seen {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(_)) => bail!("the agent has stopped"),
         Err(_) => match member.agent().rejection() {
             Some(reason) => bail!("{reason}"),
-            None => bail!("no answer within {} s", READY.as_secs()),
+            None => bail!("no response within {} s", READY_TIMEOUT.as_secs()),
         },
     }
 }
 
-/// Waits until this manager has a vote.
-async fn voting(member: &Member) -> Result<()> {
-    let manager = member.manager().context("this node is not a manager any more")?;
+/// Waits until this manager is a Raft voter.
+async fn wait_until_voter(member: &Member) -> Result<()> {
+    let manager = member.manager().context("this node is no longer a manager")?;
     let mut status = manager.cluster().log().watch();
     let votes = tokio::time::timeout(
-        READY,
+        READY_TIMEOUT,
         status.wait_for(|status| status.voters.iter().any(|voter| voter.id == status.id)),
     );
     match votes.await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(_)) => bail!("this manager has stopped"),
         Err(_) => bail!(
-            "joined, but this manager has not caught up with the others within {} s; it goes on in the background",
-            READY.as_secs()
+            "joined, but this manager has not caught up with the others within {} s; it continues in the background",
+            READY_TIMEOUT.as_secs()
         ),
     }
 }
 
-fn leaving_manager(manager: &Manager, member: &Member) -> String {
+fn manager_leave_error(manager: &Manager, member: &Member) -> String {
     let state = manager.cluster().state();
     let managers = state.nodes().filter(|node| node.role == Role::Manager).count();
     let rest = managers.saturating_sub(1);
     if rest == 0 {
-        return "this node is the cluster's only manager: leaving ends the cluster and all its services; \
-                leave with --force if that is what you want"
+        return "this node is the cluster's only manager: leaving destroys the cluster and all its services; \
+                use --force to leave anyway"
             .into();
     }
     format!(
@@ -503,8 +502,8 @@ fn leaving_manager(manager: &Manager, member: &Member) -> String {
 }
 
 /// Waits for the leader's address, which a worker may not know yet after an election.
-async fn found_leader(member: &Member) -> Result<ManagerAddr> {
-    const PATIENCE: Duration = Duration::from_secs(5);
+async fn wait_for_leader(member: &Member) -> Result<ManagerAddr> {
+    const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
     let found = async {
         loop {
             if let Some(leader) = member.agent().leader() {
@@ -513,10 +512,10 @@ async fn found_leader(member: &Member) -> Result<ManagerAddr> {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, found).await.context("no leader is known")
+    tokio::time::timeout(LEADER_TIMEOUT, found).await.context("no leader is known")
 }
 
-/// Tells the leader that this node leaves.
+/// Notifies the leader that this node is leaving.
 async fn goodbye(
     member: &Member,
     pb::LeaveRequest { force, keep_volumes }: pb::LeaveRequest,
@@ -529,10 +528,10 @@ async fn goodbye(
             return Ok(Vec::new());
         }
         if manager.leadership().is_some() {
-            manager.cluster().log().transfer(None).await.context("cannot hand leadership over")?;
+            manager.cluster().log().transfer(None).await.context("cannot transfer leadership")?;
         }
         let crate::rpc::forward::Leader::Other { channel, .. } = member.leader().await? else {
-            bail!("leadership did not move");
+            bail!("leadership was not transferred");
         };
         return Ok(pb::control_client::ControlClient::new(channel)
             .leave(request)
@@ -540,7 +539,7 @@ async fn goodbye(
             .into_inner()
             .warnings);
     }
-    let leader = found_leader(member).await?;
+    let leader = wait_for_leader(member).await?;
     let channel = member.dialer().channel(&leader.node, &leader.addr, Purpose::Calls)?;
     let request = pb::GoodbyeRequest { protects_volumes: !force, abandons_volumes: force && !keep_volumes };
     Ok(pb::dispatcher_client::DispatcherClient::new(channel).goodbye(request).await?.into_inner().warnings)
@@ -599,8 +598,8 @@ impl pb::local_server::Local for Local {
         }
         // In a large cluster it takes a while to find out what the loss of each node would cause.
         let daemon = self.daemon.clone();
-        let told = crate::background::spawn_blocking(move || status(&daemon, request)).await;
-        told.map(Response::new).map_err(|error| Status::internal(format!("cannot tell the status: {error}")))
+        let response = crate::background::spawn_blocking(move || status(&daemon, request)).await;
+        response.map(Response::new).map_err(|error| Status::internal(format!("cannot determine the status: {error}")))
     }
 
     async fn doctor(&self, request: Request<pb::MachineChecksRequest>) -> Reply<pb::MachineChecks> {
@@ -652,9 +651,9 @@ impl pb::local_server::Local for Local {
         images::prune(self.host(), request.into_inner()).await.map(Response::new).map_err(failed)
     }
 
-    type SaveImagesStream = images::Pieces;
+    type SaveImagesStream = images::ImageChunks;
 
-    async fn save_images(&self, request: Request<pb::SaveImagesRequest>) -> Reply<images::Pieces> {
+    async fn save_images(&self, request: Request<pb::SaveImagesRequest>) -> Reply<images::ImageChunks> {
         Ok(Response::new(images::save(self.host(), request.into_inner().names)))
     }
 

@@ -53,7 +53,7 @@ pub(super) fn summary(member: &Member) -> pb::LocalTasks {
     pb::LocalTasks { running: u32::try_from(running.len()).unwrap_or(u32::MAX), stopped }
 }
 
-/// The sentence for `status` about tasks that cannot be restarted; `None` if all run.
+/// The `status` message about tasks that cannot be restarted; `None` if all are running.
 pub(super) fn problem(tasks: &pb::LocalTasks) -> Option<String> {
     const NAMES_MAX: usize = 5;
     let mut names = tasks.stopped.iter().take(NAMES_MAX).cloned().collect::<Vec<_>>().join(", ");

@@ -1,5 +1,5 @@
-//! This machine's credentials for registries, on their way into the cluster. They go from the daemon to the leader,
-//! so that no call answers a password.
+//! Stores this machine's registry credentials in the cluster. The daemon sends them directly to the leader, so that no
+//! call ever returns a password.
 
 use super::control::Control;
 use crate::membership::Daemon;
@@ -20,7 +20,7 @@ pub(super) async fn share(daemon: &Arc<Daemon>, images: &[String]) -> Result<Vec
     let mut shared = Vec::new();
     for registry in registries {
         let (settings, host) = (daemon.host_services.registries.clone(), registry.clone());
-        // A helper program may have to be asked.
+        // This may run a credential helper.
         let found = crate::background::spawn_blocking(move || settings.stored_login(&host)).await;
         if let Some(credentials) = found.map_err(|error| Status::internal(error.to_string()))? {
             store(daemon, &registry, credentials).await?;
@@ -31,16 +31,16 @@ pub(super) async fn share(daemon: &Arc<Daemon>, images: &[String]) -> Result<Vec
 }
 
 async fn store(daemon: &Arc<Daemon>, registry: &str, credentials: Vec<u8>) -> Result<(), Status> {
-    let whose = daemon.clone();
-    let control = ControlServer::new(Control::new(Arc::new(move || whose.member().ok())));
-    // Calls find the leader as those of commands do.
+    let owner = daemon.clone();
+    let control = ControlServer::new(Control::new(Arc::new(move || owner.member().ok())));
+    // These calls are forwarded to the leader like those of the CLI.
     let mut cluster = ControlClient::new(Forward::new(daemon.clone()).layer(control));
     let kind = pb::ContentKind::Credential.into();
     let added = cluster.add_payload(pb::AddPayloadRequest { bytes: credentials.into() }).await?;
     let payload = added.into_inner().payload;
-    let known = cluster.list_contents(pb::ListContentsRequest { kind, ..Default::default() }).await?;
+    let existing = cluster.list_contents(pb::ListContentsRequest { kind, ..Default::default() }).await?;
     let name = registry.to_owned();
-    if known.into_inner().contents.iter().any(|known| known.name == name) {
+    if existing.into_inner().contents.iter().any(|existing| existing.name == name) {
         let request = pb::UpdateContentRequest { kind, content: name, payload, ..Default::default() };
         cluster.update_content(request).await?;
     } else {

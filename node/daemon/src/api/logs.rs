@@ -12,16 +12,16 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-/// How many lines of a task may wait to be merged.
-const AHEAD: usize = 256;
+/// How many lines of a task are buffered for merging.
+const LINE_BUFFER: usize = 256;
 
-/// The note for a worker that asks for the logs of a service with tasks on other nodes.
-const LEFT_OUT: &str = "the logs of tasks on other nodes are left out, because a worker reads those of its own tasks \
-                        only: ask on a manager for all";
+/// The note for a worker that requests the logs of a service with tasks on other nodes.
+const OMITTED_NOTE: &str = "logs of tasks on other nodes are omitted, because a worker can only read the logs of its own \
+    tasks: run the command on a manager to see all logs";
 
 /// The tasks for which log lines are requested.
 #[derive(Clone, Copy)]
-pub enum Whose {
+pub enum LogTarget {
     /// All tasks of a service, including those created while the client follows the log.
     Service(ServiceId),
     /// A single task.
@@ -30,33 +30,33 @@ pub enum Whose {
 
 /// The log lines that a client gets.
 #[derive(Clone, Copy)]
-pub struct Wanted {
+pub struct LogSelection {
     /// The tasks that the client has named.
-    pub whose: Whose,
+    pub target: LogTarget,
     /// Set if the client is on a worker, which reads the logs of its own tasks only.
     pub worker: Option<NodeId>,
 }
 
-impl Wanted {
-    /// The logs to read, and a note if others are left out.
+impl LogSelection {
+    /// The logs to read, and a note if others are omitted.
     fn sources(self, state: &State) -> (Vec<Source>, Option<pb::LogLine>) {
-        let all = sources(state, self.whose);
+        let all = sources(state, self.target);
         let Some(worker) = self.worker else { return (all, None) };
         let (own, others): (Vec<Source>, Vec<Source>) =
             all.into_iter().partition(|source| source.task.node == Some(worker));
-        let note = others.first().map(|first| pb::LogLine { note: LEFT_OUT.into(), ..first.line() });
+        let note = others.first().map(|first| pb::LogLine { note: OMITTED_NOTE.into(), ..first.line() });
         (own, note)
     }
 }
 
-/// Refuses the log of a task on another node than the worker that asks for it.
+/// Rejects a worker's request for the log of a task on another node.
 pub fn check(task: &Task, worker: Option<NodeId>) -> Result<(), Status> {
     if worker.is_none_or(|worker| task.node == Some(worker)) {
         return Ok(());
     }
     Err(Status::permission_denied(format!(
-        "a worker reads the logs of its own tasks only, and {} is not one of them\nhelp: ask on a manager; `rswarm \
-         status` names them",
+        "a worker can only read the logs of its own tasks, and {} is not one of them\nhelp: run the command on a \
+         manager; `rswarm status` lists the managers",
         task.name(),
     )))
 }
@@ -81,10 +81,10 @@ impl Source {
     }
 }
 
-fn sources(state: &State, whose: Whose) -> Vec<Source> {
-    let tasks: Vec<&Arc<Task>> = match whose {
-        Whose::Service(service) => state.tasks_of(service).collect(),
-        Whose::Task(task) => state.task(task).into_iter().collect(),
+fn sources(state: &State, target: LogTarget) -> Vec<Source> {
+    let tasks: Vec<&Arc<Task>> = match target {
+        LogTarget::Service(service) => state.tasks_of(service).collect(),
+        LogTarget::Task(task) => state.task(task).into_iter().collect(),
     };
     let source = |task: &Arc<Task>| {
         // A task that was never prepared has no log.
@@ -103,12 +103,12 @@ fn sources(state: &State, whose: Whose) -> Vec<Source> {
 /// Sends the requested lines into `sink` until all are sent, or until the client disconnects.
 pub async fn collect(
     view: View,
-    wanted: Wanted,
+    wanted: LogSelection,
     request: pb::LogsRequest,
     dialer: Arc<Dialer>,
     sink: Sink<pb::LogLine>,
 ) {
-    let ask = |task: &Task, tail: i64| pb::TaskLogsRequest {
+    let node_request = |task: &Task, tail: i64| pb::TaskLogsRequest {
         task_id: task.id.to_string(),
         follow: request.follow,
         tail,
@@ -116,7 +116,7 @@ pub async fn collect(
         until_ms: request.until_ms,
     };
     if request.follow {
-        follow(view, wanted, |task, new| ask(task, if new { -1 } else { request.tail }), dialer, sink).await;
+        follow(view, wanted, |task, new| node_request(task, if new { -1 } else { request.tail }), dialer, sink).await;
         return;
     }
     let (sources, note) = wanted.sources(&view.state());
@@ -127,24 +127,24 @@ pub async fn collect(
     }
     let mut streams = Vec::new();
     for source in sources {
-        let (sender, receiver) = mpsc::channel(AHEAD);
-        let ask = ask(&source.task, request.tail);
-        crate::background::spawn(read(source, ask, dialer.clone(), sender));
+        let (sender, receiver) = mpsc::channel(LINE_BUFFER);
+        let node_request = node_request(&source.task, request.tail);
+        crate::background::spawn(read(source, node_request, dialer.clone(), sender));
         streams.push(receiver);
     }
     merge(streams, sink).await;
 }
 
-/// Reads the logs of all present tasks and of new ones, until the client disconnects or no more can follow.
+/// Follows the logs of all current and new tasks, until the client disconnects or there can be no new tasks.
 async fn follow(
     view: View,
-    wanted: Wanted,
-    ask: impl Fn(&Task, bool) -> pb::TaskLogsRequest,
+    wanted: LogSelection,
+    node_request: impl Fn(&Task, bool) -> pb::TaskLogsRequest,
     dialer: Arc<Dialer>,
     sink: Sink<pb::LogLine>,
 ) {
     let mut watch = view.watch();
-    let mut known = BTreeSet::new();
+    let mut followed = BTreeSet::new();
     let (mut first, mut noted) = (true, false);
     loop {
         watch.mark_unchanged();
@@ -156,15 +156,15 @@ async fn follow(
             return;
         }
         for source in sources {
-            if known.insert(source.task.id) {
-                let ask = ask(&source.task, !first);
-                crate::background::spawn(read(source, ask, dialer.clone(), sink.clone()));
+            if followed.insert(source.task.id) {
+                let node_request = node_request(&source.task, !first);
+                crate::background::spawn(read(source, node_request, dialer.clone(), sink.clone()));
             }
         }
         first = false;
-        let over = match wanted.whose {
-            Whose::Service(service) => state.service(service).is_none(),
-            Whose::Task(task) => state.task(task).is_none_or(|task| !task.is_live()),
+        let over = match wanted.target {
+            LogTarget::Service(service) => state.service(service).is_none(),
+            LogTarget::Task(task) => state.task(task).is_none_or(|task| !task.is_live()),
         };
         if over {
             return;
@@ -201,16 +201,15 @@ async fn merge(mut streams: Vec<mpsc::Receiver<Result<pb::LogLine, Status>>>, si
     }
 }
 
-/// Reads the lines of one task. If its node cannot be asked, a note is sent, and the other tasks' lines still
-/// follow.
-async fn read(source: Source, ask: pb::TaskLogsRequest, dialer: Arc<Dialer>, sink: Sink<pb::LogLine>) {
+/// Reads the lines of one task. If the request to its node fails, sends a note; other tasks are not affected.
+async fn read(source: Source, node_request: pb::TaskLogsRequest, dialer: Arc<Dialer>, sink: Sink<pb::LogLine>) {
     let task = &source.task;
     let line = source.line();
     let read = async {
         let channel = dialer.live(&source.node, &source.addr, Purpose::Calls).await;
         let channel = channel.map_err(|error| Status::unavailable(format!("{error:#}")))?;
         let mut client = pb::agent_client::AgentClient::new(channel);
-        let mut lines = client.task_logs(ask).await?.into_inner();
+        let mut lines = client.task_logs(node_request).await?.into_inner();
         while let Some(got) = lines.message().await? {
             let pb::TaskLogLine { at_ns, stderr, line: text, partial } = got;
             let line = pb::LogLine { at_ns, stderr, line: text, partial, ..line.clone() };
@@ -221,7 +220,7 @@ async fn read(source: Source, ask: pb::TaskLogsRequest, dialer: Arc<Dialer>, sin
         Ok::<(), Status>(())
     };
     if let Err(status) = read.await {
-        let note = format!("no log of {} from node {}: {}", task.name(), source.node_name, status.message());
+        let note = format!("cannot get the logs of {} from node {}: {}", task.name(), source.node_name, status.message());
         let _ = sink.send(Ok(pb::LogLine { note, ..line })).await;
     }
 }

@@ -1,4 +1,4 @@
-//! The handlers of the gRPC services: they parse, propose and answer, in that order. Access is checked before
+//! The handlers of the gRPC services: they parse, propose and respond, in that order. Access is checked before
 //! them (`rpc::access`), and rules are in `control::admission`, where they can be tested without a server.
 
 mod backup;

@@ -17,16 +17,16 @@ use tokio::net::TcpListener;
 use tonic::transport::Server;
 
 /// How long open calls may continue when the node stops.
-const GOODBYE: Duration = Duration::from_secs(1);
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 /// The largest message accepted, in bytes: a table or an assignment of a large cluster.
 const MESSAGE_MAX: usize = 64 << 20;
 
-/// Answers calls to a member until it stops.
+/// Serves a member's control port until the member stops.
 pub fn serve(member: &Arc<Member>, listener: TcpListener) -> Result<()> {
     let identity = member.identity();
     let config = tls::control_server(member.credentials().clone(), ALPN)?;
     let port = manager::threads::of_port().context("cannot start the threads of the control port")?;
-    let arrivals = {
+    let incoming = {
         let _there = port.enter();
         listen::tls(listener, config, identity.cluster, member.stopping().clone())
     };
@@ -59,20 +59,20 @@ pub fn serve(member: &Arc<Member>, listener: TcpListener) -> Result<()> {
                 .max_encoding_message_size(MESSAGE_MAX),
         )
         .add_service(pb::insight_server::InsightServer::new(super::control::Control::of(member)))
-        // Workers ask for their containers.
+        // Workers request events on behalf of their containers.
         .add_service(pb::event_log_server::EventLogServer::new(super::control::Control::of(member)))
         .add_service(pb::tasks_server::TasksServer::new(super::control::Control::of(member)));
     let stop = member.stopping().clone();
     let serving = async move {
-        let goodbye = async {
+        let shutdown = async {
             stop.cancelled().await;
-            tokio::time::sleep(GOODBYE).await;
+            tokio::time::sleep(SHUTDOWN_GRACE).await;
         };
         tokio::select! {
-            () = goodbye => {}
-            served = router.serve_with_incoming_shutdown(arrivals, stop.cancelled()) => {
+            () = shutdown => {}
+            served = router.serve_with_incoming_shutdown(incoming, stop.cancelled()) => {
                 if let Err(error) = served {
-                    tracing::error!(%error, "the control port is no longer served");
+                    tracing::error!(%error, "the control port server failed");
                 }
             }
         }

@@ -11,11 +11,11 @@ use rswarm_control::problems::{self, Kind, Problem, Problems, Severity, Subject}
 use rswarm_control::time::Timestamp;
 use rswarm_proto::v1 as pb;
 
-/// All problems, worst first. `said` are sentences about this node's own part in the cluster, worst first;
-/// `leaderless` is the time since which it knows no leader.
-pub(super) fn found(member: &Member, said: &[String], leaderless: Option<Timestamp>) -> Problems {
+/// All problems, worst first. `messages` are messages about this node's own membership, worst first; `leaderless` is
+/// the time since which it has had no leader.
+pub(super) fn found(member: &Member, messages: &[String], leaderless: Option<Timestamp>) -> Problems {
     let me = || Subject::Node(crate::machine::hostname(), member.node);
-    let mut all: Vec<Problem> = supervisor::panics().iter().map(|panic| broken(me(), panic)).collect();
+    let mut all: Vec<Problem> = supervisor::panics().iter().map(|panic| panic_problem(me(), panic)).collect();
     all.extend(expiring(me(), &member.identity().cert_pem));
     if let Some(manager) = member.manager() {
         let state = manager.cluster().state();
@@ -29,11 +29,11 @@ pub(super) fn found(member: &Member, said: &[String], leaderless: Option<Timesta
             |problem: &Problem| problem.kind >= Kind::Disk && problem.subject.id() == me().id();
         let recorded = problems::problems(&state, clock::after(state.clock()));
         all.extend(recorded.into_iter().filter(|problem| !is_own_condition(problem)));
-        all.extend(state.nodes().filter(|node| node.id != member.node).filter_map(|node| broken_there(node)));
+        all.extend(state.nodes().filter(|node| node.id != member.node).filter_map(|node| remote_panic_problem(node)));
     }
     all.extend(own_conditions(member, me(), leaderless.is_none()));
-    let said = said.iter().map(|words| sentence(me(), words, leaderless)).collect();
-    with_sentences(said, Problems::of(all))
+    let messages = messages.iter().map(|words| membership_problem(me(), words, leaderless)).collect();
+    with_membership_problems(messages, Problems::of(all))
 }
 
 /// The problems of this node's machine. They are known without a leader, and on workers.
@@ -54,18 +54,18 @@ fn own_conditions(member: &Member, subject: Subject, has_leader: bool) -> Vec<Pr
         .collect()
 }
 
-/// Adds the sentences and sorts all problems, while the sentences keep their order.
-fn with_sentences(said: Vec<Problem>, mut found: Problems) -> Problems {
-    if !said.is_empty() {
-        found.counts.insert(Kind::Membership, said.len());
+/// Adds the membership problems and sorts the list. The membership problems keep their relative order.
+fn with_membership_problems(messages: Vec<Problem>, mut found: Problems) -> Problems {
+    if !messages.is_empty() {
+        found.counts.insert(Kind::Membership, messages.len());
     }
-    found.listed.splice(..0, said);
+    found.listed.splice(..0, messages);
     found.listed.sort_by_key(|problem| (problem.severity, problem.kind));
     found.listed.truncate(problems::LISTED_MAX);
     found
 }
 
-fn sentence(subject: Subject, words: &str, since: Option<Timestamp>) -> Problem {
+fn membership_problem(subject: Subject, words: &str, since: Option<Timestamp>) -> Problem {
     let severity = if since.is_some() { Severity::Outage } else { Severity::Degraded };
     let (words, command) = (words.to_owned(), "rswarm status".into());
     Problem { severity, kind: Kind::Membership, subject, since, words, command }
@@ -76,7 +76,7 @@ fn expiring(subject: Subject, cert_pem: &str) -> Option<Problem> {
     problems::certificate(subject, &valid, clock::now())
 }
 
-fn broken(subject: Subject, panic: &supervisor::Panic) -> Problem {
+fn panic_problem(subject: Subject, panic: &supervisor::Panic) -> Problem {
     let supervisor::Panic { part, place, message, times, first_ms, .. } = panic;
     let times = if *times == 1 { "once".into() } else { format!("{times} times") };
     Problem {
@@ -85,7 +85,7 @@ fn broken(subject: Subject, panic: &supervisor::Panic) -> Problem {
         subject,
         since: Some(Timestamp(*first_ms)),
         words: format!(
-            "{} {times} in `{part}`, which was started anew: {message} ({place})",
+            "{} {times} in `{part}`, which was restarted: {message} ({place})",
             supervisor::PANICKED
         ),
         command: "journalctl -u rswarm".into(),
@@ -93,21 +93,21 @@ fn broken(subject: Subject, panic: &supervisor::Panic) -> Problem {
 }
 
 /// A panic that another node reported when it last opened a session.
-fn broken_there(node: &Node) -> Option<Problem> {
+fn remote_panic_problem(node: &Node) -> Option<Problem> {
     let words = node.description.warnings.iter().find(|words| words.starts_with(supervisor::PANICKED))?;
     Some(Problem {
         severity: Severity::Warning,
         kind: Kind::Panic,
         subject: Subject::Node(node.hostname.clone(), node.id),
         since: None,
-        words: format!("{words}; the part that panicked has restarted"),
+        words: format!("{words}; the component that panicked was restarted"),
         command: format!("rswarm node inspect {}", node.hostname),
     })
 }
 
-/// Converts the problems for the answer.
-pub(super) fn tell(found: &Problems, answer: &mut pb::StatusResponse) {
-    let trouble = |problem: &Problem| pb::Trouble {
+/// Adds the problems to the status response.
+pub(super) fn add_to_status(found: &Problems, response: &mut pb::StatusResponse) {
+    let to_message = |problem: &Problem| pb::Trouble {
         kind: problem.kind.word().into(),
         severity: problem.severity.word().into(),
         of: problem.subject.what().into(),
@@ -117,10 +117,10 @@ pub(super) fn tell(found: &Problems, answer: &mut pb::StatusResponse) {
         since_ms: problem.since.map_or(0, |since| since.0),
         command: problem.command.clone(),
     };
-    answer.troubles = found.listed.iter().map(trouble).collect();
+    response.troubles = found.listed.iter().map(to_message).collect();
     let count =
         |(kind, count): (&Kind, &usize)| (kind.word().into(), u32::try_from(*count).unwrap_or(u32::MAX));
-    answer.trouble_counts = found.counts.iter().map(count).collect();
+    response.trouble_counts = found.counts.iter().map(count).collect();
 }
 
 #[cfg(test)]
@@ -137,20 +137,20 @@ mod tests {
             words: words.into(),
             command: String::new(),
         };
-        let said = |words| sentence(Subject::Cluster, words, None);
+        let messages = |words| membership_problem(Subject::Cluster, words, None);
         let found = Problems::of(vec![
             of(Severity::Warning, Kind::Panic, "panic"),
             of(Severity::Degraded, Kind::NodeLost, "lost"),
             of(Severity::Outage, Kind::CrashLoop, "loop"),
         ]);
-        let found = with_sentences(vec![said("z first"), said("a second")], found);
+        let found = with_membership_problems(vec![messages("z first"), messages("a second")], found);
         let words: Vec<&str> = found.listed.iter().map(|problem| problem.words.as_str()).collect();
         assert_eq!(words, ["loop", "z first", "a second", "lost", "panic"]);
-        let mut answer = pb::StatusResponse::default();
-        tell(&found, &mut answer);
-        assert_eq!(answer.trouble_counts["membership"], 2);
+        let mut response = pb::StatusResponse::default();
+        add_to_status(&found, &mut response);
+        assert_eq!(response.trouble_counts["membership"], 2);
         assert_eq!(
-            (answer.troubles[0].kind.as_str(), answer.troubles[0].severity.as_str()),
+            (response.troubles[0].kind.as_str(), response.troubles[0].severity.as_str()),
             ("crash-loop", "outage")
         );
     }

@@ -1,58 +1,58 @@
-//! The texts for users when the managers have no leader: which managers are missing and since when, what
+//! Status messages for a cluster without a leader: which managers are missing and since when, what
 //! still works, and the commands that help.
 
 use std::time::Duration;
 
-/// A manager with a vote, as seen from this node.
+/// A voting manager, as seen from this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Voter {
-    /// The manager's host name, or its address if the name is not known.
+    /// The manager's hostname, or its address if the hostname is unknown.
     pub name: String,
     /// The manager's address.
     pub addr: String,
-    /// How long the manager has been silent; `None` if it answers.
+    /// How long the manager has been unresponsive; `None` if it responds.
     pub missing: Option<Duration>,
 }
 
-/// Sentences for users.
+/// Messages for users.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Advice {
     /// The problems, worst first.
     pub problems: Vec<String>,
-    /// The cures, one step each.
+    /// The fixes, one step each.
     pub cures: Vec<String>,
 }
 
-const GOES_ON: &str = "running containers keep their networks and published ports; without a leader nothing is \
+const LEADERLESS_IMPACT: &str = "running containers keep their networks and published ports; without a leader nothing is \
                        restarted, moved or changed, and no node can join";
 
-const MOVED: &str =
-    "if managers have other addresses now: `rswarm rejoin ADDRESS` here, with the present address of one";
+const ADDRESS_CHANGE_FIX: &str =
+    "if the managers' addresses have changed: run `rswarm rejoin ADDRESS` on this node, with the current address of one of them";
 
-/// The texts for a manager that has known no leader for this long. `voters` are all managers with a vote,
+/// The messages for a manager that has had no leader for this long. `voters` are all voting managers,
 /// including this one.
 pub fn without_leader(voters: &[Voter], leaderless: Duration) -> Advice {
     let missing: Vec<&Voter> = voters.iter().filter(|voter| voter.missing.is_some()).collect();
-    let (all, here, needed) = (voters.len(), voters.len() - missing.len(), voters.len() / 2 + 1);
+    let (all, reachable, needed) = (voters.len(), voters.len() - missing.len(), voters.len() / 2 + 1);
     let since = seconds(leaderless);
-    if here >= needed {
+    if reachable >= needed {
         let problem = format!(
-            "no leader for {since}, though {here} of {all} managers reach each other and {needed} are enough; they \
-             should agree on one within seconds"
+            "no leader for {since}, although {reachable} of {all} managers can reach each other and the quorum is \
+            {needed}; they should elect one within seconds"
         );
-        return Advice { problems: vec![problem, GOES_ON.into()], cures: Vec::new() };
+        return Advice { problems: vec![problem, LEADERLESS_IMPACT.into()], cures: Vec::new() };
     }
     let mut problems = vec![format!(
-        "no leader for {since}: {here} of {all} managers can be reached from here, and more than half, {needed}, must \
-         be online and reach each other"
+        "no leader for {since}: {reachable} of {all} managers are reachable from this node, but a quorum of {needed} must \
+        be online and reach each other"
     )];
     problems.extend(missing.iter().map(|voter| {
         let since = seconds(voter.missing.unwrap_or_default());
-        format!("manager {} ({}) has not been heard from for {since}", voter.name, voter.addr)
+        format!("manager {} ({}) has been unreachable for {since}", voter.name, voter.addr)
     }));
-    problems.push(GOES_ON.into());
+    problems.push(LEADERLESS_IMPACT.into());
     let names: Vec<&str> = missing.iter().map(|voter| voter.name.as_str()).collect();
-    let back = needed - here;
+    let back = needed - reachable;
     let wanted = match (names.as_slice(), back) {
         ([one], _) => (*one).to_owned(),
         (all, back) if back == all.len() => all.join(" and "),
@@ -60,38 +60,37 @@ pub fn without_leader(voters: &[Voter], leaderless: Duration) -> Advice {
     };
     let cures = vec![
         format!(
-            "bring back {wanted}: start the machine, or its daemon (`systemctl start rswarm`), or mend the network \
-             between; the cluster then goes on by itself"
+            "bring back {wanted}: start the machine or its daemon (`systemctl start rswarm`), or repair the network; \
+            the cluster then recovers automatically"
         ),
-        MOVED.into(),
-        "only if they are lost for good: `rswarm init --force-new-cluster` here lets this manager go on alone, with \
-         the state it has; whichever comes back after all then types `rswarm rejoin`"
+        ADDRESS_CHANGE_FIX.into(),
+        "only if they are permanently lost: run `rswarm init --force-new-cluster` on this node to make it the only \
+        manager, with its current state; run `rswarm rejoin` on any manager that comes back later"
             .into(),
     ];
     Advice { problems, cures }
 }
 
-/// The texts for a node that is no manager and has not heard from a leader for this long; `None` if it never
-/// has.
-pub fn without_contact(managers: &[Voter], silent: Option<Duration>) -> Advice {
-    let since = silent.map_or("since its daemon started".into(), |silent| format!("for {}", seconds(silent)));
+/// The messages for a worker that has not heard from a leader for this long; `None` if it never has.
+pub fn without_contact(managers: &[Voter], unheard_for: Option<Duration>) -> Advice {
+    let since = unheard_for.map_or("since its daemon started".into(), |unheard_for| format!("for {}", seconds(unheard_for)));
     let mut problems = vec![format!(
         "this node has not heard from a leader {since}; containers that exit are not restarted"
     )];
     problems.extend(managers.iter().map(|manager| match manager.missing {
-        Some(missing) => format!("manager {} has not answered for {}", manager.name, seconds(missing)),
-        None => format!("manager {} answers, and has no leader either", manager.name),
+        Some(missing) => format!("manager {} has not responded for {}", manager.name, seconds(missing)),
+        None => format!("manager {} responds, but has no leader either", manager.name),
     }));
     let all = managers.len();
     let mut cures = vec![format!(
         "bring managers back until more than half of the {all} are online and reach each other; this node then \
-         finds the leader by itself, and `rswarm status` on a manager tells more"
+         finds the leader automatically; run `rswarm status` on a manager for details"
     )];
     if managers.iter().any(|manager| manager.missing.is_some()) {
-        cures.push(MOVED.into());
+        cures.push(ADDRESS_CHANGE_FIX.into());
         cures.push(
-            "only if more than half of the managers are lost for good: `rswarm init --force-new-cluster` on one that \
-             survived"
+            "only if more than half of the managers are permanently lost: run `rswarm init --force-new-cluster` on a \
+            surviving manager"
                 .into(),
         );
     }

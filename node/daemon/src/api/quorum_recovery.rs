@@ -1,6 +1,6 @@
-//! After the loss of a quorum: one manager goes on alone, and those that come back rejoin it.
+//! Recovery from quorum loss: one manager continues alone, and those that come back rejoin it.
 
-use super::local::{Local, READY, root_tokens};
+use super::local::{Local, READY_TIMEOUT, root_tokens};
 use crate::address_change;
 use crate::agent::{AssignedRole, manager_addr};
 use crate::member::Member;
@@ -15,19 +15,19 @@ impl Local {
         let _changing = self.daemon.changing.lock().await;
         let member = self.daemon.member().map_err(|status| {
             anyhow::anyhow!(
-                "--force-new-cluster goes on with the state of a manager that survived, and must be typed there: {}",
+                "--force-new-cluster uses the state of a surviving manager and must be run on that manager: {}",
                 status.message()
             )
         })?;
         let addr = member.identity().advertise_addr;
         ensure!(
             request.advertise_addr.is_empty() || crate::config::same_address(&request.advertise_addr, &addr),
-            "this manager goes on at its address, {addr}; leave --advertise-addr out"
+            "this manager keeps its address, {addr}; omit --advertise-addr"
         );
         let incarnation = member.force_new_cluster().await?;
         let manager = member.manager().context("this manager has stopped")?;
         let state = manager.cluster().state();
-        let cluster = state.cluster().context("the cluster is not initialised")?;
+        let cluster = state.cluster().context("the cluster is not initialized")?;
         let (worker_token, manager_token) = root_tokens(&cluster.ca_cert_pem, &cluster.tokens)?;
         Ok(pb::InitResponse {
             node_id: member.node.to_string(),
@@ -40,32 +40,32 @@ impl Local {
         })
     }
 
-    /// Takes part in the cluster's present life, as what the cluster knows this node as.
+    /// Rejoins the cluster in its current epoch, with the role that the cluster has recorded for this node.
     pub(super) async fn rejoin_cluster(&self, request: pb::RejoinRequest) -> Result<pb::RejoinResponse> {
-        // A machine that has moved itself may not have noticed yet.
+        // This machine's own address may have changed without the daemon noticing yet.
         address_change::catch_up(&self.daemon).await?;
         let _changing = self.daemon.changing.lock().await;
         let member = self.daemon.member()?;
         if request.addrs.is_empty() {
             member.rejoin().await?;
         } else {
-            look_there(&member, &request.addrs).await?;
+            rejoin_at(&member, &request.addrs).await?;
         }
-        // Managers that move one after the other are lost again when the next one restarts at its new address.
+        // Keep probing: if managers change addresses one after another, contact is lost again at each restart.
         let role = tokio::select! {
-            role = welcomed(&member) => role?,
-            met = meet(&member, &request.addrs) => match met? {},
+            role = wait_for_role(&member) => role?,
+            met = probe_managers(&member, &request.addrs) => match met? {},
         };
         Ok(pb::RejoinResponse { role: role.into() })
     }
 }
 
-/// The pause after which managers that did not answer are looked for again.
-const AGAIN: Duration = Duration::from_secs(1);
+/// The delay before managers that did not respond are probed again.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Looks for the cluster at other addresses. What a manager remembers is given up only when the manager that answers
-/// there goes on in a later incarnation.
-async fn look_there(member: &Member, addrs: &[String]) -> Result<()> {
+/// Looks for the cluster at other addresses. A manager's log is discarded only if the manager that responds there is
+/// in a later cluster epoch.
+async fn rejoin_at(member: &Member, addrs: &[String]) -> Result<()> {
     if member.refused().is_some() {
         member.agent().look_at(addrs)?;
         return member.rejoin().await;
@@ -73,23 +73,23 @@ async fn look_there(member: &Member, addrs: &[String]) -> Result<()> {
     let mut orders = member.agent().orders();
     orders.borrow_and_update();
     member.agent().look_at(addrs)?;
-    let answered = tokio::time::timeout(READY, orders.changed());
+    let answered = tokio::time::timeout(READY_TIMEOUT, orders.changed());
     tokio::select! {
-        answered = answered => answered.map_err(|_| unanswered(member, addrs))?.context("the agent has stopped")?,
-        met = meet(member, addrs) => match met? {},
+        answered = answered => answered.map_err(|_| no_response_error(member, addrs))?.context("the agent has stopped")?,
+        met = probe_managers(member, addrs) => match met? {},
     }
     let outdated = matches!(&*orders.borrow(), AssignedRole::Outdated(_));
     if outdated {
         let denied = member.denied();
-        tokio::time::timeout(READY, denied).await.context("the manager does not stop")?;
+        tokio::time::timeout(READY_TIMEOUT, denied).await.context("timed out waiting for the manager to stop")?;
         member.rejoin().await?;
     }
     Ok(())
 }
 
-/// Has this manager's log look for the managers at these addresses where they are now, for as long as it is polled: when
-/// most of them have other addresses than they had, there is no leader who could say so.
-async fn meet(member: &Member, addrs: &[String]) -> Result<Infallible> {
+/// Probes these addresses for as long as it is polled, and points Raft at the managers found there. When most managers
+/// have changed addresses, there is no leader to announce the new ones.
+async fn probe_managers(member: &Member, addrs: &[String]) -> Result<Infallible> {
     let addrs = addrs.iter().map(|addr| manager_addr(addr)).collect::<Result<Vec<_>>>()?;
     loop {
         for addr in &addrs {
@@ -101,59 +101,59 @@ async fn meet(member: &Member, addrs: &[String]) -> Result<Infallible> {
                     }
                 }
                 Err(error) => {
-                    tracing::warn!(%addr, error = format!("{error:#}"), "no manager answers at this address");
+                    tracing::warn!(%addr, error = format!("{error:#}"), "no manager responds at this address");
                 }
             }
         }
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(PROBE_INTERVAL).await;
     }
 }
 
-fn unanswered(member: &Member, addrs: &[String]) -> anyhow::Error {
+fn no_response_error(member: &Member, addrs: &[String]) -> anyhow::Error {
     if let Some(reason) = member.agent().rejection() {
         return anyhow::anyhow!("the manager rejects this node: {reason}");
     }
     anyhow::anyhow!(
-        "no manager of this cluster's present incarnation has answered at {} within {} s; this node goes on looking \
-         there (see `rswarm status`)",
+        "no manager of the current cluster epoch responded at {} within {} s; this node keeps retrying (see \
+        `rswarm status`)",
         addrs.join(", "),
-        READY.as_secs()
+        READY_TIMEOUT.as_secs()
     )
 }
 
-/// Waits for the leader's word about what this node is now, and for the vote of a manager.
-async fn welcomed(member: &Member) -> Result<pb::Role> {
+/// Waits until the leader has assigned this node a role and, for a manager, until it is a Raft voter.
+async fn wait_for_role(member: &Member) -> Result<pb::Role> {
     let welcome = async {
         let mut orders = member.agent().orders();
         loop {
             match orders.borrow_and_update().clone() {
                 AssignedRole::Be(list) if list.role() == pb::Role::Worker => return Ok(pb::Role::Worker),
-                AssignedRole::Be(list) if list.role() == pb::Role::Manager && votes(member) => {
+                AssignedRole::Be(list) if list.role() == pb::Role::Manager && is_voter(member) => {
                     return Ok(pb::Role::Manager);
                 }
-                AssignedRole::Gone(words) => anyhow::bail!("{words}"),
+                AssignedRole::Gone(message) => anyhow::bail!("{message}"),
                 _ => {}
             }
-            // That a manager votes is no news of the session's.
+            // The session does not report when a manager becomes a voter, so poll.
             tokio::select! {
                 changed = orders.changed() => changed.context("the agent has stopped")?,
                 () = tokio::time::sleep(std::time::Duration::from_millis(20)) => {}
             }
         }
     };
-    tokio::time::timeout(READY, welcome).await.with_context(|| {
+    tokio::time::timeout(READY_TIMEOUT, welcome).await.with_context(|| {
         if let Some(reason) = member.agent().rejection() {
             return format!("the manager rejects this node: {reason}");
         }
         format!(
-            "the cluster's leader has not taken this node in within {} s; it goes on trying in the background \
+            "the leader has not accepted this node within {} s; the node keeps retrying in the background \
              (see `rswarm status`)",
-            READY.as_secs()
+            READY_TIMEOUT.as_secs()
         )
     })?
 }
 
-fn votes(member: &Member) -> bool {
+fn is_voter(member: &Member) -> bool {
     member.manager().is_some_and(|manager| {
         let status = manager.cluster().log().status();
         status.voters.iter().any(|voter| voter.id == status.id)

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
 /// The gRPC service `Registries`.
-pub struct Here {
+pub struct RegistryService {
     host_services: HostServices,
     manager: Arc<dyn Fn() -> Option<Arc<Manager>> + Send + Sync>,
 }
@@ -21,12 +21,12 @@ pub struct Here {
 pub fn server(
     host_services: &HostServices,
     manager: Arc<dyn Fn() -> Option<Arc<Manager>> + Send + Sync>,
-) -> RegistriesServer<Here> {
-    RegistriesServer::new(Here { host_services: host_services.clone(), manager })
+) -> RegistriesServer<RegistryService> {
+    RegistriesServer::new(RegistryService { host_services: host_services.clone(), manager })
 }
 
 #[tonic::async_trait]
-impl Registries for Here {
+impl Registries for RegistryService {
     async fn look_up(&self, request: Request<pb::LookUpRequest>) -> Reply<pb::LookUpAnswer> {
         let name: Result<Reference, _> = request.into_inner().name.parse();
         let name = name.map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -37,13 +37,13 @@ impl Registries for Here {
             }
             None => registries.clone(),
         };
-        let answer = match images.look_up(&name, &registries).await {
+        let response = match images.look_up(&name, &registries).await {
             Ok(Found { digest, platforms, host }) => {
                 let (digest, platforms) = (digest.to_string(), platforms.iter().map(Into::into).collect());
                 pb::LookUpAnswer { digest, platforms, host, ..Default::default() }
             }
-            Err(NotFound { lacks, words }) => pb::LookUpAnswer { lacks, why: words, ..Default::default() },
+            Err(NotFound { lacks, words: message }) => pb::LookUpAnswer { lacks, why: message, ..Default::default() },
         };
-        Ok(Response::new(answer))
+        Ok(Response::new(response))
     }
 }

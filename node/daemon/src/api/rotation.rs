@@ -1,4 +1,4 @@
-//! Replaces the cluster's root certificate: makes a new one, and reports how many nodes trust it.
+//! Root CA rotation: generates a new root certificate, and reports how many nodes trust it.
 
 use crate::identity::{ca, token};
 use crate::manager::cluster::Cluster;
@@ -12,23 +12,23 @@ use rswarm_proto::v1 as pb;
 use std::sync::Arc;
 use tonic::Status;
 
-/// The most nodes that are named among those still missing.
+/// The maximum number of pending nodes that are listed.
 const NAMED_MAX: usize = 20;
 
 fn model(state: &State) -> Result<&Arc<Model>, Status> {
-    state.cluster().ok_or_else(|| Status::unavailable("the cluster is not initialised"))
+    state.cluster().ok_or_else(|| Status::unavailable("the cluster is not initialized"))
 }
 
 fn internal(error: anyhow::Error) -> Status {
     Status::internal(format!("{error:#}"))
 }
 
-/// The digest by which join tokens name the cluster's root.
+/// The digest of the root certificate, as pinned in join tokens.
 pub fn digest(cluster: &Model) -> Result<String, Status> {
     ca::der(&cluster.ca_cert_pem).map(|der| token::digest(&der)).map_err(internal)
 }
 
-/// Makes a new root, with join tokens that name it.
+/// Generates a new root CA, with join tokens that pin it.
 pub fn next(state: &State) -> Result<NextRoot, Status> {
     let cluster = model(state)?;
     let root = ca::Root { cert_pem: cluster.ca_cert_pem.clone(), key_pem: cluster.ca_key_pem.0.clone() };
@@ -44,7 +44,7 @@ pub fn next(state: &State) -> Result<NextRoot, Status> {
     })
 }
 
-/// The progress of a rotation; none if no rotation is going on.
+/// The progress of a rotation; `None` if none is in progress.
 pub fn progress(state: &State) -> Option<pb::RotationProgress> {
     let progress = authority::progress(state)?;
     let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
@@ -69,7 +69,7 @@ pub fn progress(state: &State) -> Option<pb::RotationProgress> {
     })
 }
 
-/// The progress of a rotation, or a message that none is going on.
+/// The progress of a rotation, or a message saying that none is in progress.
 pub fn now(state: &State) -> Result<pb::RotationProgress, Status> {
     match progress(state) {
         Some(progress) => Ok(progress),

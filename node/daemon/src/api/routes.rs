@@ -34,7 +34,7 @@ pub(super) fn apply(settings: &mut Settings, request: &pb::UpdateClusterRequest)
 }
 
 pub(super) fn list(state: &State, request: &pb::ListRoutesRequest) -> Result<pb::ListRoutesResponse, Status> {
-    let cluster = state.cluster().ok_or_else(|| Status::unavailable("the cluster is not initialised"))?;
+    let cluster = state.cluster().ok_or_else(|| Status::unavailable("the cluster is not initialized"))?;
     let mut settings = cluster.settings.clone();
     if let Some(preview) = &request.preview {
         apply(&mut settings, preview)?;

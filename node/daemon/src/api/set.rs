@@ -1,12 +1,12 @@
-//! Sets of declared objects: created, changed and removed by one request, and returned to an earlier release.
+//! Apply sets (stacks): objects that are created, updated, removed or rolled back together by one request.
 
-use super::control::{Control, is_repeated, once, refused};
-use super::image_digests::Meaning;
+use super::control::{Control, is_repeated, request_id, refused};
+use super::image_digests::ResolvedImages;
 use super::set_images;
 use futures_util::future::try_join_all;
 use prost::Message;
 use rswarm_control::admission::{
-    DeclaredSet, Owned, Request as Ask, find_release, outcomes, owners, set_warnings,
+    DeclaredSet, Owned, Request as AdmissionRequest, find_release, outcomes, owners, set_warnings,
 };
 use rswarm_control::model::{ContentKind, DeclaredService, Release};
 use rswarm_control::rollout::Commit;
@@ -24,55 +24,55 @@ impl Control {
         &self,
         request: Request<pb::DeclaredSet>,
     ) -> Result<pb::ApplySetResponse, Status> {
-        let (once, typed_on) = (once(&request)?, self.typed_on(&request));
+        let (request_id, origin_node) = (request_id(&request)?, self.origin_node(&request));
         let request = request.into_inner();
         let (author, resolve) = (request.author.clone(), request.resolve_image());
         let abandons = request.abandon_data;
         let mut set = read(request)?;
-        set.compose.iter_mut().for_each(|project| project.node = typed_on.parse().ok());
+        set.compose.iter_mut().for_each(|project| project.node = origin_node.parse().ok());
         let before = self.fresh().await?;
         let looks_up = set_images::keep(&before, &mut set, resolve);
-        let repeated = once.is_some_and(|id| before.answered(id).is_some());
-        let Meaning { images, warnings } = match repeated || !looks_up {
-            true => Meaning::default(),
-            false => self.pin_set(&typed_on, &before, &mut set).await?,
+        let repeated = request_id.is_some_and(|id| before.answered(id).is_some());
+        let ResolvedImages { images, warnings } = match repeated || !looks_up {
+            true => ResolvedImages::default(),
+            false => self.pin_set(&origin_node, &before, &mut set).await?,
         };
-        let ask = Ask::By { author, request: Box::new(Ask::ApplySet(set.clone()).abandoning_data(abandons)) };
-        let (_, after, commit) = self.commit(once, ask).await?;
-        let mut told = answer(&before, &after, commit, &set);
-        told.warnings.extend(set_warnings(&after, &set));
-        Ok(pb::ApplySetResponse { warnings: [warnings, told.warnings].concat(), images, repeated, ..told })
+        let operation = AdmissionRequest::By { author, request: Box::new(AdmissionRequest::ApplySet(set.clone()).abandoning_data(abandons)) };
+        let (_, after, commit) = self.commit(request_id, operation).await?;
+        let mut response = answer(&before, &after, commit, &set);
+        response.warnings.extend(set_warnings(&after, &set));
+        Ok(pb::ApplySetResponse { warnings: [warnings, response.warnings].concat(), images, repeated, ..response })
     }
 
-    pub(super) async fn return_to_release(
+    pub(super) async fn roll_back_to_release(
         &self,
         request: Request<pb::RollbackSetRequest>,
     ) -> Result<pb::ApplySetResponse, Status> {
-        let once = once(&request)?;
+        let request_id = request_id(&request)?;
         let pb::RollbackSetRequest { owner, to, author, abandon_data } = request.into_inner();
         let before = self.fresh().await?;
-        let repeated = is_repeated(&before, once);
-        // The first attempt has made a release, and the one to which it returned may be forgotten since.
+        let repeated = is_repeated(&before, request_id);
+        // The first attempt already created a release, and its rollback target may have been pruned since.
         let former = match before.releases_of(&owner).pop().filter(|_| repeated) {
             Some(current) => current,
             None => find_release(&before, &owner, Some(to).filter(|to| *to != 0)).map_err(refused)?,
         };
-        let ask = Ask::RollbackSet { owner, to: Some(former.number) }.abandoning_data(abandon_data);
-        let (_, after, commit) = self.commit(once, Ask::By { author, request: Box::new(ask) }).await?;
-        let mut told = answer(&before, &after, commit, &former.set);
-        told.warnings.extend(set_warnings(&after, &former.set));
-        Ok(pb::ApplySetResponse { repeated, ..told })
+        let operation = AdmissionRequest::RollbackSet { owner, to: Some(former.number) }.abandoning_data(abandon_data);
+        let (_, after, commit) = self.commit(request_id, AdmissionRequest::By { author, request: Box::new(operation) }).await?;
+        let mut response = answer(&before, &after, commit, &former.set);
+        response.warnings.extend(set_warnings(&after, &former.set));
+        Ok(pb::ApplySetResponse { repeated, ..response })
     }
 
     pub(super) async fn remove_declared(
         &self,
         request: Request<pb::RemoveSetRequest>,
     ) -> Result<pb::ApplySetResponse, Status> {
-        let once = once(&request)?;
+        let request_id = request_id(&request)?;
         let owner = request.into_inner().owner;
         let before = self.fresh().await?;
-        let repeated = is_repeated(&before, once);
-        let (_, after, commit) = self.commit(once, Ask::RemoveSet { owner: owner.clone() }).await?;
+        let repeated = is_repeated(&before, request_id);
+        let (_, after, commit) = self.commit(request_id, AdmissionRequest::RemoveSet { owner: owner.clone() }).await?;
         let set = DeclaredSet { owner, ..DeclaredSet::default() };
         Ok(pb::ApplySetResponse { repeated, ..answer(&before, &after, commit, &set) })
     }
@@ -80,22 +80,22 @@ impl Control {
     /// Resolves the images of all services to digests.
     pub(super) async fn pin_set(
         &self,
-        typed_on: &str,
+        origin_node: &str,
         state: &State,
         set: &mut DeclaredSet,
-    ) -> Result<Meaning, Status> {
+    ) -> Result<ResolvedImages, Status> {
         let pinned = set.services.iter_mut().map(|service| async move {
             let name = service.spec.name.clone();
             let before = state.service_named(&name).map(|before| before.desired());
-            let meaning = self.pin(typed_on, &mut service.spec, before).await;
-            let mut meaning = meaning.map_err(|status| {
+            let resolved = self.pin(origin_node, &mut service.spec, before).await;
+            let mut resolved = resolved.map_err(|status| {
                 Status::new(status.code(), format!("service {name}: {}", status.message()))
             })?;
-            meaning.warnings.extend(volumes::missed(state, &service.spec, before));
-            Ok::<_, Status>(meaning)
+            resolved.warnings.extend(volumes::missed(state, &service.spec, before));
+            Ok::<_, Status>(resolved)
         });
-        let mut all = Meaning::default();
-        for Meaning { images, warnings } in try_join_all(pinned).await? {
+        let mut all = ResolvedImages::default();
+        for ResolvedImages { images, warnings } in try_join_all(pinned).await? {
             all.images.extend(images);
             all.warnings.extend(warnings);
         }
@@ -107,7 +107,7 @@ pub(super) fn read(wire: pb::DeclaredSet) -> Result<DeclaredSet, Status> {
     let bytes = wire.encoded_len();
     if bytes > SET_BYTES_MAX {
         return Err(Status::invalid_argument(format!(
-            "the set has {} KiB, and {} are possible; give large texts as configs, or make two sets of it",
+            "the stack is {} KiB, but the limit is {} KiB; move large values into configs, or split the stack in two",
             bytes.div_ceil(1024),
             SET_BYTES_MAX / 1024
         )));
@@ -129,26 +129,26 @@ pub(super) fn answer(
         .into_iter()
         .filter(|it| it.kind != "service" || !is_left_alone(&it.name));
     let (owner, release) = (set.owner.clone(), release.map_or(0, |release| release.number));
-    let mut told = pb::ApplySetResponse { owner, release, ..Default::default() };
+    let mut response = pb::ApplySetResponse { owner, release, ..Default::default() };
     for outcome in outcomes {
         let mut object = pb::apply_set_response::Object::from(&outcome);
         if let Some(service) = after.service_named(&outcome.name).filter(|_| outcome.kind == "service") {
             (object.version, object.revision) = (commit.version(service), service.revision);
-            told.warnings.extend(service_warnings(after, service.id));
+            response.warnings.extend(service_warnings(after, service.id));
             let former = before.service(service.id).into_iter();
-            told.warnings
+            response.warnings
                 .extend(former.flat_map(|former| uploads::switched(former.desired(), service.desired())));
         }
-        told.objects.push(object);
+        response.objects.push(object);
     }
-    told
+    response
 }
 
 /// The sets of these owners, or all, with their last releases.
 pub(super) fn list(state: &State, wanted: &[String]) -> Result<pb::ListSetsResponse, Status> {
     let mut all = owners(state);
     for release in state.releases() {
-        // An owner whose last release was empty has no objects, but can return to those before.
+        // An owner whose last release was empty has no objects, but can still roll back to earlier releases.
         all.entry(release.set.owner.clone()).or_default();
     }
     if let Some(unknown) = wanted.iter().find(|owner| !all.contains_key(*owner)) {
@@ -209,6 +209,6 @@ mod tests {
         let refusal =
             read(pb::DeclaredSet { owner, origin, ..Default::default() }).expect_err("it is too large");
         let words = refusal.message();
-        assert!(words.starts_with("the set has 1537 KiB, and 1536 are possible"), "{words}");
+        assert!(words.starts_with("the stack is 1537 KiB, but the limit is 1536 KiB"), "{words}");
     }
 }

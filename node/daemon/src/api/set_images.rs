@@ -1,4 +1,4 @@
-//! The images that a set's services keep, for requests that do not want every name to be looked up.
+//! Reuses the image digests of a stack's services, for requests that do not re-resolve every name.
 
 use rswarm_control::admission::DeclaredSet;
 use rswarm_control::model::ServiceSpec;
@@ -6,8 +6,8 @@ use rswarm_control::state::State;
 use rswarm_proto::v1::declared_set::ResolveImage;
 use std::sync::Arc;
 
-/// Gives services the digests that they already have, as far as the request wants that. Returns whether names
-/// without a digest are looked up.
+/// Copies existing digests into the set's services, unless the request re-resolves all names. Returns whether names
+/// without a digest should be resolved.
 pub(super) fn keep(state: &State, set: &mut DeclaredSet, resolve: ResolveImage) -> bool {
     if resolve != ResolveImage::Unspecified {
         for declared in &mut set.services {
@@ -25,7 +25,7 @@ fn keep_digests(spec: &mut ServiceSpec, before: &ServiceSpec) {
     for (container, same) in task.containers.iter_mut().zip(&before.task.containers) {
         if container.image == same.image && container.image_digest.is_none() && same.image_digest.is_some() {
             container.image_digest.clone_from(&same.image_digest);
-            // They belong to the image that the digest stands for.
+            // The platforms belong to the image with that digest.
             task.placement.platforms.clone_from(&before.task.placement.platforms);
         }
     }

@@ -1,4 +1,4 @@
-//! The volumes of a set, such as a stack: they lie on many nodes, and the leader asks each to remove its own.
+//! Removes the volumes of a stack. They are spread over many nodes, so the leader asks each node to remove its own.
 
 use super::control::Control;
 use super::fan_out;
@@ -24,42 +24,42 @@ impl Control {
         let (down, nodes): (Vec<_>, Vec<_>) =
             nodes.into_iter().partition(|node| node.status == NodeStatus::Down);
         let needed = rswarm_control::volumes::needed_beside(&state, &owner);
-        let ask = pb::RemoveVolumesRequest { owner: owner.clone(), needed, external: external.clone() };
+        let node_request = pb::RemoveVolumesRequest { owner: owner.clone(), needed, external: external.clone() };
         let dialer = self.dialer()?;
-        let answers = fan_out::each(&dialer, nodes, move |mut agent| {
-            let ask = ask.clone();
-            async move { agent.remove_volumes(ask).await }
+        let responses = fan_out::each(&dialer, nodes, move |mut agent| {
+            let node_request = node_request.clone();
+            async move { agent.remove_volumes(node_request).await }
         });
-        let answers = answers.await;
-        let mut told = pb::RemoveSetVolumesResponse::default();
-        let mut known: BTreeSet<String> = names.into_iter().collect();
-        let mut silent: Vec<(Arc<Node>, Kept)> = Vec::new();
-        for (node, answer) in answers {
+        let responses = responses.await;
+        let mut response = pb::RemoveSetVolumesResponse::default();
+        let mut owned: BTreeSet<String> = names.into_iter().collect();
+        let mut unreachable: Vec<(Arc<Node>, Kept)> = Vec::new();
+        for (node, answer) in responses {
             let kept = |why: String| Kept { node: node.hostname.clone(), why, lost: false };
             match answer {
                 Ok(pb::RemoveVolumesAnswer { removed, kept: others }) => {
-                    known.extend(removed.iter().cloned());
-                    told.removed.extend(
+                    owned.extend(removed.iter().cloned());
+                    response.removed.extend(
                         removed.into_iter().map(|name| Removed { node: node.hostname.clone(), name }),
                     );
-                    told.kept.extend(others.into_iter().map(kept));
+                    response.kept.extend(others.into_iter().map(kept));
                 }
                 Err(why) => {
                     let kept = kept(why);
-                    silent.push((node, kept));
+                    unreachable.push((node, kept));
                 }
             }
         }
-        silent.extend(down.into_iter().map(|node| {
+        unreachable.extend(down.into_iter().map(|node| {
             let kept = Kept { node: node.hostname.clone(), why: "the node is down".to_owned(), lost: true };
             (node, kept)
         }));
-        // The managers know only the names of the volumes there.
+        // For unreachable nodes, the managers know only the names of the volumes.
         let prefix = format!("{owner}_");
         let is_own =
-            |name: &String| (name.starts_with(&prefix) || known.contains(name)) && !external.contains(name);
-        silent.retain(|(node, _)| state.volumes_on(node.id).is_some_and(|names| names.iter().any(is_own)));
-        told.kept.extend(silent.into_iter().map(|(_, kept)| kept));
-        Ok(told)
+            |name: &String| (name.starts_with(&prefix) || owned.contains(name)) && !external.contains(name);
+        unreachable.retain(|(node, _)| state.volumes_on(node.id).is_some_and(|names| names.iter().any(is_own)));
+        response.kept.extend(unreachable.into_iter().map(|(_, kept)| kept));
+        Ok(response)
     }
 }

@@ -7,7 +7,7 @@ use crate::doctor::cgroups;
 use crate::manager::Manager;
 use crate::manager::believed;
 use crate::manager::cluster::FREE;
-use crate::member::{GIVE_UP, Member};
+use crate::member::{FORCE_LEAVE_HINT, Member};
 use crate::membership::{Daemon, Membership};
 use rswarm_containers::wall_clock;
 use rswarm_control::model::{Availability, NodeStatus, Role};
@@ -18,8 +18,8 @@ use rswarm_control::{convergence, drain, headroom, liveness};
 use rswarm_proto::v1 as pb;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// A manager that has been silent for this long counts as missing.
-const SILENT: Duration = Duration::from_secs(3);
+/// A manager that has been unresponsive for this long is reported as missing.
+const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(3);
 
 fn millis(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
@@ -29,11 +29,11 @@ fn ago(time: Duration) -> u64 {
     millis(wall_clock::now()).saturating_sub(time.as_millis() as u64)
 }
 
-/// Answers `rswarm status`. A `brief` answer has no problems and no headroom, which take long to find in a large
+/// Handles `rswarm status`. A `brief` response omits problems and headroom, which are slow to compute in a large
 /// cluster.
 pub(super) fn status(daemon: &Daemon, request: pb::StatusRequest) -> pb::StatusResponse {
     let pb::StatusRequest { brief, without_headroom } = request;
-    let mut answer = pb::StatusResponse {
+    let mut response = pb::StatusResponse {
         hostname: crate::machine::hostname(),
         version: env!("CARGO_PKG_VERSION").into(),
         started_at_ms: millis(daemon.started_at),
@@ -47,92 +47,92 @@ pub(super) fn status(daemon: &Daemon, request: pb::StatusRequest) -> pb::StatusR
     };
     let member = match daemon.membership() {
         Membership::Inactive => {
-            answer.state = pb::status_response::State::Inactive.into();
-            return answer;
+            response.state = pb::status_response::State::Inactive.into();
+            return response;
         }
         Membership::Failed(why) => {
-            answer.state = pb::status_response::State::Error.into();
-            answer.problems.push(why.clone());
-            answer.error = why;
-            return answer;
+            response.state = pb::status_response::State::Error.into();
+            response.problems.push(why.clone());
+            response.error = why;
+            return response;
         }
         Membership::Active(member) => member,
     };
     let identity = member.identity();
-    answer.state = pb::status_response::State::Active.into();
-    answer.node_id = identity.node;
-    answer.cluster_id = identity.cluster;
-    answer.addr = identity.advertise_addr;
-    answer.incarnation = rswarm_raft::Incarnation(identity.incarnation).number();
-    answer.role = pb::Role::Worker.into();
-    answer.clock_offset_ms = clock::offset_ms();
+    response.state = pb::status_response::State::Active.into();
+    response.node_id = identity.node;
+    response.cluster_id = identity.cluster;
+    response.addr = identity.advertise_addr;
+    response.incarnation = rswarm_raft::Incarnation(identity.incarnation).number();
+    response.role = pb::Role::Worker.into();
+    response.clock_offset_ms = clock::offset_ms();
     if let Some(denial) = member.refused() {
-        answer.state = pb::status_response::State::Error.into();
-        answer.problems.push(denial.words.clone());
-        answer.cures.push(denial.cure.clone());
-        answer.error = denial.to_string();
+        response.state = pb::status_response::State::Error.into();
+        response.problems.push(denial.words.clone());
+        response.cures.push(denial.fix.clone());
+        response.error = denial.to_string();
     }
     if let Some(lost) = member.lost() {
-        answer.problems.push(format!(
-            "this manager has lost what it knew ({lost}) and does not vote; it is made whole by the others as soon \
-             as they have a leader"
+        response.problems.push(format!(
+            "this manager has lost its Raft log ({lost}) and does not vote; it will be restored from the other \
+            managers as soon as they have a leader"
         ));
-        answer.cures.push(format!(
-            "if other managers are there, nothing but bringing more than half of them online; only if there are none, \
-             the state is lost, and {GIVE_UP}"
+        response.cures.push(format!(
+            "if there are other managers, bring more than half of them online; if there are none, the cluster state \
+            is lost, and {FORCE_LEAVE_HINT}"
         ));
     }
     let manager = member.manager();
     match &manager {
         Some(manager) => {
             let state = manager.cluster().state();
-            answer.level = state.level();
-            manager_status(&member, manager, &mut answer, daemon.started_at);
+            response.level = state.level();
+            manager_status(&member, manager, &mut response, daemon.started_at);
             if !brief && !without_headroom {
-                answer.spare = Some((&headroom::headroom(&state, clock::after(state.clock()))).into());
+                response.spare = Some((&headroom::headroom(&state, clock::after(state.clock()))).into());
             }
-            if answer.quorum {
-                mark_behind(&member, &mut answer);
+            if response.quorum {
+                mark_behind(&member, &mut response);
             }
         }
-        None => node_status(&member, &mut answer),
+        None => node_status(&member, &mut response),
     }
     if brief {
-        return answer;
+        return response;
     }
-    if !answer.quorum {
+    if !response.quorum {
         let tasks = local_tasks::summary(&member);
-        answer.problems.extend(local_tasks::problem(&tasks));
-        answer.local_tasks = Some(tasks);
+        response.problems.extend(local_tasks::problem(&tasks));
+        response.local_tasks = Some(tasks);
     }
-    let leaderless = Some(Timestamp(answer.leaderless_since_ms)).filter(|since| since.0 != 0);
-    problems::tell(&problems::found(&member, &answer.problems, leaderless), &mut answer);
-    // Sentences for clients of the first release, which show nothing else.
-    let of_hosts = answer.troubles.iter().filter(|problem| Kind::of(&problem.kind) >= Some(Kind::Disk));
+    let leaderless = Some(Timestamp(response.leaderless_since_ms)).filter(|since| since.0 != 0);
+    problems::add_to_status(&problems::found(&member, &response.problems, leaderless), &mut response);
+    // Clients of the first release show only these plain messages.
+    let of_hosts = response.troubles.iter().filter(|problem| Kind::of(&problem.kind) >= Some(Kind::Disk));
     let of_hosts = of_hosts.map(|problem| match problem.name.as_str() {
         "" => problem.words.clone(),
         name => format!("node {name}: {}", problem.words),
     });
-    answer.problems.extend(of_hosts.collect::<Vec<_>>());
+    response.problems.extend(of_hosts.collect::<Vec<_>>());
     if let Some(state) = manager.map(|manager| manager.cluster().state()) {
-        node_problems(&state, &mut answer);
-        task_problems(&state, &mut answer);
+        node_problems(&state, &mut response);
+        task_problems(&state, &mut response);
     }
-    answer
+    response
 }
 
-/// The status of a node without a manager: the known managers, and whether they answer.
-fn node_status(member: &Member, answer: &mut pb::StatusResponse) {
-    let silent = member.agent().silent_for();
-    answer.leader_id = member.agent().leader().map(|leader| leader.node).unwrap_or_default();
-    answer.quorum = silent.is_some_and(|silent| silent < SILENT);
+/// The status of a worker: the known managers, and whether they respond.
+fn node_status(member: &Member, response: &mut pb::StatusResponse) {
+    let unheard_for = member.agent().silent_for();
+    response.leader_id = member.agent().leader().map(|leader| leader.node).unwrap_or_default();
+    response.quorum = unheard_for.is_some_and(|unheard_for| unheard_for < UNRESPONSIVE_AFTER);
     let managers = member.agent().managers();
-    answer.managers = managers
+    response.managers = managers
         .iter()
         .map(|manager| {
-            let missing = member.agent().missing_for(&manager.node).filter(|_| !answer.quorum);
+            let missing = member.agent().missing_for(&manager.node).filter(|_| !response.quorum);
             pb::ManagerStatus {
-                leader: manager.node == answer.leader_id,
+                leader: manager.node == response.leader_id,
                 node_id: manager.node.clone(),
                 addr: manager.addr.clone(),
                 voter: true,
@@ -142,10 +142,10 @@ fn node_status(member: &Member, answer: &mut pb::StatusResponse) {
             }
         })
         .collect();
-    if answer.quorum || !answer.error.is_empty() {
+    if response.quorum || !response.error.is_empty() {
         return;
     }
-    answer.leaderless_since_ms = silent.map_or(answer.started_at_ms, ago);
+    response.leaderless_since_ms = unheard_for.map_or(response.started_at_ms, ago);
     let voters: Vec<Voter> = managers
         .into_iter()
         .map(|manager| Voter {
@@ -155,27 +155,27 @@ fn node_status(member: &Member, answer: &mut pb::StatusResponse) {
         })
         .collect();
     if let Some(reason) = member.agent().rejection() {
-        answer.problems.push(format!("a manager rejects this node: {reason}"));
+        response.problems.push(format!("a manager rejects this node: {reason}"));
         return;
     }
-    let words = quorum::without_contact(&voters, silent);
-    answer.problems.extend(words.problems);
-    answer.cures.extend(words.cures);
+    let advice = quorum::without_contact(&voters, unheard_for);
+    response.problems.extend(advice.problems);
+    response.cures.extend(advice.cures);
 }
 
-/// Marks managers that accept no log entries as not reachable, even if they answer other calls.
-fn mark_behind(member: &Member, answer: &mut pb::StatusResponse) {
-    for manager in &mut answer.managers {
+/// Marks managers that accept no log entries as unreachable, even if they respond to other calls.
+fn mark_behind(member: &Member, response: &mut pb::StatusResponse) {
+    for manager in &mut response.managers {
         let Some(since) = member.agent().behind_since(&manager.node_id) else { continue };
         if manager.reachable {
             let seconds = millis(wall_clock::now()).saturating_sub(since) / 1000;
-            answer.problems.push(format!(
-                "manager {} takes no part: it has taken no entry of the cluster's log for {seconds} s",
+            response.problems.push(format!(
+                "manager {} is not replicating: it has accepted no Raft log entries for {seconds} s",
                 manager.hostname
             ));
-            answer.cures.push(format!(
-                "look at `rswarm status` on {0} and at its daemon's log; `rswarm network doctor {0}` looks at the way \
-                 there",
+            response.cures.push(format!(
+                "check `rswarm status` and the daemon log on {0}; `rswarm network doctor {0}` checks the network path \
+                to it",
                 manager.hostname
             ));
         }
@@ -187,7 +187,7 @@ fn mark_behind(member: &Member, answer: &mut pb::StatusResponse) {
 fn manager_status(
     member: &Member,
     manager: &Manager,
-    answer: &mut pb::StatusResponse,
+    response: &mut pb::StatusResponse,
     started_at: SystemTime,
 ) {
     let raft = manager.cluster().log().status();
@@ -196,50 +196,50 @@ fn manager_status(
         None => local_tasks::with_local_reports(manager.cluster().state(), member),
     };
     // Full disks come first: if they have cost the quorum, freeing space is the fix.
-    disk_problems(manager, &state, answer);
-    answer.role = pb::Role::Manager.into();
-    answer.leader_id = believed(&raft).map(|leader| leader.node).unwrap_or_default();
-    answer.term = raft.term;
-    answer.applied = raft.applied;
-    answer.quorum = believed(&raft).is_some();
-    answer.nodes = state.nodes().map(|node| (&**node).into()).collect();
-    answer.services = state.services().count() as u32;
-    answer.tasks_running = rswarm_control::problems::running(&state);
-    answer.tasks_wanted = convergence::all_wanted(&state);
+    disk_problems(manager, &state, response);
+    response.role = pb::Role::Manager.into();
+    response.leader_id = believed(&raft).map(|leader| leader.node).unwrap_or_default();
+    response.term = raft.term;
+    response.applied = raft.applied;
+    response.quorum = believed(&raft).is_some();
+    response.nodes = state.nodes().map(|node| (&**node).into()).collect();
+    response.services = state.services().count() as u32;
+    response.tasks_running = rswarm_control::problems::running(&state);
+    response.tasks_wanted = convergence::all_wanted(&state);
 
     let up = started_at.elapsed().unwrap_or_default();
     let leaderless = raft.quorum_heard_at.map_or(up, |at| at.elapsed());
-    let missing = |seat: rswarm_raft::RaftId| -> Option<Duration> {
-        let heard = manager.cluster().log().heard_from(seat);
-        let silent = heard.map_or(up, |at| Instant::now().saturating_duration_since(at));
-        // Followers hear each other only while there is no leader; until then they heard the leader, which
-        // counts for all.
-        (seat != raft.id && silent >= SILENT).then(|| silent.min(leaderless))
+    let missing = |member_id: rswarm_raft::RaftId| -> Option<Duration> {
+        let heard = manager.cluster().log().heard_from(member_id);
+        let unheard_for = heard.map_or(up, |at| Instant::now().saturating_duration_since(at));
+        // Followers hear from each other only while there is no leader; before that, contact with the leader
+        // stands in for contact with all of them.
+        (member_id != raft.id && unheard_for >= UNRESPONSIVE_AFTER).then(|| unheard_for.min(leaderless))
     };
-    answer.managers = state
+    response.managers = state
         .nodes()
         .filter(|node| node.role == Role::Manager)
         .map(|node| {
             let id = node.id.to_string();
-            // An earlier seat of the same node is ignored.
-            let seat = node.raft.map(|seat| rswarm_raft::RaftId(seat.0));
-            let voter = raft.voters.iter().find(|voter| Some(voter.id) == seat);
-            let missing = voter.and_then(|voter| missing(voter.id)).filter(|_| !answer.quorum);
+            // An earlier Raft member ID of the same node is ignored.
+            let member_id = node.raft.map(|member_id| rswarm_raft::RaftId(member_id.0));
+            let voter = raft.voters.iter().find(|voter| Some(voter.id) == member_id);
+            let missing = voter.and_then(|voter| missing(voter.id)).filter(|_| !response.quorum);
             let as_written = matches!(node.status, NodeStatus::Ready | NodeStatus::Unknown);
             pb::ManagerStatus {
                 hostname: node.hostname.clone(),
                 addr: node.addr.clone(),
-                leader: id == answer.leader_id,
+                leader: id == response.leader_id,
                 // With a quorum, what the leader last recorded; otherwise what this node sees.
-                reachable: if answer.quorum { as_written } else { voter.is_some() && missing.is_none() },
+                reachable: if response.quorum { as_written } else { voter.is_some() && missing.is_none() },
                 voter: voter.is_some(),
                 missing_since_ms: missing.map_or(0, ago),
                 node_id: id,
             }
         })
         .collect();
-    if !answer.quorum {
-        answer.leaderless_since_ms = ago(leaderless);
+    if !response.quorum {
+        response.leaderless_since_ms = ago(leaderless);
         let voters: Vec<Voter> = raft
             .voters
             .iter()
@@ -249,12 +249,12 @@ fn manager_status(
                 missing: missing(voter.id),
             })
             .collect();
-        answer.problems.extend(
+        response.problems.extend(
             member.agent().rejection().map(|reason| format!("a manager rejects this node: {reason}")),
         );
-        let words = quorum::without_leader(&voters, leaderless);
-        answer.problems.extend(words.problems);
-        answer.cures.extend(words.cures);
+        let advice = quorum::without_leader(&voters, leaderless);
+        response.problems.extend(advice.problems);
+        response.cures.extend(advice.cures);
     }
 }
 
@@ -262,43 +262,43 @@ fn hostname(state: &State, node: &str) -> Option<String> {
     Some(state.node(node.parse().ok()?)?.hostname.clone())
 }
 
-fn disk_problems(manager: &Manager, state: &State, answer: &mut pb::StatusResponse) {
+fn disk_problems(manager: &Manager, state: &State, response: &mut pb::StatusResponse) {
     let log = manager.cluster().log();
     let raft = log.status();
     if let Some(reason) = &raft.failed {
-        answer.problems.push(format!("this manager does not vote, because its log has failed: {reason}"));
-        answer.cures.push("see to the disk; the log is opened again by itself as soon as it can be".into());
+        response.problems.push(format!("this manager does not vote, because its Raft log has failed: {reason}"));
+        response.cures.push("check the disk; the Raft log is reopened automatically once it works again".into());
     }
     if let Some(full) = log.full() {
-        answer.problems.push(format!(
-            "this manager has no room for its log: {} wants {} MiB more; it takes no changes and leaves it to \
-             others to lead",
+        response.problems.push(format!(
+            "this manager has no room for its log: {} needs {} MiB more free space; it accepts no changes and \
+            leaves leadership to other managers",
             full.dir.display(),
             full.wanted >> 20
         ));
-        answer.cures.push(FREE.into());
+        response.cures.push(FREE.into());
     }
     for member in log.full_members().iter().filter(|id| **id != raft.id).filter_map(|id| raft.member(*id)) {
         let name = hostname(state, &member.node).unwrap_or_else(|| member.node.clone());
-        answer.problems.push(format!("manager {name} ({}) has no room for its log", member.addr));
-        answer.cures.push(format!("on {name}, see `rswarm status`, and {FREE}"));
+        response.problems.push(format!("manager {name} ({}) has no room for its log", member.addr));
+        response.cures.push(format!("on {name}, see `rswarm status`, and {FREE}"));
     }
 }
 
-fn node_problems(state: &State, answer: &mut pb::StatusResponse) {
+fn node_problems(state: &State, response: &mut pb::StatusResponse) {
     if let Some(rotation) = rotation::progress(state) {
         let away = |node: &&pb::rotation_progress::Awaited| node.status() != pb::NodeStatus::Ready;
         let away: Vec<&str> =
             rotation.awaited.iter().filter(away).map(|node| node.hostname.as_str()).collect();
         if !away.is_empty() {
-            answer.problems.push(format!(
-                "the old root certificate is trusted until {} have one of the new: {} of {} nodes do",
+            response.problems.push(format!(
+                "the old root certificate stays trusted until {} have a certificate from the new root CA: {} of {} nodes do",
                 away.join(", "),
                 rotation.moved,
                 rotation.nodes
             ));
-            answer.cures.push(
-                "bring those nodes back, remove them with `rswarm node rm --force`, or end the rotation without \
+            response.cures.push(
+                "bring those nodes back, remove them with `rswarm node rm --force`, or finish the rotation without \
                  them with `rswarm ca --finish`"
                     .into(),
             );
@@ -306,28 +306,28 @@ fn node_problems(state: &State, answer: &mut pb::StatusResponse) {
     }
     let brake = liveness::brake_by(state, clock::after(state.clock()));
     if let Some(brake) = brake.filter(|brake| brake.until.is_none()) {
-        answer.problems.push(format!(
-            "{} of {} nodes fell silent at once, which is more likely the network than the machines: nothing is \
-             replaced for {} s",
+        response.problems.push(format!(
+            "{} of {} nodes became unresponsive at once, which suggests a network problem rather than machine \
+            failures: rescheduling is paused for {} s",
             brake.silent,
             brake.nodes,
             liveness::BRAKE_HOLD.as_secs()
         ));
-        answer.cures.push(
-            "look at the network between this node and the silent ones; if they are really gone, their tasks are \
-             replaced by themselves when that time is over"
+        response.cures.push(
+            "check the network between this node and the unresponsive nodes; if they are really down, their tasks \
+            are rescheduled automatically after that time"
                 .into(),
         );
     }
     for node in state.nodes().filter(|node| node.availability == Availability::Drain) {
         let left = drain::remaining(state, node.id);
         for task in left.iter().take(5) {
-            answer
+            response
                 .problems
                 .push(format!("drained node {} still has task {}: {}", node.hostname, task.name, task.words));
         }
         if left.len() > 5 {
-            answer.problems.push(format!(
+            response.problems.push(format!(
                 "drained node {} still has {} more tasks",
                 node.hostname,
                 left.len() - 5
@@ -337,28 +337,28 @@ fn node_problems(state: &State, answer: &mut pb::StatusResponse) {
     for node in state.nodes() {
         if matches!(node.status, NodeStatus::Down | NodeStatus::Suspect) {
             let seconds = clock::now().0.saturating_sub(node.status_since.0) / 1000;
-            answer.problems.push(format!(
-                "node {} is {:?} since {seconds} s: {}",
+            response.problems.push(format!(
+                "node {} has been {:?} for {seconds} s: {}",
                 node.hostname, node.status, node.message
             ));
         }
         if node.role == Role::Manager && node.raft.is_none() {
-            answer.problems.push(format!(
-                "manager {} was away when the cluster was started anew, and has no vote: `rswarm rejoin` on it when it \
-                 is back, or `rswarm node rm --force {0}` here if it never will be",
+            response.problems.push(format!(
+                "manager {} was offline when the cluster was re-created and has no vote: run `rswarm rejoin` on it when \
+                it is back, or `rswarm node rm --force {0}` here if it is permanently lost",
                 node.hostname
             ));
         }
     }
 }
 
-fn task_problems(state: &State, answer: &mut pb::StatusResponse) {
+fn task_problems(state: &State, response: &mut pb::StatusResponse) {
     let waiting: Vec<_> =
         state.tasks().filter(|task| task.is_live() && task.is_wanted() && !task.note.is_empty()).collect();
     for task in waiting.iter().take(5) {
-        answer.problems.push(format!("task {} waits: {}", task.name(), task.note));
+        response.problems.push(format!("task {} is waiting: {}", task.name(), task.note));
     }
     if waiting.len() > 5 {
-        answer.problems.push(format!("{} more tasks wait", waiting.len() - 5));
+        response.problems.push(format!("{} more tasks are waiting", waiting.len() - 5));
     }
 }

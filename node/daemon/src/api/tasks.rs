@@ -17,42 +17,42 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
 /// A task, and a connection to its node.
-struct Found {
+struct TaskConnection {
     task: Arc<Task>,
     node_name: String,
     agent: AgentClient<Channel>,
 }
 
 impl Control {
-    /// Finds the task that `text` names. It must be running, or with `remains` may also have ended.
-    async fn task_on_node(&self, text: &str, remains: bool) -> Result<Found, Status> {
+    /// Finds the task that `text` names. It must be running; with `allows_exited`, it may also have exited.
+    async fn task_on_node(&self, text: &str, allows_exited: bool) -> Result<TaskConnection, Status> {
         let state = self.fresh().await?;
-        let find = if remains { find_started_task } else { find_running_task };
+        let find = if allows_exited { find_started_task } else { find_running_task };
         let task = find(&state, text).map_err(refused)?;
         let node = task.node.and_then(|node| state.node(node));
         let runs = matches!(task.observed, Observed::Starting | Observed::Running);
-        let Some(node) = node.filter(|_| runs || remains && task.observed.is_terminal()) else {
+        let Some(node) = node.filter(|_| runs || allows_exited && task.observed.is_terminal()) else {
             return Err(Status::failed_precondition(format!(
-                "task {} does not run: it is {}\nhelp: `rswarm service ps {}` shows which tasks do",
+                "task {} is not running: it is {}\nhelp: `rswarm service ps {}` shows which tasks are running",
                 task.name(),
                 task.observed,
                 task.service_name,
             )));
         };
-        // Not the connection for calls, which would have to wait behind the copied data.
+        // Uses the bulk connection, so that other calls do not queue behind the copied data.
         let channel = self.dialer()?.live(&node.id.to_string(), &node.addr, Purpose::Bulk).await;
         let channel = channel.map_err(|error| Status::unavailable(format!("{error:#}")))?;
-        Ok(Found { task, node_name: node.hostname.clone(), agent: AgentClient::new(channel) })
+        Ok(TaskConnection { task, node_name: node.hostname.clone(), agent: AgentClient::new(channel) })
     }
 }
 
-impl Found {
+impl TaskConnection {
     /// Adds the node's name to an error about its connection; the node's own errors stay as they are.
     fn explain(&self, status: Status) -> Status {
         if status.code() != tonic::Code::Unavailable {
             return status;
         }
-        Status::unavailable(format!("node {} cannot be reached: {}", self.node_name, status.message()))
+        Status::unavailable(format!("node {} is unreachable: {}", self.node_name, status.message()))
     }
 }
 
@@ -63,11 +63,11 @@ impl pb::tasks_server::Tasks for Control {
     async fn enter(&self, request: Request<Streaming<pb::EnterInput>>) -> Reply<Self::EnterStream> {
         let mut input = request.into_inner();
         let Some(pb::EnterInput { what: Some(Input::Open(open)) }) = input.message().await? else {
-            return Err(Status::invalid_argument("the first message opens a door"));
+            return Err(Status::invalid_argument("the first message must open the stream"));
         };
-        // Files can also be copied out of a task that has ended.
-        let remains = matches!(&open.door, Some(Door::Copy(door)) if !door.into);
-        let mut found = self.task_on_node(&open.task, remains).await?;
+        // Files can also be copied out of a task that has exited.
+        let allows_exited = matches!(&open.door, Some(Door::Copy(door)) if !door.into);
+        let mut found = self.task_on_node(&open.task, allows_exited).await?;
         let open = pb::EnterOpen { task: found.task.id.to_string(), ..open };
         let first = pb::EnterInput { what: Some(Input::Open(open)) };
         let rest = tokio_stream::StreamExt::map_while(input, Result::ok);
@@ -84,8 +84,8 @@ impl pb::tasks_server::Tasks for Control {
             let container = found.task.spec.containers.first();
             ask.grace_ns = container.map(|of| u64::try_from(of.stop_grace.as_nanos()).unwrap_or(u64::MAX));
         }
-        let answer = found.agent.ask(ask).await.map_err(|status| found.explain(status))?.into_inner();
+        let response = found.agent.ask(ask).await.map_err(|status| found.explain(status))?.into_inner();
         let (task_name, node_name) = (found.task.name(), found.node_name);
-        Ok(Response::new(pb::TaskAnswer { task_name, node_name, ..answer }))
+        Ok(Response::new(pb::TaskAnswer { task_name, node_name, ..response }))
     }
 }

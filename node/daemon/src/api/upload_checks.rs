@@ -46,7 +46,7 @@ pub(super) async fn check(member: &Arc<Member>, state: &State, request: &Request
     Ok(())
 }
 
-/// Returns when this manager and a majority of all have an upload. The others go on fetching it.
+/// Returns once this manager and a majority of all managers have an upload. The rest keep fetching it.
 pub(super) async fn replicate(member: &Arc<Member>, state: &State, digest: &str) -> Result<()> {
     member.agent().uploads().ensure(digest).await?;
     let others: Vec<&Arc<Node>> = state
@@ -77,8 +77,8 @@ pub(super) async fn replicate(member: &Arc<Member>, state: &State, digest: &str)
     Ok(())
 }
 
-/// Asks the nodes that have the volume, until one has written files. A node that cannot be reached is left out for a
-/// manifest, because it repeats that check before it merges.
+/// Queries the nodes that have the volume until one reports written files. When comparing a manifest, an unreachable
+/// node is skipped, because it repeats the check before it merges.
 pub(super) async fn compare(
     member: &Member,
     state: &State,

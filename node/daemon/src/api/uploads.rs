@@ -17,10 +17,10 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 
-/// The batches that may wait for the network.
+/// How many batches are buffered for sending.
 const QUEUE: usize = 4;
 
-/// Serves the uploads of whatever member this machine is at each call.
+/// Serves uploads, looking up this machine's current member on each call.
 pub struct Uploads(Box<dyn Fn() -> Result<Arc<Member>, Status> + Send + Sync>);
 
 impl Uploads {

@@ -11,8 +11,8 @@ impl Control {
     /// Asks the named nodes, or all nodes of the cluster.
     pub(super) async fn measure(&self, request: pb::UsageRequest) -> Result<pb::UsageReport, Status> {
         let state = self.fresh().await?;
-        let pb::UsageRequest { nodes: named, ask } = request;
-        let ask = ask.unwrap_or_default();
+        let pb::UsageRequest { nodes: named, ask: node_request } = request;
+        let node_request = node_request.unwrap_or_default();
         let wanted = |node: &&Arc<Node>| match named.as_slice() {
             [] => node.status != NodeStatus::Left,
             named => named.contains(&node.id.to_string()),
@@ -21,13 +21,13 @@ impl Control {
         // Nodes that are known to be down are not asked, because that would only take time.
         let (down, nodes): (Vec<_>, Vec<_>) =
             nodes.into_iter().partition(|node| matches!(node.status, NodeStatus::Down | NodeStatus::Left));
-        let said =
-            fan_out::each(&self.dialer()?, nodes, |mut agent| async move { agent.r#use(ask).await }).await;
-        let nodes = said.into_iter().map(|(node, said)| {
+        let result =
+            fan_out::each(&self.dialer()?, nodes, |mut agent| async move { agent.r#use(node_request).await }).await;
+        let nodes = result.into_iter().map(|(node, result)| {
             let node = node.id.to_string();
-            match said {
+            match result {
                 Ok(used) => pb::NodeUsage { node, r#use: Some(used), trouble: String::new() },
-                Err(trouble) => pb::NodeUsage { node, trouble, r#use: None },
+                Err(error) => pb::NodeUsage { node, trouble: error, r#use: None },
             }
         });
         let down = down.into_iter().map(|node| pb::NodeUsage {

@@ -104,7 +104,7 @@ impl Progress {
         self.bytes += bytes as u64;
         if self.sent_at.elapsed() >= PROGRESS_INTERVAL {
             self.sent_at = Instant::now();
-            // A client that is slow to read only misses a number.
+            // A slow client only misses a progress update.
             let _ = self.sink.try_send(Ok(self.message()));
         }
         if self.sink.is_closed() { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(()) }

@@ -79,7 +79,7 @@ pub async fn measure(walk: impl FnOnce() -> Option<u64> + Send + 'static) -> Opt
     crate::background::spawn_blocking(walk).await.ok()?
 }
 
-/// Removes a volume that no container has. With `force`, a missing volume is no error.
+/// Removes a volume that no container uses. With `force`, a missing volume is not an error.
 pub async fn remove(host_services: &HostServices, request: pb::RemoveVolumeRequest) -> Result<()> {
     blocking(host_services, move |host_services| {
         match host_services.volumes.remove(&request.name, || users(host_services, &request.name)) {

@@ -13,8 +13,8 @@ use rswarm_proto::v1::service_progress::State as Reported;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The longest time between two looks at an unchanged state.
-const POLL: Duration = Duration::from_secs(1);
+/// How often progress is recomputed while the state is unchanged.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Sends the progress until the end, or until the client disconnects.
 pub async fn report(
@@ -34,10 +34,10 @@ pub async fn report(
         let now = clock::after(state.clock());
         let (progress, next) = match rollout_progress(&state, service, awaited, now) {
             Some((progress, _)) if removal => {
-                (pb::ServiceProgress { state: Reported::Converging.into(), ..progress }, POLL)
+                (pb::ServiceProgress { state: Reported::Converging.into(), ..progress }, POLL_INTERVAL)
             }
             Some(found) => found,
-            None => (removal_progress(&state, service, removal), POLL),
+            None => (removal_progress(&state, service, removal), POLL_INTERVAL),
         };
         let ended = !matches!(progress.state(), Reported::Converging | Reported::Running);
         if last.as_ref() != Some(&progress) {
@@ -57,7 +57,7 @@ pub async fn report(
     }
 }
 
-/// The progress of a service that has been removed. Only a wait for the `removal` goes on while it has tasks.
+/// The progress of a removed service. Only a wait for its `removal` continues while it still has tasks.
 fn removal_progress(state: &State, service: ServiceId, removal: bool) -> pb::ServiceProgress {
     let is_over = !removal || convergence::is_removed(state, service);
     let stage = if is_over { Reported::Removed } else { Reported::Converging };
@@ -109,7 +109,7 @@ fn rollout_progress(
             .unwrap_or_default(),
         failing_task: progress.trouble.map(|trouble| trouble.name).unwrap_or_default(),
     };
-    Some((progress, next.map_or(POLL, |next| next.since(now).min(POLL))))
+    Some((progress, next.map_or(POLL_INTERVAL, |next| next.since(now).min(POLL_INTERVAL))))
 }
 
 fn line(state: &State, task: &Task) -> pb::TaskProgress {

@@ -26,7 +26,7 @@ impl FromStr for EgressTarget {
         let is_valid = text.rsplit_once(':').is_some_and(|(host, port)| {
             !host.is_empty() && !host.contains(['/', ' ']) && port.parse::<u16>().is_ok_and(|port| port != 0)
         });
-        ensure!(is_valid, "`{}` is not an egress target; write HOST:PORT or `none`", text.escape_debug());
+        ensure!(is_valid, "`{}` is not an egress target; expected HOST:PORT or `none`", text.escape_debug());
         Ok(Self::Address(text.into()))
     }
 }

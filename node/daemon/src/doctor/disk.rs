@@ -89,10 +89,10 @@ pub(crate) fn pressure(
 }
 
 /// The condition of a node that has run out of space while it fetched an image.
-pub(crate) fn no_room_for(image: &str) -> NodeCondition {
+pub(crate) fn no_space_for(image: &str) -> NodeCondition {
     NodeCondition::new(
         Kind::Disk,
-        format!("the disk has no room for image {image}, so the node receives no new tasks"),
+        format!("there is not enough disk space for image {image}, so the node receives no new tasks"),
         "free or add space on that node; `rswarm image ls` and `rswarm volume ls` show what it stores",
     )
 }

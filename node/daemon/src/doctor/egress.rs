@@ -19,7 +19,7 @@ const RESOLV_CONFS: [&str; 2] = ["/etc/resolv.conf", "/run/systemd/resolve/resol
 pub(crate) enum Probe {
     /// The packet has reached this address.
     Reached(SocketAddr),
-    /// The probe says nothing, for this reason.
+    /// The probe was inconclusive, for this reason.
     Inconclusive(String),
     /// The packet did not get through.
     Failed(NodeCondition),
@@ -53,7 +53,7 @@ pub(crate) async fn probe(target: &EgressTarget, peers: &[SocketAddr]) -> Probe 
                     conclusive => return conclusive,
                 }
             }
-            Probe::Inconclusive(format!("{reason}; name a target with --egress-target HOST:PORT"))
+            Probe::Inconclusive(format!("{reason}; specify a target with --egress-target HOST:PORT"))
         }
     }
 }

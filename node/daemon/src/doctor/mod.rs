@@ -133,7 +133,7 @@ async fn before_joining(listen: SocketAddr, target: &EgressTarget, peers: &[Sock
 /// The node's conditions that no check has found itself, such as those of the overlay.
 fn reported(member: &NodeFacts, found: &[Check]) -> Vec<Check> {
     let is_new = |condition: &&NodeCondition| {
-        // Those of these kinds may be some seconds old, and have just been checked again.
+        // Conditions of these kinds may be a few seconds old, and have just been rechecked.
         let is_checked = matches!(condition.kind(), Kind::Disk | Kind::Cgroup | Kind::Kernel | Kind::Clock);
         !is_checked && found.iter().all(|check| check.message != condition.message)
     };

@@ -19,7 +19,7 @@ pub(super) fn free(addr: SocketAddr) -> Check {
         Ok(_) => passed(PORTS, format!("TCP and UDP port {port} are free")),
         Err(error) => {
             let fix =
-                format!("stop the program that `ss -tulpn sport = :{port}` shows, or choose --listen-addr");
+                format!("stop the process that `ss -tulpn sport = :{port}` shows, or choose another --listen-addr");
             failed(PORTS, NodeCondition::new(Kind::Port, format!("cannot listen on {addr}: {error}"), fix))
         }
     }
@@ -65,14 +65,14 @@ pub(crate) async fn blocked(member: &NodeFacts) -> Vec<NodeCondition> {
     cluster.into_iter().chain(blocked_gateway_ports(&firewall, member)).collect()
 }
 
-/// The conditions for ports of the gateway that another program holds.
+/// The conditions for gateway ports that another process is using.
 pub(crate) fn unavailable(gateway: &PortStatus) -> Vec<NodeCondition> {
     let mut unavailable: Vec<_> = gateway.unavailable.clone().into_iter().collect();
     unavailable.sort_by_key(|(addr, _)| addr.port());
     unavailable.dedup_by_key(|(addr, _)| addr.port());
     let condition = |(addr, error): (SocketAddr, String)| {
         let fix = format!(
-            "stop the program that `ss -tlpn sport = :{}` shows, or exclude the node with `rswarm node update \
+            "stop the process that `ss -tlpn sport = :{}` shows, or exclude the node with `rswarm node update \
              --http=false NODE`",
             addr.port()
         );

@@ -1,4 +1,4 @@
-//! Events outside of the cluster after which the keeper looks at its gateway again.
+//! Local events that make the reconciler check its gateway again.
 
 use crate::sockets;
 use std::collections::BTreeSet;
@@ -8,10 +8,10 @@ use std::time::Duration;
 use tokio::net::UnixStream;
 use tokio::time::sleep;
 
-/// How often ports are looked at that another program holds.
-const LOOK: Duration = Duration::from_secs(2);
+/// How often to retry ports that another process is using.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Returns when the gateway at the other end of this stream has ended. It never speaks unasked.
+/// Returns when the gateway at the other end of this stream has exited. It never sends unsolicited data.
 pub(super) async fn ended(gateway: Option<&UnixStream>) {
     let Some(gateway) = gateway else { return std::future::pending().await };
     while gateway.readable().await.is_ok() {
@@ -22,10 +22,10 @@ pub(super) async fn ended(gateway: Option<&UnixStream>) {
     }
 }
 
-/// Returns when one of these addresses is free. Without any, it never does.
+/// Returns when one of these addresses is free. Never returns if there are none.
 pub(super) async fn freed(addrs: &BTreeSet<SocketAddr>) {
     loop {
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
         if addrs.iter().any(|addr| sockets::listen(*addr).is_ok()) {
             return;
         }
@@ -53,8 +53,8 @@ mod tests {
     async fn a_port_is_worth_another_attempt_once_it_is_free() {
         let other = sockets::listen(SocketAddr::from(([127, 0, 0, 1], 0))).expect("a free port");
         let ports = [other.local_addr().expect("it has an address")].into();
-        assert!(timeout(10 * LOOK, freed(&ports)).await.is_err());
+        assert!(timeout(10 * POLL_INTERVAL, freed(&ports)).await.is_err());
         drop(other);
-        timeout(10 * LOOK, freed(&ports)).await.expect("it is free");
+        timeout(10 * POLL_INTERVAL, freed(&ports)).await.expect("it is free");
     }
 }

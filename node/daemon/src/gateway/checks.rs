@@ -1,5 +1,5 @@
-//! The certificates by which this node proves in a TLS handshake that a host leads here (RFC 8737, TLS-ALPN-01). They
-//! contain the answer that the authority expects, and no client gets them.
+//! Certificates for the ACME TLS-ALPN-01 challenge (RFC 8737). They contain the challenge response that the CA
+//! expects, and are never served to ordinary clients.
 
 use anyhow::{Context as _, Result};
 use rcgen::{CertificateParams, CustomExtension, KeyPair};
@@ -8,7 +8,7 @@ use rswarm_control::model::ChallengeAnswer;
 use rswarm_gateway::table::{Answer, Certificate};
 use std::sync::LazyLock;
 
-/// The answers for a gateway: those that it gives over HTTP, and the certificates for handshakes.
+/// Splits challenge responses into HTTP-01 responses and TLS-ALPN-01 certificates.
 pub fn split(answers: &[ChallengeAnswer]) -> (Vec<Answer>, Vec<Certificate>) {
     let (by_tls, by_http): (Vec<_>, Vec<_>) = answers.iter().partition(|answer| answer.by_tls);
     let answer = |answer: &ChallengeAnswer| Answer {
@@ -19,14 +19,14 @@ pub fn split(answers: &[ChallengeAnswer]) -> (Vec<Answer>, Vec<Certificate>) {
     let made = |answer: &ChallengeAnswer| match certificate(answer) {
         Ok(certificate) => Some(certificate),
         Err(error) => {
-            tracing::warn!(host = answer.host, "an authority gets no answer: {error:#}");
+            tracing::warn!(host = answer.host, "cannot create the TLS-ALPN-01 challenge certificate: {error:#}");
             None
         }
     };
     (by_http.into_iter().map(answer).collect(), by_tls.into_iter().filter_map(made).collect())
 }
 
-/// A self-signed certificate for clients that name no host.
+/// A self-signed certificate for clients that send no SNI.
 pub fn default_certificate() -> Option<Certificate> {
     static DEFAULT: LazyLock<Option<Certificate>> = LazyLock::new(|| {
         let made = rcgen::generate_simple_self_signed(["rswarm.invalid".to_owned()]).ok()?;
@@ -39,8 +39,8 @@ pub fn default_certificate() -> Option<Certificate> {
 }
 
 fn certificate(answer: &ChallengeAnswer) -> Result<Certificate> {
-    let key = KeyPair::generate().context("cannot make a key")?;
-    let mut params = CertificateParams::new([answer.host.clone()]).context("the host is not valid")?;
+    let key = KeyPair::generate().context("cannot generate a key")?;
+    let mut params = CertificateParams::new([answer.host.clone()]).context("invalid hostname")?;
     let expected = digest(&SHA256, answer.text.as_bytes());
     params.custom_extensions = vec![CustomExtension::new_acme_identifier(expected.as_ref())];
     let made = params.self_signed(&key).context("cannot sign a certificate")?;

@@ -1,5 +1,5 @@
-//! The limits of a gateway's process. Clients decide how much memory it needs, and somebody may break into it: even then it
-//! opens no files, starts no programs, and connects to nothing by itself but its daemon.
+//! Sandboxes the gateway process. Clients control how much memory it needs, and it may be compromised. Even then it
+//! cannot open files, execute binaries, or connect to anything but its daemon.
 
 use crate::machine_load;
 use anyhow::{Context as _, Result};
@@ -15,15 +15,15 @@ use std::os::fd::BorrowedFd;
 use std::path::Path;
 use std::time::Duration;
 
-/// The most threads of a node's gateways.
+/// The thread limit for all gateways of a node.
 const THREADS_MAX: u64 = 4_096;
-/// The part of the machine's memory that gateways may use is one in this number.
-const MEMORY_PART: u64 = 2;
-/// How long a group may be in use after its last process was told to end.
-const ENDED: Duration = Duration::from_secs(2);
+/// Gateways may use the machine's memory divided by this number.
+const MEMORY_DIVISOR: u64 = 2;
+/// How long a cgroup may stay busy after its processes were killed.
+const CGROUP_REMOVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// System calls that are allowed with any arguments: those on open sockets, and those of threads and memory.
-const CALLS: &str = "accept4 brk clock_getres clock_gettime clock_nanosleep close connect dup epoll_create1 epoll_ctl \
+const ALLOWED_SYSCALLS: &str = "accept4 brk clock_getres clock_gettime clock_nanosleep close connect dup epoll_create1 epoll_ctl \
     epoll_pwait epoll_pwait2 epoll_wait eventfd2 exit exit_group fcntl fstat futex getcpu getpeername getpid getrandom \
     getrusage getsockname getsockopt gettid gettimeofday lseek madvise membarrier mremap munmap nanosleep poll ppoll read \
     readv recvfrom recvmsg restart_syscall rseq rt_sigaction rt_sigprocmask rt_sigreturn sched_getaffinity sched_yield \
@@ -38,18 +38,18 @@ const PR_SET_NAME: u64 = 15;
 const PR_SET_VMA: u64 = 0x5356_4d41;
 const ENOSYS: u64 = 38;
 
-/// The control group of a node's gateways.
+/// The cgroup of a node's gateways.
 fn group(path: &str) -> Option<Cgroup> {
     Some(Cgroup { layout: Layout::detect(Path::new("/sys/fs/cgroup"))?, path: path.to_owned() })
 }
 
-/// Moves this process into the control group of gateways. It must have one thread only.
-pub(super) fn enter_group(path: &str) -> Result<()> {
-    let group = group(path).context("there are no control groups")?;
+/// Moves this process into the gateway cgroup. The process must be single-threaded.
+pub(super) fn enter_cgroup(path: &str) -> Result<()> {
+    let group = group(path).context("cgroups are not mounted")?;
     group.create()?;
     let (memory, _) = machine_load::memory();
     let limits = Limits {
-        memory_bytes: Some(memory / MEMORY_PART).filter(|bytes| *bytes > 0),
+        memory_bytes: Some(memory / MEMORY_DIVISOR).filter(|bytes| *bytes > 0),
         pids: Some(THREADS_MAX),
         ..Limits::default()
     };
@@ -57,38 +57,38 @@ pub(super) fn enter_group(path: &str) -> Result<()> {
     Ok(group.enter(false)?)
 }
 
-/// Ends the gateways that are left in the control group, and removes it.
-pub(super) fn end_group(path: &str) {
+/// Kills the gateways that remain in the cgroup, and removes it.
+pub(super) fn remove_cgroup(path: &str) {
     let Some(group) = group(path) else { return };
     group.kill();
-    if let Err(error) = group.remove(ENDED) {
-        tracing::debug!(%error, "the control group of gateways is left");
+    if let Err(error) = group.remove(CGROUP_REMOVE_TIMEOUT) {
+        tracing::debug!(%error, "cannot remove the gateway cgroup");
     }
 }
 
-/// Leaves this process only the sockets of its working directory, of all that have a name on this machine: filters of system
-/// calls cannot read the names to which a process connects. Those without a file belong to a network. The ports and the
-/// connections that a gateway gets stay in theirs.
-pub(super) fn leave_machine() -> Result<()> {
-    chroot(".").context("it stays in the machine's root directory")?;
-    unshare(CloneFlags::CLONE_NEWNET).context("it stays in the machine's network")
+/// Restricts this process to the Unix sockets in its working directory, since seccomp cannot inspect the address passed
+/// to `connect`. The chroot hides other socket files, and the new network namespace hides abstract sockets. Listeners
+/// and connections passed to the gateway stay in their own network namespace.
+pub(super) fn isolate() -> Result<()> {
+    chroot(".").context("chroot failed")?;
+    unshare(CloneFlags::CLONE_NEWNET).context("cannot create a network namespace")
 }
 
-/// Keeps a port or a connection that a gateway gets from leading elsewhere. The system calls that a gateway needs would be
-/// enough to connect its socket anew.
+/// Prevents a socket passed to the gateway from being connected to another address. The system calls that a gateway
+/// needs would be enough to reconnect it.
 pub(super) fn never_dial(socket: BorrowedFd<'_>) {
     match dial_filter::never_dial(socket) {
-        // A former gateway has had this port.
+        // A previous gateway already used this listener.
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
-        Err(error) => tracing::debug!(%error, "a socket of the gateway could lead elsewhere"),
+        Err(error) => tracing::debug!(%error, "cannot prevent a gateway socket from being reconnected"),
         Ok(()) => {}
     }
 }
 
-/// Lets this process make only the system calls that a gateway needs, or only this thread and those that it starts.
-pub(super) fn filter_calls(all_threads: bool) -> Result<()> {
+/// Applies the gateway's seccomp filter to the whole process, or only to this thread and those that it starts.
+pub(super) fn apply_seccomp(all_threads: bool) -> Result<()> {
     let filter = seccomp_filter(&policy().to_string()).map_err(anyhow::Error::msg)?;
-    call_filter::load(&filter, all_threads).context("the kernel takes no filter")
+    call_filter::load(&filter, all_threads).context("the kernel rejected the seccomp filter")
 }
 
 /// The policy in the format of Docker's profiles.
@@ -100,16 +100,16 @@ fn policy() -> Value {
     json!({
         "defaultAction": "SCMP_ACT_ERRNO",
         "syscalls": [
-            allow(CALLS, json!([])),
+            allow(ALLOWED_SYSCALLS, json!([])),
             allow("mmap mprotect", lacks(2, PROT_EXEC)),
             allow("clone", lacks(0, CLONE_NAMESPACES)),
-            // Its flags are in memory, where a filter cannot read them. The C library then uses the other call.
+            // Its flags are in memory, where seccomp cannot read them. On ENOSYS, libc falls back to `clone`.
             { "names": ["clone3"], "action": "SCMP_ACT_ERRNO", "errnoRet": ENOSYS },
             allow("socket", is(0, AF_UNIX)),
             allow("ioctl", is(1, FIONBIO)),
             allow("prctl", is(0, PR_SET_NAME)),
             allow("prctl", is(0, PR_SET_VMA)),
-            // Limits are read, and not set.
+            // Limits may be read, but not set.
             allow("prlimit64", is(2, 0)),
         ],
     })
@@ -142,7 +142,7 @@ mod tests {
     fn a_gateway_opens_no_files_starts_no_programs_and_makes_no_sockets_to_elsewhere() {
         let confined = thread::spawn(|| {
             rustix::thread::set_no_new_privs(true).expect("everybody may give that up");
-            filter_calls(false).expect("the kernel has filters");
+            apply_seccomp(false).expect("the kernel has filters");
             let file = File::open("/proc/self/status").map(drop).map_err(|error| error.kind());
             let socket = UdpSocket::bind("127.0.0.1:0").map(drop).map_err(|error| error.kind());
             let program = Command::new("/proc/self/exe").arg("--help").status().is_ok();

@@ -1,5 +1,5 @@
-//! The requests that this node's gateway has answered. It tells them at a socket of its own, so that questions never wait
-//! for a table.
+//! Request metrics of this node's gateway. It serves them on a separate socket, so that queries never wait behind a
+//! table update.
 
 use super::{directory, frames};
 use rswarm_gateway::{Count, Gateway, LATENCIES_MS};
@@ -15,10 +15,10 @@ use tokio::time::{sleep, timeout};
 
 /// The socket, in the gateway's directory.
 pub(super) const SOCKET: &str = "counts.sock";
-/// How long a question may take.
-const WITHIN: Duration = Duration::from_secs(1);
+/// The timeout for a query.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Listens at a socket that only this process's present user, and root, may open.
+/// Listens on a socket that only this process's current user and root may open.
 pub(super) fn listen(path: &Path) -> io::Result<StdListener> {
     let _ = std::fs::remove_file(path);
     let listener = StdListener::bind(path)?;
@@ -27,19 +27,19 @@ pub(super) fn listen(path: &Path) -> io::Result<StdListener> {
     Ok(listener)
 }
 
-/// Tells a gateway's counts until the process ends.
+/// Serves the gateway's request counts until the process exits.
 pub(super) async fn serve(gateway: Arc<Gateway>, listener: UnixListener) {
     loop {
         match listener.accept().await {
             Ok((mut stream, _)) => {
-                let told = timeout(WITHIN, frames::send(&mut stream, &gateway.counts())).await;
-                if !matches!(told, Ok(Ok(()))) {
-                    tracing::debug!("a client does not take the counts of requests");
+                let sent = timeout(QUERY_TIMEOUT, frames::send(&mut stream, &gateway.counts())).await;
+                if !matches!(sent, Ok(Ok(()))) {
+                    tracing::debug!("cannot send request counts to a client");
                 }
             }
             Err(error) => {
-                tracing::warn!(%error, "the counts of requests cannot be told");
-                sleep(WITHIN).await;
+                tracing::warn!(%error, "cannot accept a connection on the request counts socket");
+                sleep(QUERY_TIMEOUT).await;
             }
         }
     }
@@ -47,11 +47,11 @@ pub(super) async fn serve(gateway: Arc<Gateway>, listener: UnixListener) {
 
 /// The counts of the gateway with its sockets in this run directory. Without a gateway there are none.
 pub async fn counts(run_dir: &Path) -> pb::HttpCounts {
-    let asked = async {
+    let query = async {
         let mut stream = UnixStream::connect(directory(run_dir).join(SOCKET)).await?;
         frames::receive::<Vec<Count>>(&mut stream).await
     };
-    let counts = timeout(WITHIN, asked).await.ok().and_then(Result::ok).flatten().unwrap_or_default();
+    let counts = timeout(QUERY_TIMEOUT, query).await.ok().and_then(Result::ok).flatten().unwrap_or_default();
     let count = |count: Count| pb::HttpCount {
         service: count.service,
         version: count.version,
@@ -79,8 +79,8 @@ mod tests {
         let gateway = Gateway::new(Ways::Direct, Patience::default());
         let served = tokio::spawn(serve(gateway, listener));
         let stream = UnixStream::connect(directory(run_dir.path()).join(SOCKET)).await;
-        let told = frames::receive::<Vec<Count>>(&mut stream.expect("it listens")).await;
-        assert_eq!(told.expect("an answer"), Some(Vec::new()));
+        let sent = frames::receive::<Vec<Count>>(&mut stream.expect("it listens")).await;
+        assert_eq!(sent.expect("an answer"), Some(Vec::new()));
         served.abort();
     }
 }

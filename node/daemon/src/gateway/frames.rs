@@ -1,4 +1,4 @@
-//! Messages between the daemon and its gateway: a length of four bytes, and as many bytes of JSON.
+//! Messages between the daemon and its gateway: JSON with a four-byte length prefix.
 
 use anyhow::{Context as _, Result, ensure};
 use serde::Serialize;
@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
-/// The longest message. A table of 10,000 services with their labels has some 20 MB.
+/// The maximum message size. A table of 10,000 services with their labels is about 20 MB.
 const BYTES_MAX: usize = 256 << 20;
 
 /// Sends a message.
@@ -27,5 +27,5 @@ pub async fn receive<T: DeserializeOwned>(stream: &mut UnixStream) -> Result<Opt
     }
     let mut bytes = vec![0; length];
     stream.read_exact(&mut bytes).await?;
-    Ok(Some(serde_json::from_slice(&bytes).context("a message cannot be read")?))
+    Ok(Some(serde_json::from_slice(&bytes).context("cannot parse a message")?))
 }

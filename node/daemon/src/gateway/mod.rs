@@ -1,8 +1,8 @@
-//! This node's gateway: a process of its own that answers HTTP. The daemon opens its ports, tells it the services, and makes
-//! its connections to tasks.
+//! This node's gateway: a separate process that serves HTTP. The daemon opens its ports, sends it the routing table,
+//! and opens its connections to tasks.
 //!
-//! The gateway outlives the daemon. The next daemon finds it by its socket, and replaces it if it is of another version; the
-//! ports change hands without a client being refused.
+//! The gateway outlives the daemon. The next daemon finds it by its socket, and replaces it if its version differs. The
+//! listeners are handed over, so no connection is refused.
 
 mod again;
 mod checks;
@@ -49,14 +49,14 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// How long a gateway may take to answer.
-const ANSWER: Duration = Duration::from_secs(10);
-/// The pause after a failure, and after a gateway that ended at once.
-const AGAIN: Duration = Duration::from_secs(2);
+/// How long a gateway may take to respond.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The delay after a failure, or after a gateway exited immediately.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// The knowledge of this node that its gateway needs.
+/// The inputs from which the gateway's table is built.
 pub struct News {
-    /// The routes of the table in force.
+    /// The routes of the current table.
     pub table: Listener,
     /// The assignment, which names the certificates.
     pub assignment: watch::Receiver<Arc<Assignment>>,
@@ -64,25 +64,25 @@ pub struct News {
     pub read: Box<dyn Fn(PayloadId) -> Option<String> + Send>,
 }
 
-/// Waits until the assignment has other certificates, files or settings. Returns whether there will be further assignments.
-async fn others(assignment: &mut watch::Receiver<Arc<Assignment>>, known: &Assignment) -> bool {
+/// Waits until the assignment's certificates, files or settings change. Returns false if the channel has closed.
+async fn assignment_changed(assignment: &mut watch::Receiver<Arc<Assignment>>, current: &Assignment) -> bool {
     let differs = |it: &Arc<Assignment>| {
         (&it.certificates, &it.route_files, &it.gateway)
-            != (&known.certificates, &known.route_files, &known.gateway)
+            != (&current.certificates, &current.route_files, &current.gateway)
     };
     assignment.wait_for(differs).await.is_ok()
 }
 
-/// Keeps this node's gateway in step with the cluster.
+/// Reconciles this node's gateway with the cluster state.
 pub struct Keeper {
     directory: PathBuf,
-    /// The path of the gateways' control group.
+    /// The path of the gateway cgroup.
     group: String,
     running: Option<Running>,
     port_status: watch::Sender<PortStatus>,
 }
 
-/// The gateway that runs.
+/// The connection to the running gateway.
 struct Running {
     stream: UnixStream,
     hello: Hello,
@@ -93,34 +93,34 @@ fn directory(run_dir: &Path) -> PathBuf {
     run_dir.join("gateway")
 }
 
-/// Ends the gateways of a node that leaves its cluster, with their connections, and removes their sockets and their group.
+/// Stops the gateways of a leaving node, closes their connections, and removes their sockets and cgroup.
 pub async fn end(run_dir: &Path, cgroup_parent: &str) {
     let keeper = Keeper::new(run_dir, cgroup_parent);
     if let Some(running) = keeper.find().await
         && let Err(error) = running.stop().await
     {
-        tracing::warn!("the gateway did not end in time: {error:#}");
+        tracing::warn!("the gateway did not stop in time: {error:#}");
     }
-    // Former gateways may still have connections, and the group outlives them all.
-    let _ = tokio::task::spawn_blocking(move || confine::end_group(&keeper.group)).await;
+    // Previous gateways may still be draining connections, and the cgroup outlives them all.
+    let _ = tokio::task::spawn_blocking(move || confine::remove_cgroup(&keeper.group)).await;
     let _ = std::fs::remove_dir_all(directory(run_dir));
 }
 
 impl Keeper {
-    /// A keeper with its sockets in the run directory, and its gateways' control group below `cgroup_parent`.
+    /// Creates a reconciler with its sockets in the run directory and the gateway cgroup below `cgroup_parent`.
     pub fn new(run_dir: &Path, cgroup_parent: &str) -> Self {
         let group = format!("{cgroup_parent}/gateway");
         Self { directory: directory(run_dir), group, running: None, port_status: watch::Sender::default() }
     }
 
-    /// The ports that the gateway needs, and those that another program holds.
+    /// The ports that the gateway needs, and those that another process is using.
     pub fn port_status(&self) -> watch::Receiver<PortStatus> {
         self.port_status.subscribe()
     }
 
-    /// Tells the gateway each change, and serves its connections to tasks, until `stop`. The gateway goes on.
-    pub async fn keep(self, overlay: Overlay, news: News, stop: CancellationToken) {
-        // The gateway has no rights to see more than this directory.
+    /// Sends each change to the gateway and serves its connections to tasks, until `stop`. The gateway keeps running.
+    pub async fn keep(self, overlay: Overlay, inputs: News, stop: CancellationToken) {
+        // The unprivileged gateway can access only this directory.
         let readable = std::fs::Permissions::from_mode(0o755);
         let made = std::fs::create_dir_all(&self.directory);
         if let Err(error) = made.and_then(|()| std::fs::set_permissions(&self.directory, readable)) {
@@ -129,59 +129,59 @@ impl Keeper {
         tokio::select! {
             () = stop.cancelled() => {}
             () = serve_tasks(self.directory.clone(), overlay.clone()) => {}
-            () = self.follow_all(&overlay, news) => {}
+            () = self.reconcile_loop(&overlay, inputs) => {}
         }
     }
 
-    async fn follow_all(mut self, overlay: &Overlay, mut news: News) {
+    async fn reconcile_loop(mut self, overlay: &Overlay, mut inputs: News) {
         let mut unreachable = unreachable::Unreachable::default();
         self.running = self.find().await;
-        let (mut first, mut files) = (news.assignment.clone(), route_files::FileCache::default());
+        let (mut first, mut files) = (inputs.assignment.clone(), route_files::FileCache::default());
         // A running gateway has certificates, which this daemon does not know before its first assignment.
         let mut is_assigned = self.running.is_some() && first.changed().await.is_ok();
         loop {
-            let wanted = news.table.routes.borrow_and_update().clone();
-            let assignment = news.assignment.borrow().clone();
-            let read = |id: &PayloadId| Some(Certificate { name: id.to_string(), pem: (news.read)(*id)? });
+            let wanted = inputs.table.routes.borrow_and_update().clone();
+            let assignment = inputs.assignment.borrow().clone();
+            let read = |id: &PayloadId| Some(Certificate { name: id.to_string(), pem: (inputs.read)(*id)? });
             let own = &assignment.route_files.own_certificates;
             let certificates = [
                 assignment.certificates.difference(own).filter_map(read).collect(),
                 own.iter().filter_map(read).collect(),
             ];
-            let cut_off = unreachable.nodes();
-            let mut routes = wanted.avoiding(&cut_off);
-            files.fill(&mut routes.services, &assignment.route_files, &news.read);
+            let unreachable_nodes = unreachable.nodes();
+            let mut routes = wanted.avoiding(&unreachable_nodes);
+            files.fill(&mut routes.services, &assignment.route_files, &inputs.read);
             // A load balancer must not send clients here before the certificates have arrived.
             routes.ports.retain(|port| is_assigned || *port != TLS_PORT);
             let followed = self.follow(routes, certificates, assignment.gateway.clone()).await;
             match &followed {
-                Ok(()) => news.table.follows(wanted),
+                Ok(()) => inputs.table.follows(wanted),
                 Err(error) => {
-                    tracing::warn!("the gateway does not follow: {error:#}");
+                    tracing::warn!("cannot update the gateway: {error:#}");
                     self.running = None;
                 }
             }
-            let told_at = Instant::now();
+            let sent_at = Instant::now();
             let taken: BTreeSet<_> = self.port_status.borrow().unavailable.keys().copied().collect();
             tokio::select! {
-                changed = news.table.routes.changed() => if changed.is_err() { return },
-                goes_on = others(&mut news.assignment, &assignment), if is_assigned => if !goes_on { return },
+                changed = inputs.table.routes.changed() => if changed.is_err() { return },
+                is_open = assignment_changed(&mut inputs.assignment, &assignment), if is_assigned => if !is_open { return },
                 changed = first.changed(), if !is_assigned => if changed.is_ok() { is_assigned = true } else { return },
                 () = again::ended(self.running.as_ref().map(|running| &running.stream)) => {
-                    tracing::warn!("the gateway has ended, and another takes its place");
+                    tracing::warn!("the gateway exited; restarting it");
                     self.running = None;
-                    if told_at.elapsed() < AGAIN {
-                        sleep(AGAIN).await;
+                    if sent_at.elapsed() < RETRY_DELAY {
+                        sleep(RETRY_DELAY).await;
                     }
                 }
-                () = unreachable.changed(overlay, &cut_off) => {}
+                () = unreachable.changed(overlay, &unreachable_nodes) => {}
                 () = again::freed(&taken), if !taken.is_empty() => {}
-                () = sleep(AGAIN), if followed.is_err() => {}
+                () = sleep(RETRY_DELAY), if followed.is_err() => {}
             }
         }
     }
 
-    /// Makes the gateway answer for these routes.
+    /// Makes the gateway serve these routes, starting or replacing it if necessary.
     async fn follow(
         &mut self,
         wanted: Routes,
@@ -209,15 +209,15 @@ impl Keeper {
             running.hello == Hello::new(&open) && is_wanted && new.is_empty()
         };
         if !self.running.as_ref().is_some_and(is_current) || wanted.ports.is_empty() {
-            // Requests that wait in the former gateway need today's tasks. One of another version may not understand.
+            // Requests queued in the old gateway need the current tasks. Another version may not understand the table.
             if let Some(former) = &mut self.running
-                && former.tell(&table).await.is_err()
+                && former.send_table(&table).await.is_err()
             {
                 self.running = None;
                 self.running = self.find().await;
             }
             let mut ports = match self.running.take() {
-                Some(former) => former.end().await.context("the former gateway keeps its ports")?,
+                Some(former) => former.end().await.context("the previous gateway did not release its ports")?,
                 None => Listeners::new(),
             };
             ports.retain(|addr, _| wanted.ports.contains(&addr.port()));
@@ -228,30 +228,30 @@ impl Keeper {
             self.running = Some(self.start(&ports).await?);
         }
         let Some(running) = &mut self.running else { return Ok(()) };
-        running.tell(&table).await
+        running.send_table(&table).await
     }
 
-    /// Opens ports. Those that another program holds are left out, and tried again later.
+    /// Opens ports. Those that are in use are skipped and retried later.
     fn bind(&mut self, wanted: &BTreeSet<u16>, open: &BTreeSet<std::net::SocketAddr>) -> Listeners {
         let (listeners, status) = ports::open_missing(wanted, open);
         self.port_status.send_replace(status);
         listeners
     }
 
-    /// The gateway that runs already, if there is one.
+    /// Connects to the gateway that is already running, if any.
     async fn find(&self) -> Option<Running> {
         let mut stream = UnixStream::connect(self.directory.join(CONTROL)).await.ok()?;
-        let Ok(hello) = timeout(ANSWER, frames::receive(&mut stream)).await else {
+        let Ok(hello) = timeout(RESPONSE_TIMEOUT, frames::receive(&mut stream)).await else {
             // It would keep its ports, and no other gateway could start.
-            tracing::warn!("the gateway does not respond, and is killed");
+            tracing::warn!("the gateway does not respond; killing it");
             let group = self.group.clone();
-            let _ = tokio::task::spawn_blocking(move || confine::end_group(&group)).await;
+            let _ = tokio::task::spawn_blocking(move || confine::remove_cgroup(&group)).await;
             return None;
         };
         Some(Running { stream, hello: hello.ok()?? })
     }
 
-    /// Starts a gateway that answers at these ports.
+    /// Starts a gateway that serves these listeners.
     async fn start(&self, ports: &Listeners) -> Result<Running> {
         let path = self.directory.join(CONTROL);
         let _ = std::fs::remove_file(&path);
@@ -272,11 +272,11 @@ impl Keeper {
         command.arg0("rswarm").arg(process::COMMAND).arg(&self.directory).arg(&self.group);
         command.stdin(input).stdout(Stdio::null()).process_group(0);
         // The daemon's variables may contain passwords, such as that of a proxy.
-        let kept = ["JOURNAL_STREAM", "NO_COLOR", "RUST_LOG"].into_iter();
-        command.env_clear().envs(kept.filter_map(|name| Some((name, std::env::var_os(name)?))));
-        // The runtime notices its end.
+        let inherited = ["JOURNAL_STREAM", "NO_COLOR", "RUST_LOG"].into_iter();
+        command.env_clear().envs(inherited.filter_map(|name| Some((name, std::env::var_os(name)?))));
+        // Tokio reaps the child when it exits.
         drop(tokio::process::Command::from(command).spawn().context("cannot start the gateway")?);
-        self.find().await.context("the new gateway does not answer")
+        self.find().await.context("the new gateway does not respond")
     }
 }
 
@@ -285,27 +285,27 @@ async fn serve_tasks(directory: PathBuf, overlay: Overlay) {
         if let Err(error) = tasks::serve(&directory, &overlay).await {
             tracing::warn!("the gateway cannot reach tasks: {error:#}");
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
 impl Running {
-    /// Sends a table, and waits until it counts.
-    async fn tell(&mut self, table: &Table) -> Result<()> {
-        let told = async {
+    /// Sends a table, and waits until the gateway has applied it.
+    async fn send_table(&mut self, table: &Table) -> Result<()> {
+        let sent = async {
             frames::send(&mut self.stream, table).await?;
-            ensure!(self.stream.read_u8().await? == 1, "the gateway refuses its table");
+            ensure!(self.stream.read_u8().await? == 1, "the gateway rejected the routing table");
             Ok(())
         };
-        timeout(ANSWER, told).await.context("the gateway does not answer")?
+        timeout(RESPONSE_TIMEOUT, sent).await.context("the gateway does not respond")?
     }
 
-    /// Takes the ports back. The gateway ends when its connections do.
+    /// Takes the listeners back. The gateway exits once its connections have closed.
     async fn end(self) -> Result<Listeners> {
         Ok(self.hand_over().await?.0)
     }
 
-    /// Ends the gateway at once.
+    /// Stops the gateway immediately.
     async fn stop(self) -> Result<()> {
         let (_, mut stream) = self.hand_over().await?;
         Ok(stream.write_all(&[process::STOP])?)
@@ -316,7 +316,7 @@ impl Running {
         self.stream.write_u32(0).await?;
         let stream = self.stream.into_std()?;
         stream.set_nonblocking(false)?;
-        stream.set_read_timeout(Some(ANSWER))?;
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         let take = move || (handover::take(stream.as_fd()), stream);
         let (received, stream) = tokio::task::spawn_blocking(take).await?;
         Ok((ports::inherit(received?.1)?, stream))

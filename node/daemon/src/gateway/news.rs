@@ -1,4 +1,4 @@
-//! The way of a table's routes from the agent to the keeper of its gateway, and the word that the gateway follows them.
+//! The channel that carries routes from the agent to the gateway reconciler, and acknowledgments back.
 //!
 //! The leader stops a task once all nodes have confirmed a table without it. So a node confirms a table only when its
 //! gateway sends no more requests to that task.
@@ -9,8 +9,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// How long a table waits for the gateway. One that does not answer must not keep the overlay from the leader's tables.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// How long a table waits for the gateway. An unresponsive gateway must not block table updates to the overlay.
+const ACK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The agent's end.
 pub struct Teller {
@@ -18,7 +18,7 @@ pub struct Teller {
     followed: watch::Receiver<Arc<Routes>>,
 }
 
-/// The keeper's end.
+/// The reconciler's end.
 pub struct Listener {
     pub(super) routes: watch::Receiver<Arc<Routes>>,
     followed: watch::Sender<Arc<Routes>>,
@@ -26,49 +26,49 @@ pub struct Listener {
 
 /// Both ends.
 pub fn channel() -> (Teller, Listener) {
-    let (routes, told) = watch::channel(Arc::default());
+    let (routes, latest) = watch::channel(Arc::default());
     let (sender, followed) = watch::channel(Arc::default());
-    (Teller { routes, followed }, Listener { routes: told, followed: sender })
+    (Teller { routes, followed }, Listener { routes: latest, followed: sender })
 }
 
 impl Teller {
-    /// Tells new routes, and waits until the gateway follows them. If it was behind before, nobody waits for it here; see
-    /// [`Self::answering`] for the answers that authorities look for.
+    /// Sends new routes, and waits until the gateway has applied them. Does not wait if the gateway was already behind;
+    /// see [`Self::answering`] to wait for ACME challenge responses.
     pub async fn tell(&self, routes: Routes) {
         let before = self.routes.borrow().clone();
         if *before == routes {
             return;
         }
-        let was_even = Arc::ptr_eq(&before, &self.followed.borrow());
+        let was_current = Arc::ptr_eq(&before, &self.followed.borrow());
         let routes = Arc::new(routes);
         self.routes.send_replace(routes.clone());
-        if was_even {
+        if was_current {
             let mut followed = self.followed.clone();
-            // Without a keeper, there is nobody to wait for.
-            let even = async { followed.wait_for(|followed| Arc::ptr_eq(followed, &routes)).await.is_ok() };
-            if timeout(PATIENCE, even).await.is_err() {
-                tracing::warn!("the gateway is behind: requests may reach tasks that stop");
+            // Without a reconciler, there is nothing to wait for.
+            let applied = async { followed.wait_for(|followed| Arc::ptr_eq(followed, &routes)).await.is_ok() };
+            if timeout(ACK_TIMEOUT, applied).await.is_err() {
+                tracing::warn!("the gateway's routes are out of date; requests may reach tasks that are stopping");
             }
         }
     }
 
-    /// Whether the gateway has the answers for authorities in the last routes.
+    /// Whether the gateway has the ACME challenge responses of the latest routes.
     pub fn has_answers(&self) -> bool {
         self.followed.borrow().has_answers_of(&self.routes.borrow())
     }
 
-    /// Returns when the gateway has these answers.
+    /// Returns when the gateway has those challenge responses.
     pub fn answering(&self) -> impl Future<Output = ()> + use<> {
-        let (told, mut followed) = (self.routes.borrow().clone(), self.followed.clone());
+        let (latest, mut followed) = (self.routes.borrow().clone(), self.followed.clone());
         async move {
-            // Without a keeper, there is nobody to wait for.
-            let _ = followed.wait_for(|followed| followed.has_answers_of(&told)).await;
+            // Without a reconciler, there is nothing to wait for.
+            let _ = followed.wait_for(|followed| followed.has_answers_of(&latest)).await;
         }
     }
 }
 
 impl Listener {
-    /// Says that the gateway follows these routes.
+    /// Acknowledges that the gateway has applied these routes.
     pub fn follows(&self, routes: Arc<Routes>) {
         self.followed.send_replace(routes);
     }
@@ -89,11 +89,11 @@ mod tests {
         teller.tell(routes(1)).now_or_never().expect("the gateway does not run yet");
         listener.follows(listener.routes.borrow().clone());
         teller.tell(routes(1)).now_or_never().expect("nothing is new");
-        let told = teller.tell(routes(2));
-        tokio::pin!(told);
-        assert!(told.as_mut().now_or_never().is_none());
+        let latest = teller.tell(routes(2));
+        tokio::pin!(latest);
+        assert!(latest.as_mut().now_or_never().is_none());
         listener.follows(listener.routes.borrow().clone());
-        told.await;
+        latest.await;
         // A gateway that does not answer holds up one table, and no more.
         teller.tell(routes(3)).await;
         teller.tell(routes(4)).now_or_never().expect("it is behind");

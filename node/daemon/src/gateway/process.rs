@@ -1,4 +1,4 @@
-//! The process of a gateway, from its start by the daemon to its end.
+//! The gateway process, from its start by the daemon to its exit.
 
 use super::{confine, counts, frames, ports};
 use crate::handover;
@@ -31,17 +31,17 @@ pub const COMMAND: &str = "serve-http";
 pub const CONTROL: &str = "control.sock";
 /// The socket at which the gateway asks the daemon for connections.
 pub const TASKS: &str = "tasks.sock";
-/// The daemon's last word to a gateway that is to end its connections, too.
+/// The daemon's final message to a gateway that must also close its connections.
 pub const STOP: u8 = 1;
-/// The user and the group of gateways, which belong to no account.
+/// The UID and GID of gateways, which belong to no account.
 const USER: u32 = 64_937;
-/// How long the connections of a replaced gateway may last.
-const FINISH: Duration = Duration::from_secs(3600);
+/// How long a replaced gateway may drain its connections.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The first message of a gateway to its daemon.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// The program: its version, and the file that it was started from, since builds may share a version.
+    /// Identifies the binary: its version, and the file that it was started from, since builds may share a version.
     pub program: String,
     /// The ports on which it listens for IPv4.
     pub ports: BTreeSet<u16>,
@@ -51,7 +51,7 @@ pub struct Hello {
 }
 
 impl Hello {
-    /// That of a gateway of this program that listens on these addresses.
+    /// The hello message of a gateway that runs this binary and listens on these addresses.
     pub fn new(addrs: &BTreeSet<SocketAddr>) -> Self {
         let ports =
             |is_ipv4| addrs.iter().filter(|at| at.is_ipv4() == is_ipv4).map(SocketAddr::port).collect();
@@ -65,7 +65,7 @@ impl Hello {
     }
 }
 
-/// This program, which an upgrade replaces by another file.
+/// Identifies this binary, which an upgrade replaces with another file.
 static PROGRAM: LazyLock<String> = LazyLock::new(|| {
     let file = std::fs::metadata("/proc/self/exe");
     let file = file.map(|file| format!("{}.{}.{}", file.ino(), file.mtime(), file.mtime_nsec()));
@@ -82,42 +82,42 @@ pub fn dispatch() -> Option<ExitCode> {
     Some(match run(Path::new(&directory), &group.to_string_lossy()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            tracing::error!("the gateway ends: {error:#}");
+            tracing::error!("the gateway failed: {error:#}");
             ExitCode::FAILURE
         }
     })
 }
 
 fn run(directory: &Path, group: &str) -> Result<()> {
-    // Without privileges, the process may not get through the directories above.
-    std::env::set_current_dir(directory).context("its directory is gone")?;
+    // After dropping privileges, the process may be unable to traverse the parent directories.
+    std::env::set_current_dir(directory).context("cannot enter the gateway directory")?;
     let (names, sockets) = handover::take(io::stdin().as_fd()).context("the daemon has sent no sockets")?;
-    let counts = counts::listen(Path::new(counts::SOCKET)).context("cannot listen for questions")?;
+    let counts = counts::listen(Path::new(counts::SOCKET)).context("cannot listen on the request counts socket")?;
     LazyLock::force(&PROGRAM);
-    protect_others();
-    if let Err(error) = confine::enter_group(group) {
-        tracing::debug!("the gateway shares the control group of its daemon: {error:#}");
+    reset_oom_and_core_limits();
+    if let Err(error) = confine::enter_cgroup(group) {
+        tracing::debug!("the gateway stays in the daemon's cgroup: {error:#}");
     }
-    // The limits of control groups are in files, too.
+    // This reads cgroup limits from files, so it must precede the chroot.
     let threads = std::thread::available_parallelism().map_or(1, NonZero::get);
-    drop_privileges().context("cannot give up its privileges")?;
+    drop_privileges().context("cannot drop privileges")?;
     let sockets = names.split('\n').map(str::to_owned).zip(sockets).collect();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
-    if let Err(error) = confine::filter_calls(true) {
-        tracing::warn!("the gateway may make all system calls: {error:#}");
+    if let Err(error) = confine::apply_seccomp(true) {
+        tracing::warn!("the gateway runs without a seccomp filter: {error:#}");
     }
     runtime.block_on(serve(sockets, counts))
 }
 
-/// The user that gateways become. Without root's rights there is nothing to give up, and in a user namespace that knows
-/// few users, root has none on the machine.
+/// The user that gateways run as. `None` without root, where there are no privileges to drop, and in a user namespace
+/// that does not map this user, where root has no privileges on the host.
 pub fn user() -> Option<u32> {
     let map = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
     (rustix::process::geteuid().is_root() && is_mapped(&map, USER)).then_some(USER)
 }
 
-/// Whether a user namespace knows a user. Each line of its map has the first user inside, the first outside, and their
-/// number.
+/// Whether a user namespace maps a UID. Each line of `uid_map` has the first UID inside, the first UID outside, and
+/// the length of the range.
 fn is_mapped(map: &str, user: u32) -> bool {
     map.lines().any(|line| {
         let numbers: Vec<u64> = line.split_whitespace().filter_map(|word| word.parse().ok()).collect();
@@ -125,24 +125,24 @@ fn is_mapped(map: &str, user: u32) -> bool {
     })
 }
 
-/// Gives up the daemon's rank when memory is short: the kernel ends daemons last, and clients decide how much memory a
-/// gateway needs. Also prevents core dumps, which would contain the keys of certificates.
-fn protect_others() {
+/// Resets the OOM score inherited from the daemon, which the kernel kills last, because clients control how much memory
+/// a gateway needs. Also disables core dumps, which would contain private keys.
+fn reset_oom_and_core_limits() {
     if let Err(error) = std::fs::write("/proc/self/oom_score_adj", "0") {
-        tracing::debug!(%error, "the gateway keeps the daemon's rank when memory is short");
+        tracing::debug!(%error, "cannot reset the gateway's OOM score adjustment");
     }
-    // With a limit of 1, the kernel also starts no program that would take the dump.
+    // A limit of 1 also disables a piped `core_pattern` handler.
     if let Err(error) = setrlimit(Resource::RLIMIT_CORE, 1, 1) {
-        tracing::debug!(%error, "a core dump of the gateway is possible");
+        tracing::debug!(%error, "cannot disable core dumps of the gateway");
     }
 }
 
-/// Becomes a user without any rights, for good. This has to happen before the process has threads.
+/// Permanently switches to an unprivileged user. This must happen before the process starts threads.
 fn drop_privileges() -> Result<()> {
-    // The files that tell about users are out of reach afterwards.
+    // `uid_map` is inaccessible after the chroot.
     let user = user();
-    if let Err(error) = confine::leave_machine() {
-        tracing::warn!("the gateway could connect to other programs: {error:#}");
+    if let Err(error) = confine::isolate() {
+        tracing::warn!("cannot isolate the gateway from other local processes: {error:#}");
     }
     if let Some(user) = user {
         let (user, group) = (Uid::from_raw(user), Gid::from_raw(user));
@@ -158,9 +158,9 @@ async fn serve(sockets: Vec<(String, OwnedFd)>, counts: std::os::unix::net::Unix
     let gateway = Gateway::new(Ways::Daemon(Daemon::at(TASKS)), Patience::default());
     let supplied = gateway.clone();
     tokio::spawn(async move { supplied.supply().await });
-    let (told, closing) = (CancellationToken::new(), CancellationToken::new());
+    let (configured, closing) = (CancellationToken::new(), CancellationToken::new());
     tokio::spawn(counts::serve(gateway.clone(), UnixListener::from_std(counts)?));
-    let (mut control, mut held) = (None, Vec::new());
+    let (mut control, mut listeners) = (None, Vec::new());
     for (name, socket) in sockets {
         if name == CONTROL {
             control = Some(std::os::unix::net::UnixListener::from(socket));
@@ -168,66 +168,66 @@ async fn serve(sockets: Vec<(String, OwnedFd)>, counts: std::os::unix::net::Unix
         }
         let port: u16 = name.parse().context("a socket has no port")?;
         let listener = std::net::TcpListener::from(socket);
-        held.push((listener.local_addr()?, OwnedFd::from(listener.try_clone()?)));
+        listeners.push((listener.local_addr()?, OwnedFd::from(listener.try_clone()?)));
         listener.set_nonblocking(true)?;
         let served =
             gateway.clone().serve(TcpListener::from_std(listener)?, port == TLS_PORT, closing.clone());
-        let (told, closing) = (told.clone(), closing.clone());
+        let (configured, closing) = (configured.clone(), closing.clone());
         tokio::spawn(async move {
-            // Until then, clients wait at the port: without a table, there are neither services nor certificates.
+            // Clients wait in the backlog until the first table, which brings the services and certificates.
             tokio::select! {
                 biased;
                 () = closing.cancelled() => return,
-                () = told.cancelled() => {}
+                () = configured.cancelled() => {}
             }
             if let Err(error) = served.await {
-                tracing::error!(port, "the gateway does not answer: {error:#}");
+                tracing::error!(port, "the gateway listener failed: {error:#}");
             }
         });
     }
-    let control = control.context("the daemon has sent no socket for itself")?;
+    let control = control.context("the daemon did not send a control socket")?;
     control.set_nonblocking(true)?;
     let control = UnixListener::from_std(control)?;
     let mut daemon = loop {
         let (mut stream, _) = control.accept().await?;
-        match follow(&gateway, &mut stream, &held, &told).await {
+        match follow(&gateway, &mut stream, &listeners, &configured).await {
             Ok(()) => break stream,
-            // The next daemon will come.
-            Err(error) => tracing::debug!("the gateway's daemon is gone: {error:#}"),
+            // Wait for the next daemon.
+            Err(error) => tracing::debug!("lost the connection to the daemon: {error:#}"),
         }
     };
-    drop((control, held));
+    drop((control, listeners));
     closing.cancel();
     let stopped = async {
-        // A daemon that only takes the ports says no more.
+        // A daemon that only takes the listeners back sends nothing more.
         if daemon.read_u8().await.ok() != Some(STOP) {
             std::future::pending::<()>().await;
         }
     };
     tokio::select! {
         () = stopped => {}
-        finished = timeout(FINISH, gateway.finished()) => if finished.is_err() {
-            tracing::info!("connections of the former gateway end now, after {} s", FINISH.as_secs());
+        finished = timeout(DRAIN_TIMEOUT, gateway.finished()) => if finished.is_err() {
+            tracing::info!("closing the replaced gateway's remaining connections after {} s", DRAIN_TIMEOUT.as_secs());
         },
     }
     Ok(())
 }
 
-/// Follows a daemon until it wants the ports back. `told` is cancelled with the first table.
+/// Applies a daemon's tables until it asks for the listeners back. `configured` is canceled on the first table.
 async fn follow(
     gateway: &Arc<Gateway>,
     stream: &mut UnixStream,
-    held: &[(SocketAddr, OwnedFd)],
-    told: &CancellationToken,
+    listeners: &[(SocketAddr, OwnedFd)],
+    configured: &CancellationToken,
 ) -> Result<()> {
-    frames::send(stream, &Hello::new(&held.iter().map(|(addr, _)| *addr).collect())).await?;
+    frames::send(stream, &Hello::new(&listeners.iter().map(|(addr, _)| *addr).collect())).await?;
     while let Some(table) = frames::receive::<Table>(stream).await? {
         gateway.apply(&table);
-        told.cancel();
+        configured.cancel();
         stream.write_u8(1).await?;
     }
-    let names: Vec<String> = held.iter().map(|(addr, _)| addr.port().to_string()).collect();
-    let sockets: Vec<_> = held.iter().map(|(_, socket)| socket.as_fd()).collect();
+    let names: Vec<String> = listeners.iter().map(|(addr, _)| addr.port().to_string()).collect();
+    let sockets: Vec<_> = listeners.iter().map(|(_, socket)| socket.as_fd()).collect();
     handover::send(stream.as_fd(), names.join("\n").as_bytes(), &sockets)?;
     Ok(())
 }

@@ -11,14 +11,14 @@ use rswarm_routes::EntryPoints;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-/// The services with routes, and the ports at which the gateway answers for them.
+/// The services with routes, and the ports on which the gateway serves them.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Routes {
     /// The services.
     pub services: Vec<Service>,
     /// The ports. A service that publishes one of them keeps it.
     pub ports: BTreeSet<u16>,
-    /// The answers for authorities that check whether a host leads here.
+    /// The responses to pending ACME challenges.
     pub answers: Vec<ChallengeAnswer>,
     /// The node of each task.
     pub nodes: BTreeMap<Task, NodeId>,
@@ -47,7 +47,7 @@ impl Routes {
         Self { services, ports: ports.collect(), answers: table.answers.clone(), nodes: nodes.collect() }
     }
 
-    /// The container ports to which gateways connect, for the services of the table from which these routes are.
+    /// The container ports that gateways connect to, by service. `table` must be the source of these routes.
     pub fn target_ports(&self, table: &Table) -> BTreeMap<ServiceId, BTreeSet<u16>> {
         let mut ports = http::target_ports(self.services.iter().map(|it| (it.name.as_str(), &it.routes[..])));
         table.routed.iter().filter_map(|it| Some((it.service, ports.remove(it.name.as_str())?))).collect()
@@ -65,13 +65,13 @@ impl Routes {
         routes
     }
 
-    /// Whether a gateway with these routes gives authorities all answers in the `told` ones.
-    pub(super) fn has_answers_of(&self, told: &Self) -> bool {
-        told.answers.is_empty() || self.answers == told.answers
+    /// Whether a gateway with these routes serves all ACME challenge responses in `latest`.
+    pub(super) fn has_answers_of(&self, latest: &Self) -> bool {
+        latest.answers.is_empty() || self.answers == latest.answers
     }
 }
 
-/// The addresses of this node's gateway, by the numbers of networks.
+/// The addresses of this node's gateway, by VNI.
 fn own_addresses(table: &Table, me: NodeId) -> BTreeMap<u32, Ipv4Addr> {
     let own = Route { node: me, service: Some(GATEWAYS), names: Vec::new() };
     let of_network = |network: &NetworkTable| {

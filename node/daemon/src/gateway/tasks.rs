@@ -1,5 +1,5 @@
-//! The gateway's connections to tasks. It has no access to the cluster's networks, so it names a task here, and gets a stream
-//! that leads there. It also gets sockets in these networks, with which it connects while no daemon runs.
+//! The gateway's connections to tasks. It has no access to the cluster's networks, so it requests a stream to a task
+//! here. It also gets spare sockets in those networks, so that it can connect while the daemon is down.
 
 use super::confine::never_dial;
 use super::process::{TASKS, user};
@@ -21,13 +21,13 @@ use tokio::time::timeout;
 
 /// The longest request for a connection, in bytes.
 const LINE_MAX: usize = 1_024;
-/// How long the gateway may take to name a task.
-const NAMED_WITHIN: Duration = Duration::from_secs(5);
+/// How long the gateway may take to send its request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Serves a gateway's connections until the future is dropped, which ends them all.
+/// Serves a gateway's connections until the future is dropped, which closes them all.
 ///
 /// # Errors
-/// If the socket cannot be made, or accepts no more.
+/// If binding the socket or accepting a connection fails.
 pub async fn serve(directory: &Path, overlay: &Overlay) -> Result<()> {
     let listener = listen(&directory.join(TASKS)).context("cannot listen")?;
     let mut open = JoinSet::new();
@@ -35,7 +35,7 @@ pub async fn serve(directory: &Path, overlay: &Overlay) -> Result<()> {
         let (stream, _) = listener.accept().await?;
         let overlay = overlay.clone();
         open.spawn(async move {
-            if let Err(error) = answer(stream, &overlay).await {
+            if let Err(error) = handle_request(stream, &overlay).await {
                 tracing::debug!("a gateway's request failed: {error:#}");
             }
         });
@@ -54,8 +54,8 @@ fn listen(path: &Path) -> Result<UnixListener> {
     Ok(listener)
 }
 
-async fn answer(mut stream: UnixStream, overlay: &Overlay) -> Result<()> {
-    let request = timeout(NAMED_WITHIN, request(&mut stream)).await.context("nothing was asked")??;
+async fn handle_request(mut stream: UnixStream, overlay: &Overlay) -> Result<()> {
+    let request = timeout(REQUEST_TIMEOUT, request(&mut stream)).await.context("timed out waiting for the request")??;
     let reached = match request {
         Request::Call(call) => connect(call, overlay).await,
         Request::Supply(supply) => {
@@ -96,15 +96,15 @@ async fn connect(call: Call, overlay: &Overlay) -> Result<Option<Reached>> {
 fn sockets(supply: Supply, overlay: &Overlay) -> Result<Vec<TcpStream>> {
     let network = NetworkId::new(supply.network).context("there is no such network")?;
     let sockets = overlay.gateway_sockets(network, supply.sockets.min(SOCKETS_MAX));
-    sockets.with_context(|| format!("cannot make sockets in network {network}"))
+    sockets.with_context(|| format!("cannot create sockets in network {network}"))
 }
 
-/// The request of a gateway: one line of JSON. It sends nothing more before the answer.
+/// Reads a gateway's request: one line of JSON. The gateway sends nothing more before the response.
 async fn request(stream: &mut UnixStream) -> Result<Request> {
     let mut line = Vec::new();
     while !line.ends_with(b"\n") {
         anyhow::ensure!(line.len() < LINE_MAX, "the line is too long");
-        stream.read_buf(&mut line).await.ok().filter(|bytes| *bytes > 0).context("the line has no end")?;
+        stream.read_buf(&mut line).await.ok().filter(|bytes| *bytes > 0).context("the request is truncated")?;
     }
     Ok(serde_json::from_slice(&line)?)
 }

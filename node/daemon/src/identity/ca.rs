@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 use x509_parser::prelude::{ASN1Time, FromDer, GeneralName, X509Certificate};
 
 /// The lifetime of a root certificate.
-const ROOT_LIFE: Duration = Duration::from_secs(20 * 365 * 24 * 3600);
+const ROOT_LIFETIME: Duration = Duration::from_secs(20 * 365 * 24 * 3600);
 /// How far certificates are back-dated, in case clocks disagree.
 const BACKDATE: Duration = Duration::from_secs(3600);
 
@@ -31,21 +31,21 @@ impl Root {
         Self::named("rswarm root", cluster, now)
     }
 
-    /// Makes the next root, and a version of it that this root has signed. Nodes that only know this root
-    /// trust certificates of the next one through that.
+    /// Generates the next root CA, and a copy of it cross-signed by this root. Nodes that know only this root trust the
+    /// next one's certificates through that copy.
     pub fn next(&self, cluster: &str, now: SystemTime) -> Result<(Self, String)> {
         // The name distinguishes this root from earlier ones.
         let number = u32::from_le_bytes(rswarm_proto::secret::random());
         let common = format!("rswarm root {number:08x}");
         let next = Self::named(&common, cluster, now)?;
-        let key = KeyPair::from_pem(&next.key_pem).context("cannot read a key that was just made")?;
+        let key = KeyPair::from_pem(&next.key_pem).context("cannot parse the newly generated key")?;
         let cross = root_params(&common, cluster, now).signed_by(&key, &self.issuer()?);
-        let cross = cross.context("cannot sign the next root certificate by the present one")?;
+        let cross = cross.context("cannot cross-sign the new root certificate")?;
         Ok((next, cross.pem()))
     }
 
     fn named(common: &str, cluster: &str, now: SystemTime) -> Result<Self> {
-        let key = KeyPair::generate().context("cannot make a key for the cluster's root certificate")?;
+        let key = KeyPair::generate().context("cannot generate the root CA key")?;
         let params = root_params(common, cluster, now);
         let cert = params.self_signed(&key).context("cannot sign the cluster's root certificate")?;
         Ok(Self { cert_pem: cert.pem(), key_pem: key.serialize_pem() })
@@ -58,12 +58,12 @@ impl Root {
         node: &str,
         cluster: &str,
         now: SystemTime,
-        life: Duration,
+        lifetime: Duration,
     ) -> Result<String> {
         let issuer = self.issuer()?;
         let mut csr = CertificateSigningRequestParams::from_pem(csr_pem)
-            .context("the certificate request cannot be read")?;
-        csr.params = leaf(node, cluster, now, life)?;
+            .context("cannot parse the certificate signing request")?;
+        csr.params = leaf(node, cluster, now, lifetime)?;
         Ok(csr.signed_by(&issuer).context("cannot sign the node's certificate")?.pem())
     }
 
@@ -79,7 +79,7 @@ fn root_params(common: &str, cluster: &str, now: SystemTime) -> CertificateParam
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params.not_before = (now - BACKDATE).into();
-    params.not_after = (now + ROOT_LIFE).into();
+    params.not_after = (now + ROOT_LIFETIME).into();
     params
 }
 
@@ -92,11 +92,11 @@ pub fn is_of(cert_pem: &str, root_pem: &str) -> bool {
     }
 }
 
-/// Makes a new key, and a certificate request for it, both in PEM.
+/// Generates a key and a certificate signing request for it, both in PEM.
 pub fn request() -> Result<(String, String)> {
-    let key = KeyPair::generate().context("cannot make a node key")?;
-    let csr = CertificateParams::default().serialize_request(&key).context("cannot make a request")?;
-    Ok((key.serialize_pem(), csr.pem().context("cannot write a request")?))
+    let key = KeyPair::generate().context("cannot generate a node key")?;
+    let csr = CertificateParams::default().serialize_request(&key).context("cannot create a CSR")?;
+    Ok((key.serialize_pem(), csr.pem().context("cannot encode the CSR")?))
 }
 
 /// The name that a client expects in a node's certificate.
@@ -104,7 +104,7 @@ pub fn server_name(node: &str, cluster: &str) -> String {
     format!("{node}.{cluster}.rswarm")
 }
 
-/// Stands for a node's id if any node of the cluster may answer.
+/// Replaces the node ID in a server name when any node of the cluster is acceptable.
 pub const ANY_NODE: &str = "node";
 
 /// A name in every certificate of the cluster, for connections that are not meant for a specific node.
@@ -137,14 +137,14 @@ fn valid(cert: &CertificateDer<'_>) -> Option<Range<u64>> {
 }
 
 /// The end of a certificate's validity, in seconds since the epoch; `None` if it cannot be read.
-pub fn ends(cert: &CertificateDer<'_>) -> Option<u64> {
+pub fn expires_at(cert: &CertificateDer<'_>) -> Option<u64> {
     Some(valid(cert)?.end)
 }
 
 /// Whether a certificate has expired by this node's clock.
-pub fn has_ended(cert: &CertificateDer<'_>) -> bool {
+pub fn has_expired(cert: &CertificateDer<'_>) -> bool {
     let now = rswarm_containers::wall_clock::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    ends(cert).is_none_or(|end| end < now.as_secs())
+    expires_at(cert).is_none_or(|end| end < now.as_secs())
 }
 
 /// The time at which a certificate chain is checked: now, or the latest start date in the chain if that is in
@@ -153,7 +153,7 @@ pub fn has_ended(cert: &CertificateDer<'_>) -> bool {
 /// Only the cluster's root signs certificates, and each is valid as soon as it is signed. A start date in the
 /// future means that a clock was ahead then, or is behind now. Refusing it would exclude nodes whose clock
 /// was never set, and whole clusters after a wrong clock was corrected. The end date is checked as it is.
-pub fn judged_at<'a>(chain: impl Iterator<Item = &'a CertificateDer<'a>>, now: UnixTime) -> UnixTime {
+pub fn verification_time<'a>(chain: impl Iterator<Item = &'a CertificateDer<'a>>, now: UnixTime) -> UnixTime {
     let begins = chain.filter_map(valid).map(|valid| valid.start).max().unwrap_or(0);
     UnixTime::since_unix_epoch(Duration::from_secs(begins.max(now.as_secs())))
 }
@@ -164,21 +164,21 @@ pub fn der(cert_pem: &str) -> Result<CertificateDer<'static>> {
         .map_err(|error| anyhow!("the certificate cannot be read: {error}"))
 }
 
-fn leaf(node: &str, cluster: &str, now: SystemTime, life: Duration) -> Result<CertificateParams> {
+fn leaf(node: &str, cluster: &str, now: SystemTime, lifetime: Duration) -> Result<CertificateParams> {
     let mut params = CertificateParams::default();
     params.distinguished_name = name(node, cluster);
     params.subject_alt_names = vec![
-        SanType::DnsName(server_name(node, cluster).try_into().context("not a name for a certificate")?),
-        SanType::DnsName(any_node(cluster).try_into().context("not a name for a certificate")?),
+        SanType::DnsName(server_name(node, cluster).try_into().context("invalid subject alternative name")?),
+        SanType::DnsName(any_node(cluster).try_into().context("invalid subject alternative name")?),
         SanType::URI(
-            format!("spiffe://{cluster}/node/{node}").try_into().context("not a name for a certificate")?,
+            format!("spiffe://{cluster}/node/{node}").try_into().context("invalid subject alternative name")?,
         ),
     ];
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     params.not_before = (now - BACKDATE).into();
-    params.not_after = (now + life).into();
+    params.not_after = (now + lifetime).into();
     Ok(params)
 }
 

@@ -34,7 +34,7 @@ impl From<&pb::Manager> for ManagerAddr {
 
 /// A member's identity, as kept in `identity.json` of the state directory.
 #[derive(Clone, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "the names and types say it")]
+#[allow(missing_docs, reason = "the names and types are self-explanatory")]
 pub struct Identity {
     /// The format of this file.
     pub format: u32,
@@ -42,12 +42,12 @@ pub struct Identity {
     pub cluster: String,
     pub cert_pem: String,
     pub key_pem: String,
-    /// The cluster's root certificate (PEM), which join tokens name.
+    /// The cluster's root certificate (PEM), which join tokens pin.
     pub ca_pem: String,
     /// Other trusted roots, during a rotation of the root certificate (PEM).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub also_trusted: Vec<String>,
-    /// The certificate that links the node's to `ca_pem`, if `ca_pem` is not the issuer (PEM).
+    /// The cross-signed certificate that links the node's to `ca_pem`, if `ca_pem` is not the issuer (PEM).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cross_pem: Option<String>,
     /// The "ip:port" at which other nodes reach this one.
@@ -61,10 +61,10 @@ pub struct Identity {
     /// This node's id in the Raft group while it is a manager.
     pub raft_id: Option<u64>,
     pub managers: Vec<ManagerAddr>,
-    /// The last incarnation of the cluster in which this node took part.
+    /// The last cluster epoch in which this node participated.
     #[serde(default = "first_incarnation")]
     pub incarnation: u64,
-    /// The later incarnation in which the cluster goes on without this manager's log.
+    /// The later cluster epoch that has superseded this manager's log, if any.
     #[serde(default)]
     pub superseded: Option<u64>,
 }
@@ -88,11 +88,11 @@ impl Identity {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
         };
-        let damaged = || format!("{} is damaged; restore it or `rswarm leave --force`", path.display());
+        let damaged = || format!("{} is corrupt; restore it or run `rswarm leave --force`", path.display());
         let identity: Self = serde_json::from_slice(&text).with_context(damaged)?;
         anyhow::ensure!(
             identity.format == FORMAT,
-            "{} has format {}, this version of rswarm reads {FORMAT}",
+            "{} has format {}, but this version of rswarm only supports format {FORMAT}",
             path.display(),
             identity.format
         );
@@ -103,15 +103,15 @@ impl Identity {
     /// Checks that every field can be used.
     pub(crate) fn check(&self) -> Result<()> {
         tls::Credentials::of(self)?;
-        self.node.parse::<NodeId>().context("the node id")?;
-        self.cluster.parse::<ClusterId>().context("the cluster id")?;
+        self.node.parse::<NodeId>().context("invalid node ID")?;
+        self.cluster.parse::<ClusterId>().context("invalid cluster ID")?;
         for addr in [&self.advertise_addr, &self.listen_addr] {
-            addr.parse::<SocketAddr>().with_context(|| format!("the address `{addr}`"))?;
+            addr.parse::<SocketAddr>().with_context(|| format!("invalid address `{addr}`"))?;
         }
         Ok(())
     }
 
-    /// All trusted roots (PEM). The first one is that which join tokens name.
+    /// All trusted roots (PEM). The first is the one that join tokens pin.
     pub fn roots(&self) -> impl Iterator<Item = &str> {
         std::iter::once(&self.ca_pem).chain(&self.also_trusted).map(String::as_str)
     }

@@ -1,4 +1,4 @@
-//! TLS 1.3 between nodes: configurations by which both ends of a connection prove their identity.
+//! Mutual TLS 1.3 between nodes.
 
 use super::trust::{Expiry, Trust};
 use super::{Identity, ca};
@@ -28,44 +28,44 @@ pub fn provider() -> Arc<CryptoProvider> {
 /// handshakes.
 #[derive(Debug)]
 pub struct Credentials {
-    shown: ArcSwap<CertifiedKey>,
+    certified_key: ArcSwap<CertifiedKey>,
     trust: Arc<Trust>,
 }
 
 impl Credentials {
     /// Credentials from a certificate, its root and its key, all in PEM.
     pub fn new(cert_pem: &str, ca_pem: &str, key_pem: &str) -> Result<Arc<Self>> {
-        let shown = ArcSwap::new(certified(cert_pem, key_pem, &[ca_pem])?);
+        let certified_key = ArcSwap::new(certified(cert_pem, key_pem, &[ca_pem])?);
         let trust = Trust::new(std::iter::once(ca_pem))?;
-        Ok(Arc::new(Self { shown, trust }))
+        Ok(Arc::new(Self { certified_key, trust }))
     }
 
     /// The credentials of a member.
     pub fn of(identity: &Identity) -> Result<Arc<Self>> {
-        let shown = ArcSwap::new(shown_by(identity)?);
-        Ok(Arc::new(Self { shown, trust: Trust::new(identity.roots())? }))
+        let certified_key = ArcSwap::new(certified_key_of(identity)?);
+        Ok(Arc::new(Self { certified_key, trust: Trust::new(identity.roots())? }))
     }
 
     /// From now on presents the certificate and trusts the roots of this identity.
     pub fn replace(&self, identity: &Identity) -> Result<()> {
-        let shown = shown_by(identity)?;
+        let certified_key = certified_key_of(identity)?;
         self.trust.replace(identity.roots())?;
-        self.shown.store(shown);
+        self.certified_key.store(certified_key);
         Ok(())
     }
 
     /// Whether the presented certificate has expired.
-    pub fn have_ended(&self) -> bool {
-        self.shown.load().cert.first().is_none_or(ca::has_ended)
+    pub fn is_expired(&self) -> bool {
+        self.certified_key.load().cert.first().is_none_or(ca::has_expired)
     }
 
     /// Checks that nodes with the same trusted roots will accept the presented certificate.
     pub fn check(&self) -> Result<()> {
-        self.trust.check(&self.shown.load().cert).context("no trusted root has issued the certificate")
+        self.trust.check(&self.certified_key.load().cert).context("no trusted root has issued the certificate")
     }
 }
 
-fn shown_by(identity: &Identity) -> Result<Arc<CertifiedKey>> {
+fn certified_key_of(identity: &Identity) -> Result<Arc<CertifiedKey>> {
     let chain: Vec<&str> =
         identity.cross_pem.as_deref().into_iter().chain([identity.ca_pem.as_str()]).collect();
     certified(&identity.cert_pem, &identity.key_pem, &chain)
@@ -73,13 +73,13 @@ fn shown_by(identity: &Identity) -> Result<Arc<CertifiedKey>> {
 
 impl ResolvesServerCert for Credentials {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.shown.load_full())
+        Some(self.certified_key.load_full())
     }
 }
 
 impl ResolvesClientCert for Credentials {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        Some(self.shown.load_full())
+        Some(self.certified_key.load_full())
     }
 
     fn has_certs(&self) -> bool {
@@ -93,31 +93,31 @@ fn certified(cert_pem: &str, key_pem: &str, above: &[&str]) -> Result<Arc<Certif
     let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes())
         .map_err(|error| anyhow!("the node's key cannot be read: {error}"))?;
     let chain: Result<Vec<_>> = std::iter::once(&cert_pem).chain(above).map(|pem| ca::der(pem)).collect();
-    let key = CertifiedKey::from_der(chain?, key, &provider()).context("certificate and key do not fit")?;
+    let key = CertifiedKey::from_der(chain?, key, &provider()).context("the certificate and key do not match")?;
     Ok(Arc::new(key))
 }
 
 /// A configuration for listeners that require a valid certificate of the cluster.
 pub fn server(credentials: Arc<Credentials>, alpn: &[u8]) -> Result<Arc<ServerConfig>> {
-    listening(credentials, false, Expiry::Refused, alpn)
+    server_config(credentials, false, Expiry::Refused, alpn)
 }
 
 /// The configuration for the control port. Clients without a certificate may connect, but only to join; those
-/// with an expired one, to renew it and to agree on the log ([`crate::rpc::access`]).
+/// with an expired one, only to renew it and for Raft ([`crate::rpc::access`]).
 pub fn control_server(credentials: Arc<Credentials>, alpn: &[u8]) -> Result<Arc<ServerConfig>> {
-    listening(credentials, true, Expiry::Ignored, alpn)
+    server_config(credentials, true, Expiry::Ignored, alpn)
 }
 
-fn listening(
+fn server_config(
     credentials: Arc<Credentials>,
-    everyone: bool,
+    allows_anonymous: bool,
     expiry: Expiry,
     alpn: &[u8],
 ) -> Result<Arc<ServerConfig>> {
     let mut config = ServerConfig::builder_with_details(provider(), Arc::new(Wall))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .context("TLS 1.3 is not available")?
-        .with_client_cert_verifier(credentials.trust.callers(everyone, expiry))
+        .with_client_cert_verifier(credentials.trust.callers(allows_anonymous, expiry))
         .with_cert_resolver(credentials);
     // A resumed session would keep the certificate of its first handshake.
     config.send_tls13_tickets = 0;
@@ -127,16 +127,16 @@ fn listening(
 
 /// A configuration for connecting to a node, which must have the requested name.
 pub fn client(credentials: Arc<Credentials>, alpn: &[u8]) -> Result<Arc<ClientConfig>> {
-    dialling(credentials, Expiry::Refused, alpn)
+    client_config(credentials, Expiry::Refused, alpn)
 }
 
 /// A configuration for connecting to a manager whose certificate may have expired: to renew a certificate,
-/// and to agree on the log.
+/// and for Raft.
 pub fn client_of_managers(credentials: Arc<Credentials>, alpn: &[u8]) -> Result<Arc<ClientConfig>> {
-    dialling(credentials, Expiry::Ignored, alpn)
+    client_config(credentials, Expiry::Ignored, alpn)
 }
 
-fn dialling(credentials: Arc<Credentials>, expiry: Expiry, alpn: &[u8]) -> Result<Arc<ClientConfig>> {
+fn client_config(credentials: Arc<Credentials>, expiry: Expiry, alpn: &[u8]) -> Result<Arc<ClientConfig>> {
     let mut config = ClientConfig::builder_with_details(provider(), Arc::new(Wall))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .context("TLS 1.3 is not available")?
@@ -181,7 +181,7 @@ impl ServerCertVerifier for ByDigest {
         roots.add(root.clone().into_owned())?;
         let (cluster, node) = ca::subject(end_entity).ok_or_else(foreign)?;
         let name = ServerName::try_from(ca::server_name(&node, &cluster)).map_err(|_| foreign())?;
-        let now = ca::judged_at(std::iter::once(end_entity).chain(intermediates), now);
+        let now = ca::verification_time(std::iter::once(end_entity).chain(intermediates), now);
         WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider())
             .build()
             .map_err(|error| rustls::Error::General(error.to_string()))?
@@ -194,7 +194,7 @@ impl ServerCertVerifier for ByDigest {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(rustls::Error::General("TLS 1.2 is not spoken here".into()))
+        Err(rustls::Error::General("TLS 1.2 is not supported".into()))
     }
 
     fn verify_tls13_signature(
@@ -213,5 +213,5 @@ impl ServerCertVerifier for ByDigest {
 }
 
 /// The error when a join token belongs to another cluster.
-pub const FOREIGN_CA: &str = "the cluster at this address is not the one the token was made for: its root certificate differs (if that was \
-     rotated, `rswarm join-token` on a manager shows the new token)";
+pub const FOREIGN_CA: &str = "the join token is not for the cluster at this address: the root certificate differs (if it was \
+    rotated, run `rswarm join-token` on a manager to get the new token)";

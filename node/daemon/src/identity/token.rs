@@ -1,6 +1,6 @@
 //! Join tokens: `RSWTKN-1-<digest of the root certificate>-<secret>`.
 //!
-//! By the digest, a joining node recognises a wrong cluster before it sends the secret. There is a secret for
+//! The digest lets a joining node detect a wrong cluster before it sends the secret. There is a secret for
 //! workers and one for managers.
 
 use ring::digest::{SHA256, digest as hash};
@@ -14,7 +14,7 @@ const DIGEST_CHARS: usize = 50;
 /// 128 bits in base 36.
 const SECRET_CHARS: usize = 25;
 
-/// An invitation to a cluster.
+/// A parsed join token.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
     /// SHA-256 of the root certificate (DER) in base 36.
@@ -52,7 +52,7 @@ impl fmt::Debug for JoinToken {
     }
 }
 
-/// The error for a text that is no join token.
+/// The error for a string that is not a join token.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "invalid join token: expected {PREFIX}<{DIGEST_CHARS} characters>-<{SECRET_CHARS} characters>; \

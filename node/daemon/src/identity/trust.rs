@@ -1,4 +1,4 @@
-//! The trusted root certificates. They can be replaced at any time; each handshake uses the present ones.
+//! The trusted root certificates. They can be replaced at any time; each handshake uses the current ones.
 
 use super::{ca, tls::provider};
 use anyhow::{Context, Result, anyhow};
@@ -14,7 +14,7 @@ use std::sync::Arc;
 /// The treatment of expired certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expiry {
-    /// They are refused.
+    /// They are rejected.
     Refused,
     /// They still prove the identity of a node. The listener must restrict what such a node may do.
     Ignored,
@@ -22,21 +22,21 @@ pub enum Expiry {
 
 /// The roots that are trusted at present.
 #[derive(Debug)]
-pub struct Trust(ArcSwap<Now>);
+pub struct Trust(ArcSwap<Verifiers>);
 
 #[derive(Debug)]
-struct Now {
+struct Verifiers {
     roots: Vec<String>,
     servers: Arc<WebPkiServerVerifier>,
     callers: Arc<dyn ClientCertVerifier>,
 }
 
-impl Now {
+impl Verifiers {
     fn new<'a>(roots: impl Iterator<Item = &'a str>) -> Result<Self> {
         let roots: Vec<String> = roots.map(str::to_owned).collect();
         let mut store = RootCertStore::empty();
         for root in &roots {
-            store.add(ca::der(root)?).context("a root certificate of the cluster cannot be used")?;
+            store.add(ca::der(root)?).context("invalid cluster root certificate")?;
         }
         let store = Arc::new(store);
         let unusable = |error| anyhow!("cannot verify certificates with these roots: {error}");
@@ -53,12 +53,12 @@ impl Now {
 impl Trust {
     /// Trusts these roots (PEM).
     pub fn new<'a>(roots: impl Iterator<Item = &'a str>) -> Result<Arc<Self>> {
-        Ok(Arc::new(Self(ArcSwap::from_pointee(Now::new(roots)?))))
+        Ok(Arc::new(Self(ArcSwap::from_pointee(Verifiers::new(roots)?))))
     }
 
     /// Replaces the trusted roots.
     pub fn replace<'a>(&self, roots: impl Iterator<Item = &'a str>) -> Result<()> {
-        let next = Now::new(roots)?;
+        let next = Verifiers::new(roots)?;
         if next.roots != self.0.load().roots {
             self.0.store(Arc::new(next));
         }
@@ -66,31 +66,31 @@ impl Trust {
     }
 
     /// A verifier for clients that connect to a listener. With `everyone`, a certificate is optional.
-    pub fn callers(self: &Arc<Self>, everyone: bool, expiry: Expiry) -> Arc<dyn ClientCertVerifier> {
-        Arc::new(Callers { trust: self.clone(), everyone, expiry })
+    pub fn callers(self: &Arc<Self>, allows_anonymous: bool, expiry: Expiry) -> Arc<dyn ClientCertVerifier> {
+        Arc::new(ClientVerifier { trust: self.clone(), allows_anonymous, expiry })
     }
 
     /// A verifier for nodes to which this one connects.
     pub fn servers(self: &Arc<Self>, expiry: Expiry) -> Arc<dyn ServerCertVerifier> {
-        Arc::new(Servers { trust: self.clone(), expiry })
+        Arc::new(ServerVerifier { trust: self.clone(), expiry })
     }
 
     /// Checks that other nodes will trust a certificate that this node has just received.
     pub fn check(&self, chain: &[CertificateDer<'_>]) -> Result<(), Error> {
         let (end_entity, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
-        let now = judged_at(end_entity, intermediates, UnixTime::now(), Expiry::Ignored);
+        let now = verification_time(end_entity, intermediates, UnixTime::now(), Expiry::Ignored);
         self.0.load().callers.verify_client_cert(end_entity, intermediates, now).map(drop)
     }
 }
 
-fn judged_at(
+fn verification_time(
     end_entity: &CertificateDer<'_>,
     intermediates: &[CertificateDer<'_>],
     now: UnixTime,
     expiry: Expiry,
 ) -> UnixTime {
-    let now = ca::judged_at(std::iter::once(end_entity).chain(intermediates), now);
-    match (expiry, ca::ends(end_entity)) {
+    let now = ca::verification_time(std::iter::once(end_entity).chain(intermediates), now);
+    match (expiry, ca::expires_at(end_entity)) {
         (Expiry::Ignored, Some(end)) if end < now.as_secs() => {
             UnixTime::since_unix_epoch(std::time::Duration::from_secs(end))
         }
@@ -99,12 +99,12 @@ fn judged_at(
 }
 
 #[derive(Debug)]
-struct Servers {
+struct ServerVerifier {
     trust: Arc<Trust>,
     expiry: Expiry,
 }
 
-impl ServerCertVerifier for Servers {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -113,7 +113,7 @@ impl ServerCertVerifier for Servers {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let now = judged_at(end_entity, intermediates, now, self.expiry);
+        let now = verification_time(end_entity, intermediates, now, self.expiry);
         self.trust.0.load().servers.verify_server_cert(end_entity, intermediates, name, ocsp, now)
     }
 
@@ -141,15 +141,15 @@ impl ServerCertVerifier for Servers {
 }
 
 #[derive(Debug)]
-struct Callers {
+struct ClientVerifier {
     trust: Arc<Trust>,
-    everyone: bool,
+    allows_anonymous: bool,
     expiry: Expiry,
 }
 
-impl ClientCertVerifier for Callers {
+impl ClientCertVerifier for ClientVerifier {
     fn client_auth_mandatory(&self) -> bool {
-        !self.everyone
+        !self.allows_anonymous
     }
 
     /// Without hints, because a client has only one certificate to present.
@@ -163,7 +163,7 @@ impl ClientCertVerifier for Callers {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let now = judged_at(end_entity, intermediates, now, self.expiry);
+        let now = verification_time(end_entity, intermediates, now, self.expiry);
         self.trust.0.load().callers.verify_client_cert(end_entity, intermediates, now)
     }
 

@@ -201,17 +201,17 @@ fn of_overlay(problem: Problem) -> NodeCondition {
 /// Replaces the conditions of one source, and tells the leader if they have changed.
 fn publish(member: &Member, source: &'static str, mut conditions: Vec<NodeCondition>) {
     let mut findings = member.conditions.findings();
-    let known = findings.by_source.entry(source).or_default();
+    let current = findings.by_source.entry(source).or_default();
     let now = Timestamp(clock::now().0.saturating_add_signed(clock::offset_ms()));
     for condition in &mut conditions {
-        let before = known.iter().find(|before| before.is_same(condition));
+        let before = current.iter().find(|before| before.is_same(condition));
         if before.is_none() && condition.peer.is_none() {
             tracing::warn!("{condition}");
         }
         condition.since = before.map_or(now, |before| before.since);
     }
-    if *known != conditions {
-        *known = conditions;
+    if *current != conditions {
+        *current = conditions;
         drop(findings);
         send(member);
     }

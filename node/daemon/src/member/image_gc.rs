@@ -21,7 +21,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const BACKOFF: Duration = Duration::from_secs(25);
 /// An image that a user has pulled stays at least this long, since a service for it may be about to follow.
 const USER_IMAGE_AGE_MIN: Duration = Duration::from_secs(120);
-/// How long a node counts as full after an image did not fit. It then receives tasks again, and so tries again.
+/// How long a node reports a full disk after an image did not fit. It then receives tasks again and retries.
 const REPORT_FOR: Duration = Duration::from_secs(60);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -43,7 +43,7 @@ pub async fn run(member: Arc<Member>) {
                 0
             });
             if let Some(image) = unfitting.filter(|_| removed == 0) {
-                member.set_conditions("images", vec![disk::no_room_for(&image.familiar())]);
+                member.set_conditions("images", vec![disk::no_space_for(&image.familiar())]);
                 reported = Some(Instant::now());
             }
             if needs_gc(&member, false).await {
@@ -73,7 +73,7 @@ async fn collect(member: &Member, is_out_of_space: bool) -> Result<usize> {
         timeout(LEADER_TIMEOUT, needed_images(member)).await.context("the leader does not respond")??;
     let (images, containers) = (store.clone(), member.host_services().executor.list());
     let find = move || {
-        // An ended container is kept for its logs, and must not keep an image of a former revision too.
+        // An exited container is kept for its logs, but must not also pin the image of an old revision.
         for ended in containers.iter().filter(|container| matches!(container.state, State::Exited(_))) {
             images.release(&image_lease(&ended.id))?;
         }
@@ -118,8 +118,8 @@ async fn needed_images(member: &Member) -> Result<Vec<Reference>> {
     Ok(images.into_iter().filter_map(reference).collect())
 }
 
-/// A copy that was fetched for a service can be fetched again from where it came. A name that a user gave is only given
-/// up if the registry confirms it.
+/// An image that was fetched for a service can be fetched again from the same source. An image that a user named is
+/// removed only if the registry still has the same digest.
 async fn can_be_pulled_again(member: &Member, candidate: &Evictable) -> bool {
     let host = member.host_services();
     if !candidate.user_names.is_empty() && candidate.added.elapsed().is_ok_and(|age| age < USER_IMAGE_AGE_MIN)

@@ -15,20 +15,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a manager may take to issue a certificate.
-const PATIENCE: Duration = Duration::from_secs(10);
+const ISSUE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Member {
     /// Renews the certificate whenever it is due.
     pub(super) async fn renew(self: Arc<Self>) {
         /// How often the due time is checked, because clocks may be corrected.
-        const LOOK: Duration = Duration::from_secs(10);
+        const POLL_INTERVAL: Duration = Duration::from_secs(10);
         /// The pause after a failed attempt, which usually means that the leader has just gone. It doubles
         /// each time.
-        const RETRY: Duration = Duration::from_secs(1);
+        const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
         /// The longest pause, and the pause after a success. The leader's clock may be ahead, so that the new
         /// certificate is due at once.
-        const AGAIN: Duration = Duration::from_secs(30);
-        let mut pause = RETRY;
+        const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
+        let mut pause = RETRY_DELAY_MIN;
         loop {
             let wait = match renewal_due(&self.identity()) {
                 // Soon, but not before a leader is known.
@@ -41,15 +41,15 @@ impl Member {
             };
             tokio::select! {
                 () = self.stop.cancelled() => return,
-                () = tokio::time::sleep(wait.min(LOOK)) => {}
+                () = tokio::time::sleep(wait.min(POLL_INTERVAL)) => {}
             }
-            if wait > LOOK {
+            if wait > POLL_INTERVAL {
                 continue;
             }
             // A daemon that has just started does not know the leader yet, so it waits. With an expired
             // certificate it would wait in vain, because it gets no session before the renewal.
             let mut contact = self.agent.contact();
-            if !self.credentials.have_ended() {
+            if !self.credentials.is_expired() {
                 tokio::select! {
                     () = self.stop.cancelled() => return,
                     _ = contact.wait_for(Option::is_some) => {}
@@ -57,12 +57,12 @@ impl Member {
             }
             let rest = match self.renew_once().await {
                 Ok(()) => {
-                    pause = RETRY;
-                    AGAIN
+                    pause = RETRY_DELAY_MIN;
+                    RETRY_DELAY_MAX
                 }
                 Err(error) => {
                     tracing::warn!(error = format!("{error:#}"), "cannot renew the certificate yet");
-                    let next = (pause * 2).min(AGAIN);
+                    let next = (pause * 2).min(RETRY_DELAY_MAX);
                     std::mem::replace(&mut pause, next)
                 }
             };
@@ -77,7 +77,7 @@ impl Member {
         // One renewal at a time, so that an earlier certificate does not replace a later one.
         let _renewing = self.renewing.lock().await;
         let (key_pem, csr_pem) = ca::request()?;
-        let issued = self.ask_for_certificate(&csr_pem).await?;
+        let issued = self.request_certificate(&csr_pem).await?;
         failpoint::reach("renewal.issued");
         let subject = ca::subject(&ca::der(&issued.cert_pem)?);
         let identity = self.identity();
@@ -99,7 +99,7 @@ impl Member {
     }
 
     /// Asks the leader, or all managers if it is not known, because only the leader issues certificates.
-    async fn ask_for_certificate(&self, csr_pem: &str) -> Result<pb::IssueCertificateResponse> {
+    async fn request_certificate(&self, csr_pem: &str) -> Result<pb::IssueCertificateResponse> {
         let managers = match self.agent.leader() {
             Some(leader) => vec![leader],
             None => self.agent.managers(),
@@ -107,17 +107,17 @@ impl Member {
         if managers.is_empty() {
             bail!("no manager is known");
         }
-        let asked = managers.into_iter().map(|manager| Box::pin(self.ask_manager(manager, csr_pem)));
-        select_ok(asked).await.map(|(issued, _)| issued)
+        let requests = managers.into_iter().map(|manager| Box::pin(self.request_from_manager(manager, csr_pem)));
+        select_ok(requests).await.map(|(issued, _)| issued)
     }
 
-    async fn ask_manager(&self, manager: ManagerAddr, csr_pem: &str) -> Result<pb::IssueCertificateResponse> {
+    async fn request_from_manager(&self, manager: ManagerAddr, csr_pem: &str) -> Result<pb::IssueCertificateResponse> {
         let channel = self.dialer.channel(&manager.node, &manager.addr, Purpose::Certificates)?;
         let request = pb::IssueCertificateRequest { csr_pem: csr_pem.to_owned(), ..Default::default() };
         let mut client = JoinClient::new(channel);
-        let issued = tokio::time::timeout(PATIENCE, client.issue_certificate(request)).await;
-        let issued = issued.with_context(|| format!("the manager at {} does not answer", manager.addr))?;
-        Ok(issued.with_context(|| format!("the manager at {} has issued none", manager.addr))?.into_inner())
+        let issued = tokio::time::timeout(ISSUE_TIMEOUT, client.issue_certificate(request)).await;
+        let issued = issued.with_context(|| format!("the manager at {} does not respond", manager.addr))?;
+        Ok(issued.with_context(|| format!("the manager at {} did not issue a certificate", manager.addr))?.into_inner())
     }
 }
 

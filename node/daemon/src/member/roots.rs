@@ -1,5 +1,5 @@
-//! Follows a rotation of the cluster's root certificate: the node trusts the roots that the leader names,
-//! gets a certificate of the wanted root, and reports its progress.
+//! Follows a root CA rotation: the node trusts the roots that the leader lists, obtains a certificate from the new
+//! root, and reports its progress.
 
 use super::{Denial, Member};
 use crate::identity::tls::Credentials;
@@ -10,18 +10,18 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 /// The pause after a certificate could not be obtained.
-const AGAIN: Duration = Duration::from_secs(1);
-/// The most roots that are trusted at the same time.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The maximum number of roots that are trusted at the same time.
 const ROOTS_MAX: usize = 16;
 
 impl Denial {
     /// The error for a node that has missed the end of a rotation.
     pub(super) fn left_behind() -> Self {
         Self {
-            words: "the managers show certificates of a root that this node does not know: the cluster's root \
-                    certificate was replaced while this node was away, and the old one is trusted no more"
+            words: "the managers present certificates from a root CA that this node does not trust: the cluster's root \
+                    certificate was rotated while this node was offline, and the old one is no longer trusted"
                 .into(),
-            cure: "`rswarm leave --force`, then `rswarm join` with the token that `rswarm join-token` shows on a \
+            fix: "run `rswarm leave --force`, then `rswarm join` with the token that `rswarm join-token` shows on a \
                    manager"
                 .into(),
         }
@@ -33,31 +33,31 @@ impl Member {
     pub(super) async fn follow_roots(self: Arc<Self>) {
         let mut roots = self.agent.roots();
         loop {
-            let told = roots.borrow_and_update().clone();
-            let followed = match &told {
-                Some(told) => self.follow(told).await,
+            let announced = roots.borrow_and_update().clone();
+            let followed = match &announced {
+                Some(announced) => self.follow(announced).await,
                 None => Ok(()),
             };
             if let Err(error) = &followed {
                 tracing::warn!(
                     error = format!("{error:#}"),
-                    "cannot follow the cluster's root certificate yet"
+                    "cannot apply the root CA rotation yet"
                 );
             }
             tokio::select! {
                 () = self.stop.cancelled() => return,
                 changed = roots.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(AGAIN), if followed.is_err() => {}
+                () = tokio::time::sleep(RETRY_DELAY), if followed.is_err() => {}
             }
         }
     }
 
-    async fn follow(&self, told: &pb::Roots) -> Result<()> {
-        ensure!(told.also.len() < ROOTS_MAX, "the leader names {} roots", told.also.len() + 1);
-        self.replace_credentials(|identity| identity.trust(told.ca_pem.clone(), told.also.clone()))?;
-        if !told.wanted.is_empty() && certificate_report(&self.identity())?.issuer != told.wanted {
+    async fn follow(&self, announced: &pb::Roots) -> Result<()> {
+        ensure!(announced.also.len() < ROOTS_MAX, "the leader sent too many root certificates ({})", announced.also.len() + 1);
+        self.replace_credentials(|identity| identity.trust(announced.ca_pem.clone(), announced.also.clone()))?;
+        if !announced.wanted.is_empty() && certificate_report(&self.identity())?.issuer != announced.wanted {
             self.agent.say(certificate_report(&self.identity())?);
-            self.renew_once().await.context("cannot get a certificate of the next root")?;
+            self.renew_once().await.context("cannot obtain a certificate from the new root CA")?;
         }
         self.agent.say(certificate_report(&self.identity())?);
         Ok(())
@@ -71,8 +71,8 @@ impl Member {
         if !change(&mut next) {
             return Ok(());
         }
-        next.check().context("the leader has sent what cannot be used")?;
-        Credentials::of(&next)?.check().context("the leader has sent what other nodes would refuse")?;
+        next.check().context("the leader sent invalid credentials")?;
+        Credentials::of(&next)?.check().context("the leader sent credentials that other nodes would reject")?;
         next.save(&self.state_dir)?;
         self.credentials.replace(&next)?;
         *identity = next;

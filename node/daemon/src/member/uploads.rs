@@ -15,16 +15,16 @@ use tokio::time::{Instant, sleep};
 const INTERVAL: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 const COLLECT_INTERVAL: Duration = Duration::from_secs(300);
-/// How long an upload stays without a user: a deployment or a plan may be about to name it.
+/// How long an unused upload is kept: a deployment or a plan may be about to reference it.
 const GRACE: Duration = Duration::from_secs(3600);
 
 /// Runs until the member stops.
 pub async fn keep(member: Arc<Member>) {
     let work = async {
-        let (mut known, mut collected) = (Known::default(), Instant::now());
+        let (mut results, mut collected) = (FetchResults::default(), Instant::now());
         loop {
             sleep(INTERVAL).await;
-            member.set_conditions("uploads", known.complete(&member).await);
+            member.set_conditions("uploads", results.complete(&member).await);
             if collected.elapsed() >= COLLECT_INTERVAL {
                 collected = Instant::now();
                 if let Err(error) = collect(&member).await {
@@ -38,9 +38,9 @@ pub async fn keep(member: Arc<Member>) {
 
 /// The retained uploads that this manager has looked for: `None` if it has one, or else the failure and its time.
 #[derive(Default)]
-struct Known(BTreeMap<String, Option<(Instant, String)>>);
+struct FetchResults(BTreeMap<String, Option<(Instant, String)>>);
 
-impl Known {
+impl FetchResults {
     /// Fetches the uploads that are new, and returns a condition for each that a service needs and this manager lacks.
     async fn complete(&mut self, member: &Member) -> Vec<NodeCondition> {
         let Some(state) = member.manager().map(|manager| manager.cluster().state()) else {

@@ -1,4 +1,4 @@
-//! Decides who may make which call. There is one table; calls that are not in it are refused.
+//! Authorizes calls. All rules are in one table; calls that are not in it are rejected.
 
 use super::container_access;
 use futures_util::future::BoxFuture;
@@ -16,15 +16,15 @@ use tonic::transport::server::Connected;
 
 /// The other end of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names and types say it")]
+#[allow(missing_docs, reason = "the names and types are self-explanatory")]
 pub enum Peer {
     /// A client on the unix socket, whose permissions control access to it.
     Local,
     /// A client in a container, on the socket that the daemon has made for it. The kind of socket decides what the client
     /// may do.
     Container { task: TaskId, socket: ApiSocket },
-    /// A client on the network. `node` is the identity that its certificate proves, if it has one; `expired` tells whether
-    /// that had ended when the client connected.
+    /// A client on the network. `node` is the identity in its certificate, if it has one; `expired` is whether the
+    /// certificate had expired when the client connected.
     Remote { addr: SocketAddr, node: Option<NodeId>, expired: bool },
 }
 
@@ -43,9 +43,8 @@ enum Allow {
     Node,
     /// Nodes that are managers now.
     Manager,
-    /// Nodes that have a seat in the Raft group now. A demoted manager keeps its seat until its vote is
-    /// removed.
-    Seated,
+    /// Current members of the Raft group. A demoted manager remains a member until its vote is removed.
+    RaftMember,
 }
 
 /// The clients for each call. Paths that end in `*` cover a whole service.
@@ -59,7 +58,7 @@ const TABLE: [(&str, Allow); 17] = [
     ("/rswarm.v1.Insight/*", Allow::Operator),
     ("/rswarm.v1.Join/*", Allow::Anyone),
     ("/rswarm.v1.Local/*", Allow::Local),
-    ("/rswarm.v1.Raft/*", Allow::Seated),
+    ("/rswarm.v1.Raft/*", Allow::RaftMember),
     ("/rswarm.v1.Registries/*", Allow::Operator),
     ("/rswarm.v1.Tasks/*", Allow::Operator),
     ("/rswarm.v1.UploadTransfer/Compare", Allow::Manager),
@@ -92,8 +91,8 @@ pub trait Roles: Send + Sync + 'static {
     fn is_removed(&self, node: NodeId) -> bool;
     /// Whether the node is a manager now.
     fn is_manager(&self, node: NodeId) -> bool;
-    /// Whether the node has a seat in the Raft group now, or is about to get one.
-    fn is_seated(&self, node: NodeId) -> bool;
+    /// Whether the node is a member of the Raft group, or is about to become one.
+    fn is_raft_member(&self, node: NodeId) -> bool;
     /// The kind of socket that a live task of another node has for Docker's API.
     fn socket(&self, node: NodeId, task: TaskId) -> ApiSocket;
 }
@@ -108,8 +107,8 @@ pub fn check(path: &str, peer: &Peer, roles: &dyn Roles) -> Result<(), Status> {
     };
     // Renewing a certificate needs a leader that issues it, and managers with expired certificates must be
     // able to elect one.
-    if expired && !matches!(allow, Allow::Anyone | Allow::Seated) {
-        return Err(Status::unauthenticated(format!("{path} needs a certificate that has not ended")));
+    if expired && !matches!(allow, Allow::Anyone | Allow::RaftMember) {
+        return Err(Status::unauthenticated(format!("{path} requires an unexpired certificate")));
     }
     let allowed = match allow {
         Allow::Anyone => true,
@@ -118,7 +117,7 @@ pub fn check(path: &str, peer: &Peer, roles: &dyn Roles) -> Result<(), Status> {
         Allow::Member => node.is_some_and(|node| roles.is_member(node)),
         Allow::Node => node.is_some_and(|node| !roles.is_removed(node)),
         Allow::Manager => node.is_some_and(|node| roles.is_manager(node)),
-        Allow::Seated => node.is_some_and(|node| roles.is_seated(node)),
+        Allow::RaftMember => node.is_some_and(|node| roles.is_raft_member(node)),
     };
     match (allowed, node) {
         (true, _) => Ok(()),
@@ -127,7 +126,7 @@ pub fn check(path: &str, peer: &Peer, roles: &dyn Roles) -> Result<(), Status> {
     }
 }
 
-/// A layer that decides about all calls.
+/// A layer that authorizes all calls.
 #[derive(Clone)]
 pub struct AccessLayer {
     roles: Arc<dyn Roles>,
@@ -271,7 +270,7 @@ mod tests {
             node.0 < 3
         }
 
-        fn is_seated(&self, node: NodeId) -> bool {
+        fn is_raft_member(&self, node: NodeId) -> bool {
             node.0 < 4
         }
 

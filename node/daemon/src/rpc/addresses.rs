@@ -1,13 +1,13 @@
-//! Where nodes are whose address has changed since the cluster wrote it down: this node itself, and managers that have
-//! said so themselves. While no manager leads, the cluster cannot write down anything.
+//! Tracks nodes whose address differs from the one in the cluster state: this node, and managers that have reported a
+//! new address themselves. Without a leader, the cluster state cannot be updated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 
-/// A node with more former addresses than this begins anew with none.
+/// A node's list of former addresses is cleared when it reaches this size.
 const FORMER_MAX: usize = 16;
 
-/// The present addresses of nodes, as far as they differ from those that other nodes may name.
+/// The current addresses of nodes, where they differ from those that other nodes may refer to.
 #[derive(Debug, Default)]
 pub struct Addresses {
     own: Option<(String, String)>,
@@ -16,7 +16,7 @@ pub struct Addresses {
 
 #[derive(Debug, Default)]
 struct KnownAddress {
-    /// The address that the cluster has written down.
+    /// The address recorded in the cluster state.
     written: String,
     now: String,
     former: BTreeSet<String>,
@@ -46,12 +46,12 @@ impl KnownAddress {
 }
 
 impl Addresses {
-    /// Of a node that is at `addr` itself.
+    /// Creates the table for `node`, whose own address is `addr`.
     pub fn of(node: &str, addr: &str) -> Self {
         Self { own: Some((node.to_owned(), addr.to_owned())), nodes: Mutex::default() }
     }
 
-    /// This node's own, if it has one.
+    /// This node's own address, if it has one.
     pub fn own(&self) -> Option<&str> {
         self.own.as_ref().map(|(_, addr)| addr.as_str())
     }
@@ -61,29 +61,29 @@ impl Addresses {
         self.own.as_ref().is_some_and(|(own, _)| own == node)
     }
 
-    /// Notes that the cluster has written down where a node is.
+    /// Notes the address that the cluster state records for a node.
     pub fn written(&self, node: &str, addr: &str) {
         let mut nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
         nodes.entry(node.to_owned()).or_default().write(addr);
     }
 
-    /// Notes that a node is at `now`, whatever the cluster has `written` down. That holds until the cluster writes down
-    /// another address.
+    /// Notes that a node is at `now`, although the cluster state has `written`. This applies until the cluster state
+    /// records another address.
     pub fn learn(&self, node: &str, written: &str, now: &str) {
         let mut nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
-        let place = nodes.entry(node.to_owned()).or_default();
-        place.write(written);
-        place.move_to(now);
+        let record = nodes.entry(node.to_owned()).or_default();
+        record.write(written);
+        record.move_to(now);
     }
 
-    /// Where to dial a node that is said to be at `named`, perhaps by a node that does not know better.
+    /// The address to dial for a node that is referred to as `named`, which may be outdated.
     pub fn present(&self, node: &str, named: &str) -> String {
         if let Some((_, addr)) = self.own.as_ref().filter(|(own, _)| own == node) {
             return addr.clone();
         }
         let nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
         match nodes.get(node) {
-            Some(place) if place.former.contains(named) => place.now.clone(),
+            Some(record) if record.former.contains(named) => record.now.clone(),
             _ => named.to_owned(),
         }
     }

@@ -1,12 +1,12 @@
 //! The calls that a container may make through its [socket](rswarm_control::model::ApiSocket).
 //!
-//! The container's own node knows its role from the container itself. A worker passes calls to the cluster on to a
-//! manager, and names the task. The manager believes that only if such a task runs on this very node, and looks its role
-//! up in the state.
+//! The container's own node knows its role from the container itself. A worker forwards cluster calls to a manager,
+//! along with the task ID. The manager accepts that only if the task runs on that same node, and looks up its role in
+//! the state.
 //!
-//! Without a task, a worker may read the state and the events as a viewer, for the clients of Docker's API on its
-//! machine, and the logs of its own tasks. The manager that it asks answers by itself: another one would not know for
-//! which worker it answers.
+//! Without a task, a worker may read the state and events as a viewer, on behalf of Docker API clients on its machine,
+//! and the logs of its own tasks. The manager that receives such a call handles it locally, because another manager
+//! would not know which worker it is for.
 
 use super::access::{self, Peer, Roles, check, is_for_operators};
 use http::{HeaderValue, Request};
@@ -15,10 +15,10 @@ use rswarm_control::model::ApiSocket;
 use rswarm_proto::headers::{is_open_to_workers, is_read};
 use tonic::Status;
 
-/// Header with the task for which a worker passes a call on.
+/// Header with the task on whose behalf a worker forwards a call.
 pub const TASK: &str = "rswarm-task";
 
-/// The mark of a request whose client may only look. Its answer hides values that look secret.
+/// Marks a request from a read-only client. Values that look like secrets are masked in the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Viewer {
     /// A container whose service has that role.
@@ -27,9 +27,9 @@ enum Viewer {
     Worker,
 }
 
-/// The calls of clients that may only look, besides those that read the state.
-const LOOK: [&str; 11] = [
-    // Its handler allows some questions only.
+/// The calls that read-only clients may make, besides those that read the state.
+const READ_ONLY_CALLS: [&str; 11] = [
+    // Its handler allows only some queries.
     "/rswarm.v1.Containers/Ask",
     "/rswarm.v1.Containers/ListContainers",
     "/rswarm.v1.Containers/TaskLogs",
@@ -43,7 +43,7 @@ const LOOK: [&str; 11] = [
     "/rswarm.v1.Local/Status",
 ];
 
-/// Whether a request comes from a client that may only look.
+/// Whether a request comes from a read-only client.
 pub fn is_viewer<T>(request: &tonic::Request<T>) -> bool {
     request.extensions().get::<Viewer>().is_some()
 }
@@ -63,14 +63,14 @@ pub fn is_marked_as_worker(extensions: &http::Extensions) -> bool {
     extensions.get::<Viewer>() == Some(&Viewer::Worker)
 }
 
-/// The refusal of a call that changes something, or shows too much.
-pub fn only_looks() -> Status {
+/// The error for a read-only client that tries to modify something or read sensitive data.
+pub fn read_only_error() -> Status {
     Status::permission_denied(
-        "this container may only look at the cluster\nhelp: its service needs the label rswarm.api=admin to do more",
+        "this container has read-only access to the cluster\nhelp: add the label rswarm.api=admin to its service for full access",
     )
 }
 
-/// Decides whether a client may make a call, and marks the request if the client may only look.
+/// Authorizes a call, and marks the request if the client is read-only.
 pub fn admit<B>(request: &mut Request<B>, peer: &Peer, roles: &dyn Roles) -> Result<(), Status> {
     // It is meant for this manager only, not for the leader.
     let task = request.headers_mut().remove(TASK);
@@ -80,7 +80,7 @@ pub fn admit<B>(request: &mut Request<B>, peer: &Peer, roles: &dyn Roles) -> Res
     Ok(())
 }
 
-/// Returns a mark if the client may only look.
+/// Returns a marker if the client is read-only.
 fn decide(
     path: &str,
     peer: &Peer,
@@ -90,7 +90,7 @@ fn decide(
     let (socket, is_here) = match (peer, task) {
         (Peer::Container { socket, .. }, _) => (*socket, true),
         (Peer::Remote { node: Some(node), expired: false, .. }, Some(task)) => {
-            // Only calls to the cluster are passed on.
+            // Only cluster calls are forwarded.
             if !is_for_operators(path) {
                 return Err(Status::permission_denied(format!(
                     "a container on node {node} may not call {path}"
@@ -108,10 +108,10 @@ fn decide(
     match socket {
         ApiSocket::Admin if is_here => check(path, &Peer::Local, roles).map(|()| None),
         ApiSocket::Admin => Ok(None),
-        ApiSocket::Viewer if is_read(path) || LOOK.contains(&path) => Ok(Some(Viewer::Container)),
-        ApiSocket::Viewer => Err(only_looks()),
+        ApiSocket::Viewer if is_read(path) || READ_ONLY_CALLS.contains(&path) => Ok(Some(Viewer::Container)),
+        ApiSocket::Viewer => Err(read_only_error()),
         ApiSocket::Node => {
-            Err(Status::permission_denied("this task has no access to the cluster, or has ended"))
+            Err(Status::permission_denied("this task has no access to the cluster, or has stopped"))
         }
     }
 }
@@ -149,7 +149,7 @@ mod tests {
             false
         }
 
-        fn is_seated(&self, _: NodeId) -> bool {
+        fn is_raft_member(&self, _: NodeId) -> bool {
             false
         }
 

@@ -1,4 +1,4 @@
-//! Connections that this node makes: to a node that must prove to be the one that was meant.
+//! Outgoing connections to other nodes, whose certificates must match the expected node.
 
 use crate::identity::ca;
 use crate::identity::tls::{self, Credentials};
@@ -18,10 +18,10 @@ use tonic::transport::{Channel, Endpoint};
 
 /// The protocol name of gRPC on the control port.
 pub const ALPN: &[u8] = b"h2";
-/// How long a node may take to answer the telephone.
-const CONNECT: Duration = Duration::from_secs(2);
+/// The timeout for the TCP connection and TLS handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The purpose of a connection. Each purpose gets a connection of its own, so that a large snapshot does not stand before a
+/// The purpose of a connection. Each purpose has its own connection, so that a large snapshot does not block a
 /// heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Purpose {
@@ -42,9 +42,9 @@ pub enum Purpose {
 }
 
 impl Purpose {
-    /// Whether it is open to nodes whose certificate has ended: a cluster that was switched off for long needs the log to
-    /// have a leader, and a leader to have certificates.
-    fn outlives_certificates(self) -> bool {
+    /// Whether expired certificates are accepted. A cluster that was off for a long time needs Raft to elect a leader,
+    /// and a leader to renew certificates.
+    fn allows_expired_certificates(self) -> bool {
         matches!(self, Self::Raft | Self::Snapshots | Self::Certificates)
     }
 }
@@ -53,8 +53,8 @@ impl Purpose {
 pub struct Dialer {
     credentials: Arc<Credentials>,
     config: Arc<ClientConfig>,
-    /// For the lines that outlive certificates.
-    lasting: Arc<ClientConfig>,
+    /// For the purposes that accept expired certificates.
+    expiry_tolerant: Arc<ClientConfig>,
     cluster: String,
     channels: Mutex<BTreeMap<(String, String, Purpose), Channel>>,
     addresses: Addresses,
@@ -63,17 +63,17 @@ pub struct Dialer {
 }
 
 impl Dialer {
-    /// A dialer that shows and trusts what `credentials` say at the moment of each handshake.
+    /// Creates a dialer that uses the current certificate and roots in `credentials` for each handshake.
     ///
     /// # Errors
-    /// If TLS cannot be spoken with them.
+    /// If no TLS configuration can be built from them.
     pub fn new(credentials: Arc<Credentials>, cluster: String) -> Result<Self> {
         let config = tls::client(credentials.clone(), ALPN)?;
-        let lasting = tls::client_of_managers(credentials.clone(), ALPN)?;
+        let expiry_tolerant = tls::client_of_managers(credentials.clone(), ALPN)?;
         Ok(Self {
             credentials,
             config,
-            lasting,
+            expiry_tolerant,
             cluster,
             channels: Mutex::default(),
             addresses: Addresses::default(),
@@ -93,92 +93,92 @@ impl Dialer {
         Self { local, ..self }
     }
 
-    /// Where nodes are that have moved.
+    /// The current addresses of nodes that have moved.
     pub fn addresses(&self) -> &Addresses {
         &self.addresses
     }
 
     /// A connection to `node` at `addr`; it is only made when something is sent.
-    pub fn channel(&self, node: &str, addr: &str, line: Purpose) -> Result<Channel> {
+    pub fn channel(&self, node: &str, addr: &str, purpose: Purpose) -> Result<Channel> {
         let local = self.local.filter(|_| self.addresses.is_own(node));
         let addr = &local.map_or_else(|| self.addresses.present(node, addr), |local| local.to_string());
-        let key = (node.to_owned(), addr.to_owned(), line);
+        let key = (node.to_owned(), addr.to_owned(), purpose);
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(channel) = channels.get(&key) {
             return Ok(channel.clone());
         }
         let name = ServerName::try_from(ca::server_name(node, &self.cluster))
-            .with_context(|| format!("{node} cannot be a node's id"))?;
-        let channel = match line.outlives_certificates() {
-            true => lazy(addr.to_owned(), name, self.lasting.clone()),
+            .with_context(|| format!("{node} is not a valid node ID"))?;
+        let channel = match purpose.allows_expired_certificates() {
+            true => lazy(addr.to_owned(), name, self.expiry_tolerant.clone()),
             false => {
-                // The other end would remember of the whole connection that the certificate had ended.
+                // The peer would treat the certificate as expired for the lifetime of the connection.
                 let credentials = self.credentials.clone();
-                let ready = move || match credentials.have_ended() {
-                    true => Err(std::io::Error::other(ENDED)),
+                let ready = move || match credentials.is_expired() {
+                    true => Err(std::io::Error::other(CERTIFICATE_EXPIRED)),
                     false => Ok(()),
                 };
                 let connector = connector(addr.to_owned(), name, self.config.clone(), ready);
                 endpoint().connect_with_connector_lazy(connector)
             }
         };
-        channels.retain(|(node, _, kind), _| node != &key.0 || *kind != line);
+        channels.retain(|(node, _, kind), _| node != &key.0 || *kind != purpose);
         channels.insert(key, channel.clone());
         Ok(channel)
     }
 
-    /// Which node of this cluster answers at an address.
+    /// Returns the ID of the cluster node that listens at an address.
     ///
     /// # Errors
     /// If none does.
     pub async fn node_at(&self, addr: SocketAddr) -> Result<String> {
         let name =
-            ServerName::try_from(ca::any_node(&self.cluster)).context("the cluster's id is no name")?;
+            ServerName::try_from(ca::any_node(&self.cluster)).context("the cluster ID is not a valid server name")?;
         let connect = async {
             let stream = TcpStream::connect(addr).await?;
-            TlsConnector::from(self.lasting.clone()).connect(name, stream).await
+            TlsConnector::from(self.expiry_tolerant.clone()).connect(name, stream).await
         };
-        let connected = tokio::time::timeout(CONNECT, connect).await;
-        let stream = connected.with_context(|| format!("{addr} does not answer"))?;
-        let stream = stream.with_context(|| format!("no manager of this cluster answers at {addr}"))?;
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, connect).await;
+        let stream = connected.with_context(|| format!("{addr} does not respond"))?;
+        let stream = stream.with_context(|| format!("no manager of this cluster responds at {addr}"))?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let (_, node) = certificate.and_then(ca::subject).context("a certificate that names no node")?;
+        let (_, node) = certificate.and_then(ca::subject).context("the certificate contains no node ID")?;
         Ok(node)
     }
 
-    /// A connection that has just answered. One that broke unnoticed, as when its node lost power and is back, would fail
-    /// the next call, which nobody could repeat.
-    pub async fn live(&self, node: &str, addr: &str, line: Purpose) -> Result<Channel> {
-        let channel = self.channel(node, addr, line)?;
+    /// Returns a connection that has just been probed. One that broke unnoticed, as when its node lost power and
+    /// rebooted, would fail the next call, which may not be retryable.
+    pub async fn live(&self, node: &str, addr: &str, purpose: Purpose) -> Result<Channel> {
+        let channel = self.channel(node, addr, purpose)?;
         for _ in 0..2 {
-            // If the node is away, the call itself says so.
-            if let Ok(Ok(())) = tokio::time::timeout(CONNECT, self.warm(node, addr, line)).await {
+            // If the node is down, the call itself reports that.
+            if let Ok(Ok(())) = tokio::time::timeout(CONNECT_TIMEOUT, self.warm(node, addr, purpose)).await {
                 break;
             }
         }
         Ok(channel)
     }
 
-    /// Makes a connection before it is needed, or finds that it stands: asks for a page that no node has.
-    pub async fn warm(&self, node: &str, addr: &str, line: Purpose) -> Result<()> {
+    /// Opens a connection in advance, or checks that it is still alive, by requesting a path that does not exist.
+    pub async fn warm(&self, node: &str, addr: &str, purpose: Purpose) -> Result<()> {
         use tower::Service;
-        let mut channel = self.channel(node, addr, line)?;
+        let mut channel = self.channel(node, addr, purpose)?;
         std::future::poll_fn(|cx| channel.poll_ready(cx)).await?;
         channel.call(http::Request::new(tonic::body::Body::empty())).await?;
         Ok(())
     }
 }
 
-const ENDED: &str = "this node's certificate has ended, and a manager is asked for a new one";
+const CERTIFICATE_EXPIRED: &str = "this node's certificate has expired; requesting a new one from a manager";
 
 /// A connection for joining: any node of the cluster whose root has this digest.
 pub async fn joining(addr: &str, digest: &str) -> Result<Channel> {
     let config = tls::joining(digest, ALPN)?;
-    let name = ServerName::try_from("join.rswarm").context("a fixed name is a name")?;
+    let name = ServerName::try_from("join.rswarm").context("invalid server name")?;
     endpoint().connect_with_connector(connector(addr.to_owned(), name, config, || Ok(()))).await.map_err(
         |error| {
             match root_cause(&error) {
-                // It was reached, and is another's.
+                // The node is reachable, but belongs to another cluster.
                 foreign if foreign.contains(tls::FOREIGN_CA) => {
                     anyhow::anyhow!("{addr}: {}", tls::FOREIGN_CA)
                 }
@@ -204,8 +204,8 @@ pub fn lazy(addr: String, name: ServerName<'static>, config: Arc<ClientConfig>) 
 
 fn endpoint() -> Endpoint {
     Endpoint::from_static("http://rswarm")
-        // The connector gives up first, and says why.
-        .connect_timeout(CONNECT + Duration::from_secs(1))
+        // The connector times out first, with a more specific error.
+        .connect_timeout(CONNECT_TIMEOUT + Duration::from_secs(1))
         .http2_keep_alive_interval(Duration::from_secs(5))
         .keep_alive_timeout(Duration::from_secs(5))
         .initial_stream_window_size(4 << 20)
@@ -213,14 +213,14 @@ fn endpoint() -> Endpoint {
         .initial_connection_window_size(windows::CONNECTION_BYTES)
 }
 
-type Secure = TokioIo<tokio_rustls::client::TlsStream<TcpStream>>;
+type TlsIo = TokioIo<tokio_rustls::client::TlsStream<TcpStream>>;
 
 fn connector(
     addr: String,
     name: ServerName<'static>,
     config: Arc<ClientConfig>,
     ready: impl Fn() -> std::io::Result<()> + Send,
-) -> impl tower::Service<http::Uri, Response = Secure, Error = std::io::Error, Future = impl Future + Send> + Send
+) -> impl tower::Service<http::Uri, Response = TlsIo, Error = std::io::Error, Future = impl Future + Send> + Send
 {
     tower::service_fn(move |_: http::Uri| {
         let (addr, name, tls) = (addr.clone(), name.clone(), TlsConnector::from(config.clone()));
@@ -232,10 +232,10 @@ fn connector(
                 stream.set_nodelay(true)?;
                 tls.connect(name, stream).await
             };
-            match tokio::time::timeout(CONNECT, connect).await {
+            match tokio::time::timeout(CONNECT_TIMEOUT, connect).await {
                 Ok(stream) => stream.map(TokioIo::new),
                 Err(_) => {
-                    Err(std::io::Error::new(std::io::ErrorKind::TimedOut, format!("{addr} does not answer")))
+                    Err(std::io::Error::new(std::io::ErrorKind::TimedOut, format!("{addr} does not respond")))
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! Forwards calls to the leader if only the leader can answer them. A call is forwarded once at most.
+//! Forwards calls that only the leader can handle to the leader. A call is forwarded at most once.
 //!
 //! So handlers need not know whether they run on the leader, and commands work on every manager.
 
@@ -28,18 +28,18 @@ pub const HOP: &str = "rswarm-hop";
 /// manager.
 pub const CALLER: &str = "rswarm-caller";
 
-/// Services whose requests are a single message, which is kept until there is an answer.
-const KEPT: [&str; 2] = ["/rswarm.v1.Control/", "/rswarm.v1.Join/"];
-/// The largest message that is kept, in bytes: more than any server accepts.
-const KEPT_BYTES_MAX: usize = 5 << 20;
+/// Services whose requests are a single message, which is buffered until there is a response.
+const BUFFERED_SERVICES: [&str; 2] = ["/rswarm.v1.Control/", "/rswarm.v1.Join/"];
+/// The largest message that is buffered, in bytes: more than any server accepts.
+const BUFFERED_BYTES_MAX: usize = 5 << 20;
 
-/// Services that only the leader can answer.
-const LEADERS: [&str; 4] =
+/// Services that only the leader can handle.
+const LEADER_SERVICES: [&str; 4] =
     ["/rswarm.v1.Control/", "/rswarm.v1.Insight/", "/rswarm.v1.Join/", "/rswarm.v1.Tasks/"];
 
 /// The leader, as seen from this manager.
 #[derive(Clone)]
-#[allow(missing_docs, reason = "the names and types say it")]
+#[allow(missing_docs, reason = "the names and types are self-explanatory")]
 pub enum Leader {
     /// This manager leads.
     Me,
@@ -48,38 +48,37 @@ pub enum Leader {
 }
 
 /// The error for a stale read on a node that has no copy of the state.
-const NO_STATE: &str = "a stale answer is that of the manager that is asked, and this node knows nothing of the \
-                        cluster's state\nhelp: ask on a manager; `rswarm status` names them";
+const NO_STATE: &str = "stale reads are served from a manager's local state, and this node has no copy of the \
+    cluster state\nhelp: run the command on a manager; `rswarm status` lists the managers";
 
-/// Finds the leader, and waits a little for an election to end.
+/// Finds the leader, waiting briefly for an election to finish.
 pub trait FindLeader: Send + Sync + 'static {
     /// The leader, or the reason why there is none.
     fn leader(&self) -> BoxFuture<'_, Result<Leader, Status>>;
 
-    /// Whether this node is a manager that can answer reads itself.
+    /// Whether this node is a manager that can serve reads itself.
     fn reads(&self) -> bool;
 
     /// Connections to the other managers that this node knows, the leader first.
     fn managers(&self) -> Vec<Channel>;
 
-    /// Whether the cluster remembers the requests it has carried out, so that a call whose answer was lost
-    /// can be repeated.
-    fn remembers(&self) -> bool;
+    /// Whether the cluster deduplicates requests by ID, so that a call whose response was lost can be retried.
+    fn deduplicates_requests(&self) -> bool;
 
-    /// Checks that all managers know the options of this level.
+    /// Checks that all managers support this feature level.
     fn admits(&self, level: u32) -> BoxFuture<'_, Result<(), Status>>;
 
-    /// How long a call looks for a leader if it has reached none: an election, with some reserve.
+    /// How long a call keeps looking for a leader after failing to reach one: an election, plus a margin.
     fn search(&self) -> Duration;
 
-    /// Ends once another node than `node` leads, or `node` has been silent for long.
+    /// Completes once a node other than `node` is the leader, or `node` has been unresponsive for too long.
     fn replaced<'a>(&'a self, node: &'a str) -> BoxFuture<'a, ()>;
 }
 
-/// How long to wait for the former leader's answer after another has taken over.
-const LAST_ANSWER: Duration = Duration::from_millis(300);
+/// How long to wait for the former leader's response after another has taken over.
+const FORMER_LEADER_GRACE: Duration = Duration::from_millis(300);
 /// The time between two searches for a leader.
-const LOOK: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A layer that forwards calls to the leader.
 #[derive(Clone)]
@@ -129,20 +128,20 @@ where
             && !self.finder.reads()
         {
             let (finder, task) = (self.finder.clone(), *task);
-            return Box::pin(async move { Ok(from_worker::ask_for_task(&*finder, task, request).await) });
+            return Box::pin(async move { Ok(from_worker::forward_for_task(&*finder, task, request).await) });
         }
         let may_be_masked =
             is_open_to_workers(request.uri().path()) && request.headers().contains_key(MASKED);
-        if !LEADERS.iter().any(|service| request.uri().path().starts_with(service)) {
+        if !LEADER_SERVICES.iter().any(|service| request.uri().path().starts_with(service)) {
             if may_be_masked && !self.finder.reads() {
                 let finder = self.finder.clone();
                 return Box::pin(async move {
-                    Ok(from_worker::ask_managers(&*finder, &Unsent::new(request)).await)
+                    Ok(from_worker::forward_to_managers(&*finder, &RetryableRequest::new(request)).await)
                 });
             }
             return Box::pin(self.inner.call(request));
         }
-        // The leader would take the call for one that this manager makes itself.
+        // If forwarded, the leader would treat the call as this manager's own.
         if is_marked_as_worker(request.extensions()) {
             return Box::pin(self.inner.call(request));
         }
@@ -153,18 +152,18 @@ where
             (true, true, _) => return Box::pin(self.inner.call(request)),
             (true, false, true) => Some(NO_STATE),
             (false, _, true) => Some(
-                "only lists of nodes, services, tasks, networks, secrets, configs and stacks may be stale",
+                "stale reads are only supported for lists of nodes, services, tasks, networks, secrets, configs and stacks",
             ),
             (_, _, false) => None,
         } {
             return Box::pin(async move { Ok(Status::failed_precondition(why).into_http()) });
         }
-        let passed_on = request.headers().contains_key(HOP);
+        let is_forwarded = request.headers().contains_key(HOP);
         let finder = self.finder.clone();
         let fresh = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, fresh);
         Box::pin(async move {
-            if passed_on {
+            if is_forwarded {
                 return match finder.leader().await {
                     Ok(Leader::Me) => inner.call(request).await,
                     Ok(Leader::Other { .. }) => {
@@ -173,43 +172,43 @@ where
                     Err(status) => Ok(status.into_http()),
                 };
             }
-            let is_named = KEPT.iter().any(|service| request.uri().path().starts_with(service));
-            if is_named {
-                name(&mut request);
+            let has_request_id = BUFFERED_SERVICES.iter().any(|service| request.uri().path().starts_with(service));
+            if has_request_id {
+                ensure_request_id(&mut request);
             }
-            let call = match is_named || is_plan(request.uri().path()) {
-                true => match Unsent::keep(request, is_named).await {
+            let call = match has_request_id || is_plan(request.uri().path()) {
+                true => match RetryableRequest::keep(request, has_request_id).await {
                     Ok(call) => call,
                     Err(status) => return Ok(status.into_http()),
                 },
-                false => Unsent::new(request),
+                false => RetryableRequest::new(request),
             };
             let begun = Instant::now();
             loop {
-                let carried = match finder.leader().await {
-                    Ok(Leader::Me) => Carried::ItIsMe,
+                let result = match finder.leader().await {
+                    Ok(Leader::Me) => ForwardResult::BecameLeader,
                     Ok(Leader::Other { node, channel }) => match options::check(&*finder, &call).await {
-                        Ok(()) => carry(&*finder, &call, begun, node, channel).await,
-                        Err(status) => Carried::Lost(status),
+                        Ok(()) => forward_to_leader(&*finder, &call, begun, node, channel).await,
+                        Err(status) => ForwardResult::Lost(status),
                     },
                     Err(status) if may_be_masked && status.message().starts_with(IS_WORKER) => {
-                        Carried::Answered(from_worker::ask_managers(&*finder, &call).await)
+                        ForwardResult::Responded(from_worker::forward_to_managers(&*finder, &call).await)
                     }
-                    Err(status) => Carried::Lost(status),
+                    Err(status) => ForwardResult::Lost(status),
                 };
-                match carried {
-                    Carried::Answered(response) => return Ok(response),
-                    Carried::Lost(status) => return Ok(status.into_http()),
-                    Carried::ItIsMe => {
+                match result {
+                    ForwardResult::Responded(response) => return Ok(response),
+                    ForwardResult::Lost(status) => return Ok(status.into_http()),
+                    ForwardResult::BecameLeader => {
                         let mut ready = inner.clone();
                         std::future::poll_fn(|cx| ready.poll_ready(cx)).await?;
-                        let response = ready.call(call.again(false)).await?;
+                        let response = ready.call(call.to_request(false)).await?;
                         // This manager has lost leadership during the call. The next leader knows whether the
                         // call was carried out.
-                        if !call.may_be_repeated(&*finder, begun) || !is_unavailable(&response) {
+                        if !call.can_retry(&*finder, begun) || !is_unavailable(&response) {
                             return Ok(response);
                         }
-                        tokio::time::sleep(LOOK).await;
+                        tokio::time::sleep(RETRY_INTERVAL).await;
                     }
                 }
             }
@@ -217,15 +216,15 @@ where
     }
 }
 
-fn name(request: &mut http::Request<Body>) {
+fn ensure_request_id(request: &mut http::Request<Body>) {
     if !request.headers().contains_key(REQUEST_ID) {
         let id = request_id(rswarm_proto::secret::random());
         let id = http::HeaderValue::from_bytes(id.as_encoded_bytes());
-        request.headers_mut().insert(REQUEST_ID, id.expect("digits are a header's value"));
+        request.headers_mut().insert(REQUEST_ID, id.expect("hex digits are a valid header value"));
     }
 }
 
-/// Whether no leader was reached, or the result of the call is unknown. Such an answer has no body.
+/// Whether no leader was reached, or the result of the call is unknown. Such a response has no body.
 fn is_unavailable(response: &http::Response<Body>) -> bool {
     let status = response.headers().get("grpc-status");
     status.is_some_and(|code| code.as_bytes() == (tonic::Code::Unavailable as i32).to_string().as_bytes())
@@ -245,60 +244,60 @@ fn mark(head: &mut http::request::Parts) {
 }
 
 /// The result of forwarding a call.
-enum Carried {
-    Answered(http::Response<Body>),
-    /// There was no answer; the status gives the reason.
+enum ForwardResult {
+    Responded(http::Response<Body>),
+    /// There was no response; the status gives the reason.
     Lost(Status),
-    /// Nothing was sent, and this manager leads by now.
-    ItIsMe,
+    /// Nothing was sent, and this manager has since become the leader.
+    BecameLeader,
 }
 
 /// Forwards a call to the leader. If that fails, it is sent to the next leader, provided that no part of it
-/// was sent before, or that the cluster recognises repetitions.
-async fn carry(
+/// was sent before, or that the cluster deduplicates retries.
+async fn forward_to_leader(
     finder: &dyn FindLeader,
-    call: &Unsent,
+    call: &RetryableRequest,
     begun: Instant,
     mut node: String,
     mut channel: Channel,
-) -> Carried {
+) -> ForwardResult {
     loop {
-        // A machine without power closes no connections, so a new leader or a long silence ends the wait.
+        // A machine that loses power closes no connections, so stop waiting on a new leader or a timeout.
         let replaced = async {
             finder.replaced(&node).await;
-            // The former leader may still answer, and this call cannot be repeated.
-            if !call.may_be_repeated(finder, begun) {
-                tokio::time::sleep(LAST_ANSWER).await;
+            // The former leader may still respond, and this call cannot be retried.
+            if !call.can_retry(finder, begun) {
+                tokio::time::sleep(FORMER_LEADER_GRACE).await;
             }
         };
         let failed = tokio::select! {
-            answer = pass_on(channel, call.again(true)) => match answer {
-                Ok(response) if is_unavailable(&response) && call.may_be_repeated(finder, begun) => {
-                    "it has just changed".into()
+            answer = send_request(channel, call.to_request(true)) => match answer {
+                Ok(response) if is_unavailable(&response) && call.can_retry(finder, begun) => {
+                    "leadership has just changed".into()
                 }
-                Ok(response) => return Carried::Answered(response),
+                Ok(response) => return ForwardResult::Responded(response),
                 Err(error) => super::dial::root_cause(&error),
             },
-            () = replaced => "it is silent".into(),
+            () = replaced => "it is unresponsive".into(),
         };
-        let _ = tokio::time::timeout(LOOK, finder.replaced(&node)).await;
+        let _ = tokio::time::timeout(RETRY_INTERVAL, finder.replaced(&node)).await;
         let next = finder.leader().await;
-        if call.has_left() && !call.may_be_repeated(finder, begun) {
+        if call.was_sent() && !call.can_retry(finder, begun) {
             let now = match &next {
-                Ok(_) => "look, and try again",
+                Ok(_) => "check the result before trying again",
                 Err(status) => status.message(),
             };
-            return Carried::Lost(Status::unavailable(format!(
-                "the leader was lost before it answered ({failed}), and it is not known whether it did what was \
-                 asked: {now}",
+            return ForwardResult::Lost(Status::unavailable(format!(
+                "lost the connection to the leader before it responded ({failed}), so the request may or may not have \
+                been applied: {now}",
             )));
         }
         (node, channel) = match next {
-            Err(status) => return Carried::Lost(status),
-            Ok(Leader::Me) => return Carried::ItIsMe,
+            Err(status) => return ForwardResult::Lost(status),
+            Ok(Leader::Me) => return ForwardResult::BecameLeader,
             Ok(Leader::Other { .. }) if begun.elapsed() > finder.search() => {
-                return Carried::Lost(Status::unavailable(format!(
-                    "the leader cannot be reached ({failed}), and there is no other yet: more than half of the \
+                return ForwardResult::Lost(Status::unavailable(format!(
+                    "the leader is unreachable ({failed}), and no new one has been elected yet: more than half of the \
                      managers must be online and reach each other (see `rswarm status`)"
                 )));
             }
@@ -307,7 +306,7 @@ async fn carry(
     }
 }
 
-async fn pass_on(
+async fn send_request(
     mut channel: Channel,
     request: http::Request<Body>,
 ) -> Result<http::Response<Body>, tonic::transport::Error> {
@@ -316,13 +315,13 @@ async fn pass_on(
     channel.call(request).await
 }
 
-/// A request that can be sent again if its body has not been read yet, because no server carries out a call
-/// without a message. If it has an id, by which the cluster recognises it, it can be sent again in any case.
-struct Unsent {
+/// A request that can be resent as long as its body has not been read, because no server executes a call without a
+/// message. If it has a request ID, which the cluster deduplicates, it can always be resent.
+struct RetryableRequest {
     head: http::request::Parts,
     body: Arc<Mutex<BufferedRequest>>,
-    whole: Option<Bytes>,
-    is_named: bool,
+    buffered: Option<Bytes>,
+    has_request_id: bool,
 }
 
 struct BufferedRequest {
@@ -330,49 +329,49 @@ struct BufferedRequest {
     begun: bool,
 }
 
-impl Unsent {
+impl RetryableRequest {
     fn new(request: http::Request<Body>) -> Self {
         let (head, body) = request.into_parts();
         let body = Arc::new(Mutex::new(BufferedRequest { body, begun: false }));
-        Self { head, body, whole: None, is_named: false }
+        Self { head, body, buffered: None, has_request_id: false }
     }
 
-    /// Reads the whole body, and keeps it.
-    async fn keep(request: http::Request<Body>, is_named: bool) -> Result<Self, Status> {
+    /// Buffers the whole body.
+    async fn keep(request: http::Request<Body>, has_request_id: bool) -> Result<Self, Status> {
         let (head, body) = request.into_parts();
-        let whole = http_body_util::Limited::new(body, KEPT_BYTES_MAX).collect().await;
-        let whole = whole.map_err(|error| Status::resource_exhausted(format!("the request: {error}")))?;
+        let buffered = http_body_util::Limited::new(body, BUFFERED_BYTES_MAX).collect().await;
+        let buffered = buffered.map_err(|error| Status::resource_exhausted(format!("cannot read the request: {error}")))?;
         let body = Arc::new(Mutex::new(BufferedRequest { body: Body::empty(), begun: false }));
-        Ok(Self { head, body, whole: Some(whole.to_bytes()), is_named })
+        Ok(Self { head, body, buffered: Some(buffered.to_bytes()), has_request_id })
     }
 
     /// The request; with `marked`, as a forwarded one.
-    fn again(&self, marked: bool) -> http::Request<Body> {
+    fn to_request(&self, marked: bool) -> http::Request<Body> {
         let mut head = self.head.clone();
         if marked {
             mark(&mut head);
         }
-        let whole = self.whole.clone().map(Full::new);
-        http::Request::from_parts(head, Body::new(Reading { body: self.body.clone(), whole }))
+        let buffered = self.buffered.clone().map(Full::new);
+        http::Request::from_parts(head, Body::new(SharedBody { body: self.body.clone(), buffered }))
     }
 
-    fn has_left(&self) -> bool {
+    fn was_sent(&self) -> bool {
         self.body.lock().unwrap_or_else(PoisonError::into_inner).begun
     }
 
-    /// Whether a repetition does no harm, and there is still time for one.
-    fn may_be_repeated(&self, finder: &dyn FindLeader, begun: Instant) -> bool {
-        self.is_named && begun.elapsed() < finder.search() && finder.remembers()
+    /// Whether a retry is safe, and there is still time for one.
+    fn can_retry(&self, finder: &dyn FindLeader, begun: Instant) -> bool {
+        self.has_request_id && begun.elapsed() < finder.search() && finder.deduplicates_requests()
     }
 }
 
-/// The body of an [`Unsent`] while it is being sent.
-struct Reading {
+/// The body of an [`RetryableRequest`] while it is being sent.
+struct SharedBody {
     body: Arc<Mutex<BufferedRequest>>,
-    whole: Option<Full<Bytes>>,
+    buffered: Option<Full<Bytes>>,
 }
 
-impl hyper::body::Body for Reading {
+impl hyper::body::Body for SharedBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -381,24 +380,24 @@ impl hyper::body::Body for Reading {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Self::Data>, Self::Error>>> {
         let this = &mut *self;
-        let mut kept = this.body.lock().unwrap_or_else(PoisonError::into_inner);
-        kept.begun = true;
-        match &mut this.whole {
-            Some(whole) => Pin::new(whole).poll_frame(cx).map_err(|never| match never {}),
-            None => Pin::new(&mut kept.body).poll_frame(cx),
+        let mut shared = this.body.lock().unwrap_or_else(PoisonError::into_inner);
+        shared.begun = true;
+        match &mut this.buffered {
+            Some(buffered) => Pin::new(buffered).poll_frame(cx).map_err(|never| match never {}),
+            None => Pin::new(&mut shared.body).poll_frame(cx),
         }
     }
 
     fn is_end_stream(&self) -> bool {
-        match &self.whole {
-            Some(whole) => whole.is_end_stream(),
+        match &self.buffered {
+            Some(buffered) => buffered.is_end_stream(),
             None => self.body.lock().unwrap_or_else(PoisonError::into_inner).body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
-        match &self.whole {
-            Some(whole) => whole.size_hint(),
+        match &self.buffered {
+            Some(buffered) => buffered.size_hint(),
             None => self.body.lock().unwrap_or_else(PoisonError::into_inner).body.size_hint(),
         }
     }

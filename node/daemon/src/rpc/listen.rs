@@ -19,26 +19,26 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
 /// How long a client may take for its handshake.
-const HANDSHAKE: Duration = Duration::from_secs(5);
-/// The most handshakes at the same time.
-const HANDSHAKES: usize = 256;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum number of concurrent handshakes.
+const HANDSHAKES_MAX: usize = 256;
 
 /// Connections that have completed their handshake.
-pub type Arrivals<IO> = ReceiverStream<std::io::Result<IdentifiedConnection<IO>>>;
+pub type Incoming<IO> = ReceiverStream<std::io::Result<IdentifiedConnection<IO>>>;
 
 /// Binds the control port. The overlay's UDP port of the same number is tried as well, so that a conflict is
 /// noticed before anything else is done.
 pub async fn bind(addr: SocketAddr) -> Result<TcpListener> {
     let listener = sockets::listen_dual_stack(addr).and_then(TcpListener::from_std);
-    let listener = listener.with_context(|| in_the_way(addr, "TCP"))?;
-    UdpSocket::bind(addr).await.with_context(|| in_the_way(addr, "UDP"))?;
+    let listener = listener.with_context(|| bind_error(addr, "TCP"))?;
+    UdpSocket::bind(addr).await.with_context(|| bind_error(addr, "UDP"))?;
     Ok(listener)
 }
 
-fn in_the_way(addr: SocketAddr, kind: &str) -> String {
+fn bind_error(addr: SocketAddr, kind: &str) -> String {
     format!(
-        "cannot listen on {addr} ({kind}); the port must be free and the address this machine's own, or choose \
-         another with --listen-addr"
+        "cannot listen on {addr} ({kind}); the port must be free and the address must belong to this machine, or \
+        choose another with --listen-addr"
     )
 }
 
@@ -48,10 +48,10 @@ pub fn tls(
     config: Arc<ServerConfig>,
     cluster: String,
     stop: CancellationToken,
-) -> Arrivals<TlsStream<TcpStream>> {
-    let (arrived, arrivals) = mpsc::channel(64);
+) -> Incoming<TlsStream<TcpStream>> {
+    let (sender, incoming) = mpsc::channel(64);
     let acceptor = TlsAcceptor::from(config);
-    let slots = Arc::new(tokio::sync::Semaphore::new(HANDSHAKES));
+    let slots = Arc::new(tokio::sync::Semaphore::new(HANDSHAKES_MAX));
     crate::background::spawn(async move {
         loop {
             let accepted = tokio::select! {
@@ -68,23 +68,23 @@ pub fn tls(
                 }
             };
             let Ok(slot) = slots.clone().acquire_owned().await else { return };
-            let (acceptor, arrived, cluster) = (acceptor.clone(), arrived.clone(), cluster.clone());
+            let (acceptor, sender, cluster) = (acceptor.clone(), sender.clone(), cluster.clone());
             crate::background::spawn(async move {
                 let _slot = slot;
                 let _ = stream.set_nodelay(true);
-                match tokio::time::timeout(HANDSHAKE, acceptor.accept(stream)).await {
+                match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
                     Ok(Ok(stream)) => {
-                        let expired = certificate(&stream).is_some_and(ca::has_ended);
+                        let expired = certificate(&stream).is_some_and(ca::has_expired);
                         let peer = Peer::Remote { addr, node: node(&stream, &cluster), expired };
-                        let _ = arrived.send(Ok(IdentifiedConnection::new(stream, peer))).await;
+                        let _ = sender.send(Ok(IdentifiedConnection::new(stream, peer))).await;
                     }
                     Ok(Err(error)) => tracing::debug!(%addr, %error, "handshake failed"),
-                    Err(_) => tracing::debug!(%addr, "handshake took too long"),
+                    Err(_) => tracing::debug!(%addr, "handshake timed out"),
                 }
             });
         }
     });
-    ReceiverStream::new(arrivals)
+    ReceiverStream::new(incoming)
 }
 
 fn certificate(stream: &TlsStream<TcpStream>) -> Option<&CertificateDer<'static>> {
@@ -97,15 +97,15 @@ fn node(stream: &TlsStream<TcpStream>, cluster: &str) -> Option<rswarm_control::
     if its_cluster == cluster { node.parse().ok() } else { None }
 }
 
-/// Listens on the unix socket (mode 0660). The socket file of a daemon that has ended is replaced; if a
-/// daemon answers there, that is an error.
-pub async fn unix(path: &Path, stop: CancellationToken) -> Result<Arrivals<UnixStream>> {
+/// Listens on the Unix socket (mode 0660). A stale socket file is replaced; it is an error if another daemon is
+/// listening on it.
+pub async fn unix(path: &Path, stop: CancellationToken) -> Result<Incoming<UnixStream>> {
     if let Some(dir) = path.parent() {
         std::fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
     }
     if UnixStream::connect(path).await.is_ok() {
         anyhow::bail!(
-            "another daemon answers at {}: stop it, or give this one its own --socket",
+            "another daemon is listening on {}: stop it, or start this one with a different --socket",
             path.display()
         );
     }
@@ -119,14 +119,14 @@ pub async fn unix(path: &Path, stop: CancellationToken) -> Result<Arrivals<UnixS
         UnixListener::bind(path).with_context(|| format!("cannot listen on {}", path.display()))?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o660))
         .with_context(|| format!("cannot set the mode of {}", path.display()))?;
-    let (arrived, arrivals) = mpsc::channel(16);
+    let (sender, incoming) = mpsc::channel(16);
     crate::background::spawn(async move {
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
                 accepted = listener.accept() => match accepted {
                     Ok((stream, _)) => {
-                        if arrived.send(Ok(IdentifiedConnection::new(stream, Peer::Local))).await.is_err() {
+                        if sender.send(Ok(IdentifiedConnection::new(stream, Peer::Local))).await.is_err() {
                             return;
                         }
                     }
@@ -135,5 +135,5 @@ pub async fn unix(path: &Path, stop: CancellationToken) -> Result<Arrivals<UnixS
             }
         }
     });
-    Ok(ReceiverStream::new(arrivals))
+    Ok(ReceiverStream::new(incoming))
 }

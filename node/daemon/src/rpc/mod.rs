@@ -14,16 +14,16 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status};
 
-/// The answer to a call.
+/// The result of a call.
 pub type Reply<T> = Result<Response<T>, Status>;
 
-/// The answer to a call that has many messages.
+/// A streaming response.
 pub type Stream<T> = BoxStream<'static, Result<T, Status>>;
 
-/// The sending end of such an answer.
+/// The sending end of a streaming response.
 pub type Sink<T> = mpsc::Sender<Result<T, Status>>;
 
-/// An answer whose messages come from a channel.
+/// A streaming response whose messages come from a channel.
 pub fn streamed<T: Send + 'static>(receiver: mpsc::Receiver<Result<T, Status>>) -> Stream<T> {
     Box::pin(ReceiverStream::new(receiver))
 }

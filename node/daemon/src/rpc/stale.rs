@@ -1,4 +1,4 @@
-//! Stale reads, which need no quorum: a manager answers from the state that it has applied, and says how old
+//! Stale reads, which need no quorum: a manager responds from the state that it has applied, and reports how stale
 //! that may be.
 
 use crate::rpc::Reply;
@@ -19,16 +19,16 @@ pub fn age(state: &State, log: &LogStatus) -> Age {
     Age { index: state.index(), unheard }
 }
 
-/// The state from which a read is answered.
-pub struct Seen {
+/// The state from which a read is served.
+pub struct ReadView {
     /// The state as of the last entry applied.
     pub state: Arc<State>,
     /// Set if newer entries may have been acknowledged.
     pub age: Option<Age>,
 }
 
-impl Seen {
-    /// The answer with its age.
+impl ReadView {
+    /// Builds the response, with staleness headers.
     ///
     /// # Errors
     /// Never; the type suits the handlers.

@@ -1,6 +1,6 @@
 //! Fetches uploads from the managers.
 
-use super::{MESSAGE_MAX, SILENCE_MAX, blocking, next, receive, remote};
+use super::{MESSAGE_MAX, IDLE_TIMEOUT, blocking, next, receive, remote};
 use crate::identity::ManagerAddr;
 use crate::rpc::dial::{Dialer, Purpose};
 use anyhow::{Context as _, Result, bail, ensure};
@@ -12,14 +12,14 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-/// Completes this node's store from those of the managers.
+/// Fetches missing uploads from the managers into this node's store.
 pub struct Fetcher {
     store: Arc<Store>,
     me: String,
     dialer: Arc<Dialer>,
     managers: Box<dyn Fn() -> Vec<ManagerAddr> + Send + Sync>,
     /// One transfer for each upload at a time.
-    turns: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
+    locks: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
 }
 
 impl Fetcher {
@@ -30,7 +30,7 @@ impl Fetcher {
         dialer: Arc<Dialer>,
         managers: impl Fn() -> Vec<ManagerAddr> + Send + Sync + 'static,
     ) -> Self {
-        Self { store, me, dialer, managers: Box::new(managers), turns: Mutex::default() }
+        Self { store, me, dialer, managers: Box::new(managers), locks: Mutex::default() }
     }
 
     /// This node's store.
@@ -40,8 +40,8 @@ impl Fetcher {
 
     /// Returns when this node has all files of an upload.
     pub async fn ensure(&self, digest: &str) -> Result<()> {
-        let turn = self.turn(digest);
-        let _turn = turn.lock().await;
+        let transfer_lock = self.transfer_lock(digest);
+        let _turn = transfer_lock.lock().await;
         let (store, name) = (self.store.clone(), digest.to_owned());
         // Storing the manifest again protects an upload that nothing has used for a while.
         let renew =
@@ -69,7 +69,7 @@ impl Fetcher {
             batch.chunks.iter().for_each(|chunk| bytes.extend_from_slice(&chunk.data));
             ensure!(bytes.len() <= MANIFEST_BYTES_MAX, "its manifest is too large");
         }
-        ensure!(upload::digest(&bytes) == digest, "its manifest is damaged");
+        ensure!(upload::digest(&bytes) == digest, "its manifest is corrupt");
         let store = self.store.clone();
         let (missing, manifest) = blocking(move || {
             let digest = store.add_manifest(&bytes)?;
@@ -93,12 +93,12 @@ impl Fetcher {
         Ok(())
     }
 
-    fn turn(&self, digest: &str) -> Arc<tokio::sync::Mutex<()>> {
-        let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
-        turns.retain(|_, turn| turn.strong_count() > 0);
-        let turn = turns.get(digest).and_then(Weak::upgrade).unwrap_or_default();
-        turns.insert(digest.to_owned(), Arc::downgrade(&turn));
-        turn
+    fn transfer_lock(&self, digest: &str) -> Arc<tokio::sync::Mutex<()>> {
+        let mut locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
+        locks.retain(|_, transfer_lock| transfer_lock.strong_count() > 0);
+        let transfer_lock = locks.get(digest).and_then(Weak::upgrade).unwrap_or_default();
+        locks.insert(digest.to_owned(), Arc::downgrade(&transfer_lock));
+        transfer_lock
     }
 }
 
@@ -114,6 +114,6 @@ async fn request(
     blobs: Vec<String>,
 ) -> Result<Streaming<pb::UploadBatch>> {
     let fetch = client.fetch(pb::FetchUploadRequest { digest: digest.to_owned(), blobs });
-    let response = tokio::time::timeout(SILENCE_MAX, fetch).await.context("it does not respond")?;
+    let response = tokio::time::timeout(IDLE_TIMEOUT, fetch).await.context("it does not respond")?;
     Ok(response.map_err(remote)?.into_inner())
 }

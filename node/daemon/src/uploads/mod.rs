@@ -16,8 +16,8 @@ use tonic::{Status, Streaming};
 pub const LABEL: &str = "rswarm.upload.";
 /// The largest message, in bytes.
 pub const MESSAGE_MAX: usize = MANIFEST_BYTES_MAX + (1 << 20);
-/// How long the sender of blobs may be silent.
-const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// The idle timeout of a blob transfer.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Stores the blobs of a stream that `is_wanted` accepts.
 pub async fn receive(
@@ -27,7 +27,7 @@ pub async fn receive(
 ) -> Result<()> {
     let mut receiver = blocking(move || store.receive()).await?;
     while let Some(batch) = next(&mut batches).await? {
-        anyhow::ensure!(batch.chunks.iter().all(&mut is_wanted), "it has sent other files");
+        anyhow::ensure!(batch.chunks.iter().all(&mut is_wanted), "it sent files that were not requested");
         let add = move || {
             batch
                 .chunks
@@ -42,7 +42,7 @@ pub async fn receive(
 
 async fn next(batches: &mut Streaming<pb::UploadBatch>) -> Result<Option<pb::UploadBatch>> {
     let batch =
-        tokio::time::timeout(SILENCE_MAX, batches.message()).await.context("the transfer has stalled")?;
+        tokio::time::timeout(IDLE_TIMEOUT, batches.message()).await.context("the transfer has stalled")?;
     batch.map_err(remote)
 }
 

@@ -1,7 +1,7 @@
-//! Passes calls on a worker on to a manager: those of containers, whose rights the manager looks up, and reads that
-//! accept hidden values.
+//! Forwards calls from a worker to a manager: calls of containers, whose permissions the manager looks up, and reads
+//! that accept masked values.
 
-use super::{FindLeader, Unsent, pass_on};
+use super::{FindLeader, RetryableRequest, send_request};
 use crate::rpc::container_access::TASK;
 use crate::rpc::dial::root_cause;
 use http::HeaderValue;
@@ -9,28 +9,28 @@ use rswarm_control::ids::TaskId;
 use tonic::Status;
 use tonic::body::Body;
 
-/// Passes on the call of a container of this task.
-pub(super) async fn ask_for_task(
+/// Forwards a call on behalf of this task's container.
+pub(super) async fn forward_for_task(
     finder: &dyn FindLeader,
     task: TaskId,
     mut request: http::Request<Body>,
 ) -> http::Response<Body> {
     let task = HeaderValue::try_from(task.to_string()).expect("an id is ASCII");
     request.headers_mut().insert(TASK, task);
-    ask_managers(finder, &Unsent::new(request)).await
+    forward_to_managers(finder, &RetryableRequest::new(request)).await
 }
 
-/// Asks the known managers one after the other, as long as no part of the call was sent.
-pub(super) async fn ask_managers(finder: &dyn FindLeader, call: &Unsent) -> http::Response<Body> {
-    let mut why = "it knows none".to_owned();
+/// Tries each known manager in turn, as long as no part of the call has been sent.
+pub(super) async fn forward_to_managers(finder: &dyn FindLeader, call: &RetryableRequest) -> http::Response<Body> {
+    let mut why = "no manager is known".to_owned();
     for manager in finder.managers() {
-        match pass_on(manager, call.again(false)).await {
+        match send_request(manager, call.to_request(false)).await {
             Ok(response) => return response,
             Err(error) => why = root_cause(&error),
         }
-        if call.has_left() {
+        if call.was_sent() {
             break;
         }
     }
-    Status::unavailable(format!("this node reaches no manager: {why}")).into_http()
+    Status::unavailable(format!("this node cannot reach any manager: {why}")).into_http()
 }
