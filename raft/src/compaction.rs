@@ -18,45 +18,45 @@ use crate::Status;
 use crate::engine::Core;
 
 /// Maximum number of covered entries that are kept when the log is large.
-const LARGE_KEPT: u64 = 1000;
+const LARGE_LOG_RETAINED_MAX: u64 = 1000;
 
 /// Compacts the log early while its entries, which are all in memory, are too large. Runs as a task.
 pub(crate) async fn limit_memory(core: Arc<Core>) {
     let mut status = core.status.clone();
-    while let Some(most) = exceeded(&core, &mut status).await {
+    while let Some(max_bytes) = exceeded(&core, &mut status).await {
         let now = status.borrow_and_update().clone();
-        let keep = core.config.keep_entries.min(LARGE_KEPT);
-        let surplus = core.store.last_before_newest(most / 2).max(now.applied.saturating_sub(keep));
+        let keep = core.config.keep_entries.min(LARGE_LOG_RETAINED_MAX);
+        let surplus = core.store.last_before_newest(max_bytes / 2).max(now.applied.saturating_sub(keep));
         let upto = surplus.min(now.snapshot).min(now.applied);
         let trigger = core.raft.trigger();
-        let asked = if upto > now.purged {
+        let triggered = if upto > now.purged {
             trigger.purge_log(upto).await
-        } else if core.store.bytes_after(now.snapshot) > most.max(core.snapshots.newest_bytes() / 4) {
+        } else if core.store.bytes_after(now.snapshot) > max_bytes.max(core.snapshots.newest_bytes() / 4) {
             trigger.snapshot().await
         } else {
             Ok(())
         };
-        if asked.is_err() || status.changed().await.is_err() {
+        if triggered.is_err() || status.changed().await.is_err() {
             return;
         }
     }
 }
 
-/// Waits until the log is larger than it may be, and returns the size that it may have; `None` once it is closed.
+/// Waits until the log exceeds its size limit, and returns that limit; `None` once the log is closed.
 async fn exceeded(core: &Core, status: &mut watch::Receiver<Status>) -> Option<u64> {
-    let most = core.config.log_bytes_max;
-    let quiet_most = core.config.quiet_bytes_max.min(most);
+    let max_bytes = core.config.log_bytes_max;
+    let quiet_max_bytes = core.config.quiet_bytes_max.min(max_bytes);
     loop {
         let last = status.borrow_and_update().last_log;
-        if core.store.bytes() as u64 > most {
-            return Some(most);
+        if core.store.bytes() as u64 > max_bytes {
+            return Some(max_bytes);
         }
         let has_grown = |now: &Status| now.last_log != last;
         let growth = timeout(core.config.quiet, status.wait_for(has_grown)).await;
         let growth = growth.map(|grown| grown.map(drop));
         match growth {
             Ok(grown) => grown.ok()?,
-            Err(_) if core.store.bytes() as u64 > quiet_most => return Some(quiet_most),
+            Err(_) if core.store.bytes() as u64 > quiet_max_bytes => return Some(quiet_max_bytes),
             Err(_) => status.wait_for(has_grown).await.map(drop).ok()?,
         }
     }

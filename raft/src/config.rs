@@ -19,7 +19,7 @@ pub struct Config {
     pub id: RaftId,
     /// The cluster of this manager.
     pub cluster: ClusterTag,
-    /// The latest known incarnation of the cluster. A log of an earlier one is refused; a log of a later one
+    /// The latest known cluster epoch. A log of an earlier one is rejected; a log of a later one
     /// is accepted. Default [`Incarnation::FIRST`].
     pub incarnation: Incarnation,
     /// Interval of a leader's heartbeats. Default 100 ms.
@@ -50,8 +50,8 @@ pub struct Config {
     pub patience: Duration,
     /// Maximum number of proposals in progress; further ones wait. Default 8192.
     pub proposals_max: usize,
-    /// Time without an answer from a follower after which its stream is restarted. Default 2 s.
-    pub append_patience: Duration,
+    /// Time without a response from a follower after which its stream is restarted. Default 2 s.
+    pub append_timeout: Duration,
     /// Time without progress after which sending a snapshot to a follower is abandoned. Default 30 s.
     pub snapshot_patience: Duration,
     /// Time for which the applied index may stay behind the committed one without moving, before
@@ -81,7 +81,7 @@ impl Config {
             segment_bytes: 16 << 20,
             patience: Duration::from_secs(5),
             proposals_max: 8192,
-            append_patience: Duration::from_secs(2),
+            append_timeout: Duration::from_secs(2),
             snapshot_patience: Duration::from_secs(30),
             stall: Duration::from_secs(5),
             #[cfg(feature = "sim")]
@@ -94,13 +94,13 @@ impl Config {
         self.heartbeat = Duration::from_millis(500);
         self.election_min = Duration::from_millis(1500);
         self.election_max = Duration::from_millis(3000);
-        self.append_patience = Duration::from_secs(10);
+        self.append_timeout = Duration::from_secs(10);
         self.patience = Duration::from_secs(15);
         self
     }
 
-    /// Time in which a working quorum would have answered, even if it had to elect a leader first.
-    pub(crate) fn quorum_patience(&self) -> Duration {
+    /// Time in which a working quorum would have responded, even if it had to elect a leader first.
+    pub(crate) fn quorum_timeout(&self) -> Duration {
         self.patience.min(4 * self.election_max)
     }
 

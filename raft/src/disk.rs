@@ -12,7 +12,7 @@ use crate::RaftId;
 /// The state of a manager's disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Disk {
-    /// Whether there is no room for the next segment of the log.
+    /// Whether there is no space for the next segment of the log.
     pub full: bool,
     /// Duration of the current sync so far.
     pub waiting: Duration,
@@ -30,27 +30,27 @@ pub struct Full {
 }
 
 /// Duration of a sync after which a leader hands over.
-const STALL: Duration = Duration::from_secs(1);
+const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 /// Median below which a leader's disk is fast enough, however fast others are.
-const SLOW: Duration = Duration::from_millis(50);
+const SLOW_SYNC_THRESHOLD: Duration = Duration::from_millis(50);
 /// Factor by which another disk must be faster to justify a change of leader.
-const FASTER: u32 = 4;
+const SPEEDUP_MIN: u32 = 4;
 /// Minimum time for which a leader stays before it hands over because of a slow disk.
-const TERM: Duration = Duration::from_secs(10);
+const TENURE_MIN: Duration = Duration::from_secs(10);
 
 /// The manager to which a leader should hand over, after leading for `led`. `others` are the voters that it
-/// hears from. The successor would never hand back: its disk has room and is not stuck, and if slowness is
+/// hears from. The successor would never hand back: its disk has space and is not stuck, and if slowness is
 /// the reason, is much faster.
 pub(crate) fn successor(mine: Disk, others: &BTreeMap<RaftId, Disk>, led: Duration) -> Option<RaftId> {
-    let able = others.iter().filter(|(_, disk)| !disk.full && disk.waiting < STALL / 2);
+    let able = others.iter().filter(|(_, disk)| !disk.full && disk.waiting < STALL_THRESHOLD / 2);
     let (best, disk) = able.min_by_key(|(_, disk)| disk.median)?;
-    let much_faster = disk.median * FASTER <= mine.median;
-    let slow = mine.median >= SLOW && much_faster && led >= TERM;
-    (mine.full || mine.waiting >= STALL || slow).then_some(*best)
+    let much_faster = disk.median * SPEEDUP_MIN <= mine.median;
+    let slow = mine.median >= SLOW_SYNC_THRESHOLD && much_faster && led >= TENURE_MIN;
+    (mine.full || mine.waiting >= STALL_THRESHOLD || slow).then_some(*best)
 }
 
 /// Number of syncs from which the median is computed.
-const SYNCS: usize = 15;
+const SYNC_SAMPLES: usize = 15;
 
 /// The measurements of the log's writer; clones share them.
 #[derive(Clone, Debug, Default)]
@@ -73,17 +73,17 @@ impl Gauge {
     pub(crate) fn end(&self) {
         let mut reading = self.reading();
         let Some(since) = reading.syncing.take() else { return };
-        if reading.last.len() == SYNCS {
+        if reading.last.len() == SYNC_SAMPLES {
             reading.last.pop_front();
         }
         reading.last.push_back(since.elapsed());
     }
 
-    /// Records that there is no room for `wanted` bytes, and logs it once.
+    /// Records that there is no space for `wanted` bytes, and logs it once.
     pub(crate) fn fill(&self, dir: &Path, wanted: u64) {
         let mut reading = self.reading();
         if reading.full.is_none() {
-            tracing::error!(dir = %dir.display(), wanted, "no space left for the log; proposals are refused until there is");
+            tracing::error!(dir = %dir.display(), wanted, "no space left for the log; rejecting proposals until space is freed");
             reading.full = Some(Full { dir: dir.to_owned(), wanted });
         }
     }
@@ -163,7 +163,7 @@ mod tests {
     fn a_gauge_tells_the_usual_from_the_present() {
         let gauge = Gauge::default();
         assert_eq!(gauge.disk(), Disk::default());
-        for _ in 0..SYNCS {
+        for _ in 0..SYNC_SAMPLES {
             gauge.begin();
             gauge.end();
         }

@@ -1,4 +1,4 @@
-//! openraft with what belongs to it here: the core that all parts and tasks of a log share.
+//! The core that all parts and tasks of a log share: openraft and the state around it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -29,7 +29,7 @@ pub(crate) type Raft = openraft::Raft<Types, Machine>;
 pub struct Proposed {
     /// The entry's index.
     pub index: u64,
-    /// The answer of the state machine.
+    /// The response of the state machine.
     pub answer: Bytes,
 }
 
@@ -64,11 +64,11 @@ impl Core {
 
     pub(crate) async fn wait(
         &self,
-        patience: Duration,
+        max_wait: Duration,
         wanted: impl FnMut(&Status) -> bool,
     ) -> Option<Status> {
         let mut status = self.status.clone();
-        let found = timeout(patience, status.wait_for(wanted)).await.ok()?.ok()?;
+        let found = timeout(max_wait, status.wait_for(wanted)).await.ok()?.ok()?;
         Some(found.clone())
     }
 
@@ -77,11 +77,11 @@ impl Core {
             return Err(ProposeError::TooLarge { bytes: command.len() });
         }
         let deadline = Instant::now() + self.config.patience;
-        self.room().await?;
-        let _turn = match self.proposals.try_acquire() {
-            Ok(turn) => turn,
+        self.ensure_disk_space().await?;
+        let _permit = match self.proposals.try_acquire() {
+            Ok(permit) => permit,
             Err(_) => match tokio::time::timeout_at(deadline, self.proposals.acquire()).await {
-                Ok(Ok(turn)) => turn,
+                Ok(Ok(permit)) => permit,
                 Ok(Err(_)) => return Err(ProposeError::Stopped("it was shut down".into())),
                 Err(_) => return Err(ProposeError::Unavailable),
             },
@@ -92,12 +92,12 @@ impl Core {
             match tokio::time::timeout_at(pause, &mut write).await {
                 Ok(written) => break written,
                 Err(_) if Instant::now() >= deadline => {
-                    let patience = self.config.patience;
-                    let reason = format!("no majority confirmed it within {patience:?}");
+                    let max_wait = self.config.patience;
+                    let reason = format!("not acknowledged by a quorum within {max_wait:?}");
                     return Err(ProposeError::Unknown(reason));
                 }
                 Err(_) if self.quorum_is_lost() => {
-                    let reason = "a majority of the managers went out of reach".into();
+                    let reason = "a majority of the managers became unreachable".into();
                     return Err(ProposeError::Unknown(reason));
                 }
                 Err(_) => {}
@@ -106,7 +106,7 @@ impl Core {
         match written {
             Ok(written) => Ok(Proposed { index: written.log_id.index, answer: written.data }),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
-                Err(match self.elsewhere(&forward) {
+                Err(match self.redirect_target(&forward) {
                     Some(leader) => ProposeError::NotLeader { leader },
                     None => ProposeError::Unavailable,
                 })
@@ -117,14 +117,14 @@ impl Core {
     }
 
     /// Without space for the log, waits for another manager to take over leadership. If none can, proposals
-    /// are refused.
-    async fn room(&self) -> Result<(), ProposeError> {
+    /// are rejected.
+    async fn ensure_disk_space(&self) -> Result<(), ProposeError> {
         let full = || self.full().filter(|_| self.status.borrow().is_leader());
         if full().is_none() {
             return Ok(());
         }
-        let patience = self.config.patience.min(2 * self.config.election_max);
-        self.wait(patience, |status| !status.is_leader()).await;
+        let max_wait = self.config.patience.min(2 * self.config.election_max);
+        self.wait(max_wait, |status| !status.is_leader()).await;
         full().map_or(Ok(()), |full| Err(ProposeError::Full(full)))
     }
 
@@ -143,17 +143,17 @@ impl Core {
     /// The disks of the other voters that this leader hears from.
     pub(crate) fn disks_of_voters(&self) -> BTreeMap<RaftId, Disk> {
         let metrics = self.raft.metrics().current();
-        let heard = self.heard_within(&metrics, self.config.election_max);
+        let heard = self.acked_within(&metrics, self.config.election_max);
         let disks = self.context.disks.lock().expect("nothing panics while it holds this lock");
         let voters = metrics.membership_config.voter_ids().filter(|id| heard.contains(id)).map(RaftId);
         voters.map(|id| (id, disks.get(&id).copied().unwrap_or_default())).collect()
     }
 
-    /// Whether this leader has had no answer from a quorum for so long that one in time is unlikely.
+    /// Whether this leader has had no response from a quorum for so long that a timely one is unlikely.
     fn quorum_is_lost(&self) -> bool {
         let metrics = self.raft.metrics().current();
-        let patience = self.config.quorum_patience();
-        let silent = metrics.last_quorum_acked.is_some_and(|at| at.elapsed() > patience);
+        let max_wait = self.config.quorum_timeout();
+        let silent = metrics.last_quorum_acked.is_some_and(|at| at.elapsed() > max_wait);
         // A single voter is its own quorum, however slow its disk is.
         silent && metrics.state.is_leader() && metrics.membership_config.voter_ids().count() > 1
     }
@@ -169,7 +169,7 @@ impl Core {
 
     /// The leader to which openraft refers instead of this manager; `None` if this one leads without a
     /// quorum.
-    pub(crate) fn elsewhere(&self, forward: &ForwardToLeader<Types>) -> Option<Option<Member>> {
+    pub(crate) fn redirect_target(&self, forward: &ForwardToLeader<Types>) -> Option<Option<Member>> {
         let me = self.config.id;
         match (&forward.leader_id, &forward.leader_node) {
             (Some(id), Some(contact)) if *id != me.0 => Some(Some(Member::new(*id, contact))),
@@ -190,24 +190,24 @@ impl Core {
             }
             Some(to) => to,
             None => {
-                self.wait_to_hear(|metrics| self.successor(metrics).is_some()).await;
+                self.wait_for_acks(|metrics| self.successor(metrics).is_some()).await;
                 let metrics = self.raft.metrics().current();
                 self.successor(&metrics).ok_or(TransferError::NoCandidate)?
             }
         };
-        let asked = self.raft.trigger().transfer_leader(to.0).await;
-        asked.map_err(|error| TransferError::Stopped(error.to_string()))?;
-        let patience = self.config.quorum_patience();
+        let triggered = self.raft.trigger().transfer_leader(to.0).await;
+        triggered.map_err(|error| TransferError::Stopped(error.to_string()))?;
+        let max_wait = self.config.quorum_timeout();
         let me = self.config.id;
         let others = |status: &Status| status.leader.as_ref().is_some_and(|leader| leader.id != me);
-        let status = self.wait(patience, others).await;
-        status.and_then(|status| status.leader).ok_or(TransferError::TimedOut(patience))
+        let status = self.wait(max_wait, others).await;
+        status.and_then(|status| status.leader).ok_or(TransferError::TimedOut(max_wait))
     }
 
     /// The voter that can take over fastest.
     fn successor(&self, metrics: &Metrics) -> Option<RaftId> {
         let replication = metrics.replication.as_ref()?;
-        let reachable = self.heard_within(metrics, self.config.election_max);
+        let reachable = self.acked_within(metrics, self.config.election_max);
         metrics
             .membership_config
             .voter_ids()
@@ -218,21 +218,21 @@ impl Core {
 
     /// Waits for members to respond, since openraft forgets their last responses at each change of
     /// membership.
-    pub(crate) async fn wait_to_hear(&self, enough: impl Fn(&Metrics) -> bool) -> bool {
+    pub(crate) async fn wait_for_acks(&self, enough: impl Fn(&Metrics) -> bool) -> bool {
         let deadline = Instant::now() + self.config.election_max + self.config.heartbeat;
         let mut metrics = self.raft.metrics();
         loop {
             if enough(&metrics.current()) {
                 return true;
             }
-            if !matches!(tokio::time::timeout_at(deadline, metrics.news()).await, Ok(true)) {
+            if !matches!(tokio::time::timeout_at(deadline, metrics.wait_for_change()).await, Ok(true)) {
                 return false;
             }
         }
     }
 
     /// The other members that have acknowledged a message of this leader within `time`.
-    pub(crate) fn heard_within(&self, metrics: &Metrics, time: Duration) -> BTreeSet<u64> {
+    pub(crate) fn acked_within(&self, metrics: &Metrics, time: Duration) -> BTreeSet<u64> {
         let heard = metrics.heartbeat.iter().flatten();
         heard
             .filter(|(id, at)| **id != self.config.id.0 && at.is_some_and(|at| at.elapsed() < time))

@@ -14,23 +14,23 @@ pub enum OpenError {
     Busy { dir: PathBuf },
     /// A file's content differs from what was written and synced, or a file is missing. The manager must not
     /// continue under its [`RaftId`]: after a wipe, it may join under a new one.
-    #[error("{} is damaged at byte {offset}: {what}", file.display())]
+    #[error("{} is corrupt at byte {offset}: {what}", file.display())]
     Damaged { file: PathBuf, offset: u64, what: &'static str },
     #[error("{} belongs to manager {id} of cluster {cluster}; give this manager a directory of its own", file.display())]
     Foreign { file: PathBuf, cluster: ClusterTag, id: RaftId },
-    #[error("{} has format {found}, this version knows {known}; use a version that fits", file.display())]
+    #[error("{} has format version {found}, but this version of rswarm supports {known}; use a compatible version", file.display())]
     Format { file: PathBuf, found: u32, known: u32 },
     #[error(
-        "the log in {} is of incarnation {found} of the cluster, which goes on as incarnation {known}; what stands \
-         here no longer counts",
+        "the log in {} is obsolete: it belongs to cluster epoch {found}, but the current epoch is \
+         {known}",
         dir.display()
     )]
     Outdated { dir: PathBuf, found: Incarnation, known: Incarnation },
-    #[error("{} holds no state of a cluster", dir.display())]
+    #[error("{} contains no cluster state", dir.display())]
     Empty { dir: PathBuf },
     #[error("{} is locked; unlock it first", file.display())]
     Locked { file: PathBuf },
-    #[error("wrong setting: {0}")]
+    #[error("invalid configuration: {0}")]
     Config(String),
     #[error("cannot use {}: {source}", path.display())]
     Io {
@@ -38,7 +38,7 @@ pub enum OpenError {
         #[source]
         source: io::Error,
     },
-    #[error("cannot continue the log in {}: {reason}", dir.display())]
+    #[error("cannot start the log in {}: {reason}", dir.display())]
     Start { dir: PathBuf, reason: String },
 }
 
@@ -56,22 +56,22 @@ impl OpenError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the names and types say it")]
 pub enum ProposeError {
-    /// This manager does not lead. The command is not in the log: the caller should send it to the leader, or
+    /// This manager is not the leader. The command is not in the log: the caller should send it to the leader, or
     /// wait for one if none is known.
     #[error("this manager is not the leader; {}", leader_text(leader))]
     NotLeader { leader: Option<Member> },
     /// This manager leads but cannot reach a quorum. The command is not in the log.
-    #[error("a majority of the managers is out of reach")]
+    #[error("a majority of the managers is unreachable")]
     Unavailable,
     /// The command may or may not be committed, now or later. The caller should check before it proposes the
     /// command again.
     #[error("it is not known whether the command was committed: {0}")]
     Unknown(String),
-    /// This manager leads, there is no room for its log, and no other manager can lead. The command is not in
+    /// This manager leads, there is no space for its log, and no other manager can lead. The command is not in
     /// the log.
-    #[error("no space left in {} for the manager's log, which wants {} MiB more", .0.dir.display(), .0.wanted >> 20)]
+    #[error("no space left in {} for the manager's log, which needs {} MiB more", .0.dir.display(), .0.wanted >> 20)]
     Full(Full),
-    #[error("the command has {bytes} bytes; at most {} are taken", crate::COMMAND_BYTES_MAX)]
+    #[error("the command is too large: {bytes} bytes (maximum {})", crate::COMMAND_BYTES_MAX)]
     TooLarge { bytes: usize },
     #[error("the log is not running: {0}")]
     Stopped(String),
@@ -81,9 +81,9 @@ pub enum ProposeError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum ReadError {
-    #[error("no manager is known to lead")]
+    #[error("no known leader")]
     NoLeader,
-    /// The leader or a quorum cannot be reached, or answered too late.
+    /// The leader or a quorum is unreachable, or responded too late.
     #[error("the read could not be confirmed by a majority of the managers: {0}")]
     Unavailable(String),
     #[error("the log is not running: {0}")]
@@ -96,9 +96,9 @@ pub enum ReadError {
 pub enum TransferError {
     #[error("this manager is not the leader; {}", leader_text(leader))]
     NotLeader { leader: Option<Member> },
-    #[error("no other manager could take over: none that votes was heard from lately")]
+    #[error("cannot transfer leadership: no other voter has responded recently")]
     NoCandidate,
-    #[error("manager {0} has no vote and cannot lead")]
+    #[error("manager {0} is not a voter and cannot become the leader")]
     NotVoter(RaftId),
     #[error("no other manager took over within {0:?}")]
     TimedOut(Duration),
@@ -116,7 +116,7 @@ pub enum ChangeError {
     #[error("the new manager did not catch up with the log in time; is it running and reachable?")]
     NotCaughtUp,
     #[error(
-        "without that manager the others in reach would be no majority; bring the silent ones back first"
+        "removing that manager would cause a loss of quorum; bring the unreachable managers back first"
     )]
     WouldLoseQuorum,
     #[error("manager {0} is not a member")]
@@ -124,7 +124,7 @@ pub enum ChangeError {
     #[error("a member needs an address and a node id of 1 to 255 bytes")]
     BadMember,
     /// It is not known how much of the change was made. The caller should check before it tries again.
-    #[error("it is not known how far the change has come: {0}")]
+    #[error("the outcome of the membership change is unknown: {0}")]
     Unknown(String),
     #[error("the log is not running: {0}")]
     Stopped(String),
@@ -132,7 +132,7 @@ pub enum ChangeError {
 
 fn leader_text(leader: &Option<Member>) -> String {
     match leader {
-        Some(member) => format!("{member} is"),
-        None => "none is known".into(),
+        Some(member) => format!("the leader is {member}"),
+        None => "no leader is known".into(),
     }
 }

@@ -1,4 +1,4 @@
-//! Recovery from a lost quorum: a surviving manager begins a new incarnation of the cluster, alone, with its
+//! Recovery from a lost quorum: a surviving manager starts a new cluster epoch, alone, with its
 //! own state.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,11 +15,11 @@ use crate::types::{Entry, LogId, Membership, Payload, Vote};
 use crate::{Config, Incarnation, Member, OpenError};
 
 /// Makes the manager whose log is in [`Config::dir`], which must be closed, the only member of the cluster's
-/// next incarnation, and returns that. All entries in its log are kept, including those of which it does not
+/// next epoch, and returns that. All entries in its log are kept, including those of which it does not
 /// know whether they were committed, since the others may have acknowledged them. The other managers are no
-/// longer members, and their messages are refused from now on. `tail` is random. Blocks.
+/// longer members, and their messages are rejected from now on. `tail` is random. Blocks.
 ///
-/// The change is one synced record, so a crash leaves either the old incarnation or the new one.
+/// The change is one synced record, so a crash leaves either the old epoch or the new one.
 /// [`Config::incarnation`] need not be raised before the log is opened again.
 ///
 /// # Errors
@@ -47,12 +47,12 @@ pub fn force_new_cluster(config: &Config, me: &Member, tail: u32) -> Result<Inca
     let reached = |point| reach(point).map_err(|error| OpenError::io(&config.dir, error));
     reached("force.begin")?;
     let incarnation = recovered.incarnation.next(tail);
-    let (done, told) = oneshot::channel();
-    wal.push(Op::Force { incarnation, vote, entry, done: Done::Told(done) });
+    let (done, completion) = oneshot::channel();
+    wal.push(Op::Force { incarnation, vote, entry, done: Done::Notify(done) });
     wal.close();
-    match told.blocking_recv() {
+    match completion.blocking_recv() {
         Ok(Ok(())) => reached("force.written").map(|()| incarnation),
         Ok(Err(source)) => Err(OpenError::Io { path: config.dir.clone(), source }),
-        Err(_) => Err(start("its writer ended without an answer".into())),
+        Err(_) => Err(start("the WAL writer stopped unexpectedly".into())),
     }
 }

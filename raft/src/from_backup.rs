@@ -17,7 +17,7 @@ use crate::{Config, Frozen, Member, OpenError};
 const TERM: u64 = 1;
 
 /// Creates a log in [`Config::dir`], where none may exist. Its first `index` entries are already compacted
-/// into `state`, and `me` is the only member. Its incarnation is [`Config::incarnation`]. Blocks.
+/// into `state`, and `me` is the only member. Its cluster epoch is [`Config::incarnation`]. Blocks.
 ///
 /// After a crash, parts of it may remain, which must be removed with [`crate::wipe`]. So the caller should
 /// record only afterwards that the log can be opened.
@@ -28,7 +28,7 @@ pub fn begin_with(config: &Config, me: &Member, index: u64, state: Box<dyn Froze
     let start = |reason: String| OpenError::Start { dir: config.dir.clone(), reason };
     let io = |error| OpenError::io(&config.dir, error);
     if exists(&config.dir).map_err(io)? {
-        return Err(start("a log has begun there already".into()));
+        return Err(start("a log already exists there".into()));
     }
     let dir = Arc::new(Dir::open(&config.dir, Identity { cluster: config.cluster, id: config.id })?);
     let leader_id = LeaderId { term: TERM, node_id: me.id.0 };
@@ -59,8 +59,8 @@ pub fn begin_with(config: &Config, me: &Member, index: u64, state: Box<dyn Froze
 
 /// Writes a record, and waits until it is durable.
 fn write_through(wal: &Wal, op: impl FnOnce(Done) -> Op) -> std::io::Result<()> {
-    let (done, told) = oneshot::channel();
-    wal.push(op(Done::Told(done)));
-    let ended = || std::io::Error::other("the log's writer ended without an answer");
-    told.blocking_recv().unwrap_or_else(|_| Err(ended()))
+    let (done, completion) = oneshot::channel();
+    wal.push(op(Done::Notify(done)));
+    let ended = || std::io::Error::other("the WAL writer stopped unexpectedly");
+    completion.blocking_recv().unwrap_or_else(|_| Err(ended()))
 }

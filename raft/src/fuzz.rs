@@ -15,18 +15,18 @@ use crate::types::SnapshotMeta;
 use crate::wire::{self, ClusterIdentity, Envelope};
 use crate::{ClusterTag, Incarnation, RaftId};
 
-/// A frame from another manager, with the cluster and incarnation that it names.
+/// A frame from another manager, with the cluster and epoch that it names.
 pub fn frame(bytes: &[u8]) {
     let frame = Bytes::copy_from_slice(bytes);
     let Ok(envelope) = Envelope::decode(frame.clone()) else { return };
-    let life = ClusterIdentity {
+    let identity = ClusterIdentity {
         cluster: ClusterTag(envelope.cluster),
         incarnation: Incarnation(envelope.incarnation.max(Incarnation::FIRST.0)),
     };
     let me = RaftId(envelope.to);
-    let Ok((from, body)) = wire::open(life, me, frame) else { return };
-    let again = wire::open(life, me, wire::seal(life, from, me, body.clone()));
-    assert_eq!(again, Ok((from, body.clone())), "what was said is not what is heard");
+    let Ok((from, body)) = wire::open(identity, me, frame) else { return };
+    let again = wire::open(identity, me, wire::seal(identity, from, me, body.clone()));
+    assert_eq!(again, Ok((from, body.clone())), "the frame does not round-trip");
     wire::understand(body);
 }
 
@@ -48,11 +48,11 @@ pub fn log(dir: &Path, bytes: &[u8]) {
 pub fn snapshot(dir: &Path, bytes: &[u8]) {
     if let Ok(Ok(meta)) = SnapshotMetaPb::decode(bytes).map(SnapshotMeta::try_from) {
         let back = SnapshotMeta::try_from(SnapshotMetaPb::from(&meta));
-        assert_eq!(back.ok(), Some(meta), "what was covered is not what is covered");
+        assert_eq!(back.ok(), Some(meta), "the snapshot metadata does not round-trip");
     }
     let identity = Identity { cluster: ClusterTag(7), id: RaftId(1) };
     let path = dir.join("0000000000000001-0000000000000001.snapshot");
-    std::fs::write(path, bytes).expect("the fuzzer has room");
+    std::fs::write(path, bytes).expect("the fuzzing directory should be writable");
     if let Ok(opened) = Dir::open(dir, identity) {
         drop(Snapshots::open(opened.into()));
     }

@@ -1,7 +1,7 @@
 //! Consensus: a replicated, durable log of bytes.
 //!
 //! A [`Log`] on each manager keeps the same entries in the same order, passes them to a [`StateMachine`], and
-//! answers a proposal once a quorum has it on disk and it was applied. The meaning of the bytes and the
+//! completes a proposal once a quorum has it on disk and it was applied. The meaning of the bytes and the
 //! transport of frames to other managers ([`Transport`]) are defined by the user of this crate. The consensus
 //! algorithm is openraft's; the write-ahead log, the snapshots and the messages are our own. openraft's types
 //! appear neither in this crate's API nor on disk nor on the wire.
@@ -73,24 +73,24 @@ impl fmt::Display for ClusterTag {
     }
 }
 
-/// One incarnation of a cluster. Each [`force_new_cluster`] begins another, whose managers refuse messages of
+/// A cluster epoch. Each [`force_new_cluster`] starts a new one, whose managers reject messages of
 /// earlier ones. The upper half is a counter, the lower half is random, because two managers may be forced
 /// independently of each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(pub u64);
 
 impl Incarnation {
-    /// The incarnation of a cluster that was never forced.
+    /// The epoch of a cluster that was never force-created.
     pub const FIRST: Self = Self(1);
 
-    /// The next incarnation; `tail` is random.
+    /// The next epoch; `tail` is random.
     pub fn next(self, tail: u32) -> Self {
         Self(((self.0 >> 32) + 1) << 32 | u64::from(tail))
     }
 
-    /// The incarnation of a cluster that is restored from a backup of this one, at this Unix time. The cluster may have
+    /// The epoch of a cluster that is restored from a backup of this one, at this Unix time. The cluster may have
     /// been forced or restored since the backup, so the counter jumps to the seconds since 2026: that is later than any
-    /// incarnation begun before.
+    /// epoch started before.
     pub fn restored(self, unix_seconds: u64, tail: u32) -> Self {
         const EPOCH: u64 = 1_767_225_600;
         /// The jump on a machine whose clock is wrong.
@@ -99,12 +99,12 @@ impl Incarnation {
         Self(((self.0 >> 32) + LEAP_MIN).max(by_clock.unwrap_or(0)) << 32 | u64::from(tail))
     }
 
-    /// The position in the sequence of incarnations, from 1.
+    /// The position in the sequence of epochs, from 1.
     pub fn number(self) -> u64 {
         (self.0 >> 32) + 1
     }
 
-    /// Whether `other` is later. Of two incarnations begun from the same one, neither precedes the other.
+    /// Whether `other` is later. Of two epochs started from the same one, neither precedes the other.
     pub fn precedes(self, other: Self) -> bool {
         self.number() < other.number()
     }
@@ -129,7 +129,7 @@ pub struct Member {
     pub id: RaftId,
     /// The address of its control port, "ip:port".
     pub addr: String,
-    /// The node id that it must prove when another manager connects.
+    /// The node ID as which it must authenticate when another manager connects.
     pub node: String,
 }
 
@@ -166,7 +166,7 @@ pub struct Entry {
 /// clock, no randomness. After a restart the newest snapshot is restored, and the entries after it are
 /// applied again. A panic in any of these functions stops the log; [`Status::failed`] reports it.
 pub trait StateMachine: Send + 'static {
-    /// Applies a batch and returns an answer for each entry, in order; the answers go to the proposers. Runs
+    /// Applies a batch and returns a response for each entry, in order; the responses go to the proposers. Runs
     /// on an async worker, so it must not block. Data for readers is best published once, at the end.
     fn apply(&mut self, entries: Vec<Entry>) -> Vec<Bytes>;
 

@@ -65,7 +65,7 @@ impl Log {
     /// [`Log::bootstrap`] or for a leader that [adds](Log::add) it.
     ///
     /// # Errors
-    /// See [`OpenError`]. An incomplete last write is cut off; any other damage is refused.
+    /// See [`OpenError`]. A torn last write is truncated; any other corruption is an error.
     pub async fn open(
         config: Config,
         machine: impl StateMachine,
@@ -97,11 +97,11 @@ impl Log {
         };
         let context = Arc::new(PeerContext {
             me: config.id,
-            life: ClusterIdentity { cluster: config.cluster, incarnation },
+            identity: ClusterIdentity { cluster: config.cluster, incarnation },
             #[cfg(feature = "sim")]
             flaws: config.sim.flaws,
             transport,
-            append_patience: config.append_patience,
+            append_timeout: config.append_timeout,
             snapshot_patience: config.snapshot_patience,
             snapshots: snapshots.clone(),
             log: store.clone(),
@@ -131,7 +131,7 @@ impl Log {
         let alone =
             raft.with_raft_state(move |state| state.membership_state.effective().voter_ids().eq([me]));
         if alone.await.unwrap_or(false) && raft.trigger().elect(false).await.is_ok() {
-            tracing::debug!("the only voter stands for election at once");
+            tracing::debug!("starting an election immediately as the only voter");
         }
 
         let heartbeat = config.heartbeat;
@@ -139,11 +139,11 @@ impl Log {
             Status { id: config.id, role: Role::Learner, incarnation, heartbeat, ..Status::default() };
         let (publisher, status) = watch::channel(first);
         let publisher = Arc::new(publisher);
-        let (metrics, turns) = (raft.metrics(), raft.server_metrics());
+        let (metrics, server_metrics) = (raft.metrics(), raft.server_metrics());
         let publishing =
-            status::publish(metrics, turns, publisher.clone(), context.clone(), (heartbeat, config.stall));
+            status::publish(metrics, server_metrics, publisher.clone(), context.clone(), (heartbeat, config.stall));
         let mut tasks = vec![tokio::spawn(publishing)];
-        let (reads, asked) = Reads::new();
+        let (reads, read_requests) = Reads::new();
         let core = Arc::new(Core {
             proposals: Semaphore::new(config.proposals_max),
             changing: tokio::sync::Mutex::new(()),
@@ -156,10 +156,10 @@ impl Log {
             store,
             snapshots,
         });
-        tasks.push(tokio::spawn(reads::serve(core.clone(), asked)));
+        tasks.push(tokio::spawn(reads::serve(core.clone(), read_requests)));
         tasks.push(tokio::spawn(membership::finish_changes(core.clone())));
         tasks.push(tokio::spawn(compaction::limit_memory(core.clone())));
-        tasks.push(tokio::spawn(leave_a_bad_disk(core.clone())));
+        tasks.push(tokio::spawn(step_down_on_bad_disk(core.clone())));
         let runtime = tokio::runtime::Handle::current();
         Ok(Self(Arc::new(Handle { core, reads, runtime, tasks: Mutex::new(tasks) })))
     }
@@ -183,7 +183,7 @@ impl Log {
         // A leader can only add members once its own first entry is committed.
         let ready = |status: &Status| status.leader.is_some() && status.applied > 0;
         if core.wait(core.config.patience, ready).await.is_none() {
-            return Err(failed("no manager came to lead".into()));
+            return Err(failed("no leader was elected".into()));
         }
         Ok(())
     }
@@ -203,7 +203,7 @@ impl Log {
     /// # Errors
     /// See [`crate::ReadError`]; a linearizable read needs a quorum.
     pub async fn read_index(&self) -> Result<u64, crate::ReadError> {
-        self.0.reads.ask(self.0.core.config.patience).await
+        self.0.reads.send_request(self.0.core.config.patience).await
     }
 
     /// The status, and each change of it.
@@ -233,7 +233,7 @@ impl Log {
         self.0.core.disk()
     }
 
-    /// The directory that lacks space for this log, and the amount needed, if it does. Proposals are refused
+    /// The directory that lacks space for this log, and the amount needed, if it does. Proposals are rejected
     /// until there is space.
     pub fn full(&self) -> Option<Full> {
         self.0.core.full()
@@ -244,9 +244,9 @@ impl Log {
         self.0.core.context.full_members(self.status().is_leader())
     }
 
-    /// Waits until the status satisfies `wanted`, and returns it; `None` after `patience`.
-    pub async fn wait(&self, patience: Duration, wanted: impl FnMut(&Status) -> bool) -> Option<Status> {
-        self.0.core.wait(patience, wanted).await
+    /// Waits until the status satisfies `wanted`, and returns it; `None` after `max_wait`.
+    pub async fn wait(&self, max_wait: Duration, wanted: impl FnMut(&Status) -> bool) -> Option<Status> {
+        self.0.core.wait(max_wait, wanted).await
     }
 
     /// Total payload of the entries held in memory, in bytes.
@@ -260,8 +260,8 @@ impl Log {
     /// # Errors
     /// [`ProposeError::Stopped`].
     pub async fn snapshot(&self) -> Result<(), ProposeError> {
-        let asked = self.0.core.raft.trigger().snapshot().await;
-        asked.map_err(|error| ProposeError::Stopped(error.to_string()))
+        let triggered = self.0.core.raft.trigger().snapshot().await;
+        triggered.map_err(|error| ProposeError::Stopped(error.to_string()))
     }
 
     /// Makes `member` a voter or a learner, and returns once that is committed. A voter first has to catch up
@@ -271,10 +271,10 @@ impl Log {
     pub async fn add(
         &self,
         member: Member,
-        as_what: MemberRole,
+        role: MemberRole,
         within: Duration,
     ) -> Result<(), ChangeError> {
-        self.0.core.add(member, as_what, within).await
+        self.0.core.add(member, role, within).await
     }
 
     /// Removes a member, and returns once that is committed. The leader hands over before it is removed
@@ -343,7 +343,7 @@ fn open_storage(config: &Config) -> Result<(LogStore, Snapshots, Incarnation), O
 
 /// Transfers leadership while this manager leads with a disk that is stuck, full, or much slower than the
 /// others'. Runs as a task.
-async fn leave_a_bad_disk(core: Arc<Core>) {
+async fn step_down_on_bad_disk(core: Arc<Core>) {
     let mut status = core.status.clone();
     loop {
         let Ok(term) = status.wait_for(Status::is_leader).await.map(|status| status.term) else { return };
@@ -353,9 +353,9 @@ async fn leave_a_bad_disk(core: Arc<Core>) {
         while timeout(pause, status.wait_for(left)).await.map(drop).is_err() {
             let (mine, others) = (core.disk(), core.disks_of_voters());
             let Some(to) = disk::successor(mine, &others, since.elapsed()) else { continue };
-            tracing::warn!(%to, ?mine, "handing over because of the disk");
+            tracing::warn!(%to, ?mine, "transferring leadership because the disk is full or slow");
             if let Err(error) = core.transfer(Some(to)).await {
-                tracing::warn!(%error, "cannot hand over");
+                tracing::warn!(%error, "cannot transfer leadership");
             }
         }
     }

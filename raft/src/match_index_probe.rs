@@ -25,18 +25,18 @@ pub(crate) struct MatchIndexProbe {
     /// The follower has all entries up to this one.
     pub(crate) known: Option<LogId>,
     /// The entry that the follower is being asked about.
-    asked: Option<LogId>,
-    /// Whether the question was asked; once is enough.
-    over: bool,
+    probed: Option<LogId>,
+    /// Whether the probe was sent; once is enough.
+    is_done: bool,
 }
 
 impl MatchIndexProbe {
     /// A search that begins after this number of snapshots has been sent.
     pub(crate) fn new(snapshots: u64) -> Self {
-        Self { matched: AtomicU64::new(0), snapshots, known: None, asked: None, over: false }
+        Self { matched: AtomicU64::new(0), snapshots, known: None, probed: None, is_done: false }
     }
 
-    /// The question to send before a stream that begins with `first`, if that is a step of a search.
+    /// The probe to send before a stream that begins with `first`, if that is a step of a search.
     /// `snapshots` is the number of snapshots sent by now.
     pub(crate) fn probe(
         &mut self,
@@ -44,35 +44,35 @@ impl MatchIndexProbe {
         log: &LogStore,
         snapshots: u64,
     ) -> Option<AppendRequest> {
-        self.over |= snapshots != self.snapshots;
+        self.is_done |= snapshots != self.snapshots;
         let matched = self.matched.load(Ordering::Relaxed);
         let prev = first.prev_log_id.map_or(0, |id| id.index);
         let last = first.entries.last()?.log_id;
-        if self.over || matched == 0 || prev == matched {
+        if self.is_done || matched == 0 || prev == matched {
             return None;
         }
-        self.over = true;
-        let asked = log.last_before(first.vote.leader_id.term).filter(|id| id.index > last.index)?;
-        self.asked = Some(asked);
+        self.is_done = true;
+        let probed = log.last_before(first.vote.leader_id.term).filter(|id| id.index > last.index)?;
+        self.probed = Some(probed);
         Some(AppendRequest {
             vote: first.vote,
-            prev_log_id: Some(asked),
+            prev_log_id: Some(probed),
             leader_commit: first.leader_commit,
             entries: Vec::new(),
         })
     }
 
-    /// The answer to give to openraft, unless it should continue its search. A conflict just after the last
+    /// The response to give to openraft, unless it should continue its search. A conflict just after the last
     /// matching entry ends the search.
-    pub(crate) fn landed(
+    pub(crate) fn handle_response(
         &mut self,
-        answer: AppendEntriesResponse<Types>,
+        response: AppendEntriesResponse<Types>,
     ) -> Option<StreamAppendError<Types>> {
-        match answer {
+        match response {
             AppendEntriesResponse::HigherVote(vote) => Some(StreamAppendError::HigherVote(vote)),
             AppendEntriesResponse::Conflict => None,
             AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => {
-                let known = self.asked?;
+                let known = self.probed?;
                 self.known = Some(known);
                 let index = self.matched.load(Ordering::Relaxed) + 1;
                 Some(StreamAppendError::Conflict(LogId { index, ..known }))

@@ -46,7 +46,7 @@ pub(crate) async fn finish_changes(core: Arc<Core>) {
         }
         {
             // The holder of this lock is changing the membership in this very term, and completes its change.
-            let _turn = core.changing.lock().await;
+            let _guard = core.changing.lock().await;
             if unfinished(&core.status.borrow()) {
                 tracing::info!("finishing a change of voters that an earlier leader began");
                 let nothing = ChangeMembers::AddVoterIds(BTreeSet::new());
@@ -68,14 +68,14 @@ impl Core {
     pub(crate) async fn add(
         &self,
         member: Member,
-        as_what: MemberRole,
+        role: MemberRole,
         within: Duration,
     ) -> Result<(), ChangeError> {
-        let sound = |text: &str| (1..=255).contains(&text.len());
-        if !sound(&member.addr) || !sound(&member.node) {
+        let is_valid = |text: &str| (1..=255).contains(&text.len());
+        if !is_valid(&member.addr) || !is_valid(&member.node) {
             return Err(ChangeError::BadMember);
         }
-        let what = match as_what {
+        let what = match role {
             MemberRole::Voter => MAKE_VOTER,
             MemberRole::Learner => MAKE_LEARNER,
         };
@@ -108,13 +108,13 @@ impl Core {
                 return Err(ChangeError::Stopped(reason));
             }
             let Some(leader) = status.leader else { continue };
-            let made = match leader.id == self.config.id {
-                true => self.change_here(&change, deadline).await,
-                false => self.change_there(&change, &leader, deadline).await,
+            let result = match leader.id == self.config.id {
+                true => self.apply_change(&change, deadline).await,
+                false => self.forward_change(&change, &leader, deadline).await,
             };
-            match made {
+            match result {
                 Err(ChangeError::NotLeader { leader }) => error = ChangeError::NotLeader { leader },
-                made => return made,
+                result => return result,
             }
             let moved = |now: &Status| now.leader.as_ref() != Some(&leader);
             self.wait(self.config.heartbeat, moved).await;
@@ -122,7 +122,7 @@ impl Core {
         Err(error)
     }
 
-    async fn change_there(
+    async fn forward_change(
         &self,
         change: &ChangePb,
         leader: &Member,
@@ -132,27 +132,27 @@ impl Core {
         let change = ChangePb { within_ms: millis(left), ..change.clone() };
         let id = RaftId(change.id);
         // The leader gives up first and reports how far the change got.
-        let patience = left + self.config.patience;
-        match self.context.ask(leader, Body::Change(change), patience).await {
+        let max_wait = left + self.config.patience;
+        match self.context.send_request(leader, Body::Change(change), max_wait).await {
             Ok(Body::ChangeDone(done)) => decode(done, id),
             Ok(Body::NotLeader(_)) => Err(ChangeError::NotLeader { leader: None }),
-            Ok(_) => Err(ChangeError::Unknown(format!("{leader} answered something else"))),
+            Ok(_) => Err(ChangeError::Unknown(format!("unexpected response from {leader}"))),
             Err(error) => Err(ChangeError::Unknown(error.to_string())),
         }
     }
 
-    /// The leader's answer to [`Core::change_there`].
-    pub(crate) async fn answer_change(&self, change: ChangePb) -> Body {
+    /// Handles a change that [`Core::forward_change`] has forwarded to the leader.
+    pub(crate) async fn handle_change(&self, change: ChangePb) -> Body {
         let within = Duration::from_millis(change.within_ms.min(1 << 32));
-        match self.change_here(&change, Instant::now() + within).await {
+        match self.apply_change(&change, Instant::now() + within).await {
             Err(ChangeError::NotLeader { .. }) => self.not_leader(),
-            made => Body::ChangeDone(encode(made)),
+            result => Body::ChangeDone(encode(result)),
         }
     }
 
-    async fn change_here(&self, change: &ChangePb, deadline: Instant) -> Result<(), ChangeError> {
-        let late = |_| ChangeError::Unknown("another change is under way".into());
-        let _turn = timeout_at(deadline, self.changing.lock()).await.map_err(late)?;
+    async fn apply_change(&self, change: &ChangePb, deadline: Instant) -> Result<(), ChangeError> {
+        let late = |_| ChangeError::Unknown("another change is in progress".into());
+        let _guard = timeout_at(deadline, self.changing.lock()).await.map_err(late)?;
         let status = self.status();
         if !status.is_leader() {
             return Err(ChangeError::NotLeader { leader: status.leader });
@@ -161,7 +161,7 @@ impl Core {
         match change.what {
             MAKE_VOTER => {
                 reached("member.learn")?;
-                let before = self.learn(&status, change.id, contact, deadline).await?;
+                let before = self.add_learner(&status, change.id, contact, deadline).await?;
                 reached("member.learned")?;
                 if status.voters.iter().any(|voter| voter.id.0 == change.id) {
                     return Ok(());
@@ -179,12 +179,12 @@ impl Core {
                 reached("member.voter")
             }
             MAKE_LEARNER => {
-                self.learn(&status, change.id, contact, deadline).await?;
+                self.add_learner(&status, change.id, contact, deadline).await?;
                 if status.voters.iter().all(|voter| voter.id.0 != change.id) {
                     return Ok(());
                 }
                 reached("member.demote")?;
-                self.unseat(change.id, true, deadline).await?;
+                self.remove_voter(change.id, true, deadline).await?;
                 reached("member.demoted")
             }
             REMOVE => {
@@ -197,16 +197,16 @@ impl Core {
                 if status.voters.iter().all(|voter| voter.id.0 != change.id) {
                     return Ok(());
                 }
-                self.unseat(change.id, false, deadline).await?;
+                self.remove_voter(change.id, false, deadline).await?;
                 reached("member.removed")
             }
-            _ => Err(ChangeError::Unknown("this manager does not know such a change".into())),
+            _ => Err(ChangeError::Unknown("this manager does not support this kind of change".into())),
         }
     }
 
     /// Makes the new member a learner, or corrects the address of a known one. Returns whether it was a
     /// member before.
-    async fn learn(
+    async fn add_learner(
         &self,
         status: &Status,
         id: u64,
@@ -229,39 +229,39 @@ impl Core {
     /// Waits until the member has all entries that were in the log at the time of the call.
     async fn caught_up(&self, id: u64, deadline: Instant) -> bool {
         let mut metrics = self.raft.metrics();
-        let goal = metrics.current().last_log_index;
-        let there = |metrics: &Metrics| {
+        let target_index = metrics.current().last_log_index;
+        let has_caught_up = |metrics: &Metrics| {
             let matched = metrics.replication.as_ref().and_then(|all| all.get(&id).copied().flatten());
-            matched.map(|id| id.index) >= goal
+            matched.map(|id| id.index) >= target_index
         };
         loop {
             let now = metrics.current();
             if !now.state.is_leader() {
                 return false;
             }
-            if there(&now) {
+            if has_caught_up(&now) {
                 return true;
             }
-            if !matches!(timeout_at(deadline, metrics.news()).await, Ok(true)) {
+            if !matches!(timeout_at(deadline, metrics.wait_for_change()).await, Ok(true)) {
                 return false;
             }
         }
     }
 
     /// Removes a voter, or with `retain` makes it a learner.
-    async fn unseat(&self, id: u64, retain: bool, deadline: Instant) -> Result<(), ChangeError> {
-        // Only members that answer from now on count: if the change then lacked a majority, it would block
+    async fn remove_voter(&self, id: u64, retain: bool, deadline: Instant) -> Result<(), ChangeError> {
+        // Only members that respond from now on count: if the change then lacked a majority, it would block
         // all others.
         let begun = Instant::now();
         let enough = |metrics: &Metrics| {
             let staying: BTreeSet<u64> =
                 metrics.membership_config.voter_ids().filter(|voter| *voter != id).collect();
-            let reachable = self.heard_within(metrics, begun.elapsed());
+            let reachable = self.acked_within(metrics, begun.elapsed());
             let in_reach =
                 staying.iter().filter(|id| **id == self.config.id.0 || reachable.contains(id)).count();
             in_reach > staying.len() / 2
         };
-        if !self.wait_to_hear(enough).await {
+        if !self.wait_for_acks(enough).await {
             return Err(ChangeError::WouldLoseQuorum);
         }
         if id == self.config.id.0 {
@@ -278,7 +278,7 @@ impl Core {
         self.write(ChangeMembers::RemoveVoters(BTreeSet::from([id])), retain, deadline).await
     }
 
-    /// Proposes a change until it is accepted or finally refused: an earlier change may not be committed yet.
+    /// Proposes a change until it is accepted or permanently rejected: an earlier change may not be committed yet.
     async fn write(
         &self,
         change: ChangeMembers<u64, Contact>,
@@ -287,7 +287,7 @@ impl Core {
     ) -> Result<(), ChangeError> {
         loop {
             let written = self.raft.change_membership(change.clone(), retain);
-            let late = |_| ChangeError::Unknown("no majority confirmed it in time".into());
+            let late = |_| ChangeError::Unknown("timed out waiting for a quorum".into());
             let error = match timeout_at(deadline, written).await.map_err(late)? {
                 Ok(written) => {
                     // The caller then finds the change in the status.
@@ -297,14 +297,14 @@ impl Core {
                 }
                 Err(error) => error,
             };
-            if !self.worth_another_try(&error) || Instant::now() >= deadline {
+            if !self.is_retryable(&error) || Instant::now() >= deadline {
                 return Err(self.change_error(error));
             }
             sleep(self.config.heartbeat / 4).await;
         }
     }
 
-    fn worth_another_try(&self, error: &WriteError) -> bool {
+    fn is_retryable(&self, error: &WriteError) -> bool {
         use ChangeMembershipError::{InProgress, UncommittedLeaderLog};
         matches!(
             error,
@@ -317,7 +317,7 @@ impl Core {
     fn change_error(&self, error: WriteError) -> ChangeError {
         match error {
             RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
-                match self.elsewhere(&forward) {
+                match self.redirect_target(&forward) {
                     Some(leader) => ChangeError::NotLeader { leader },
                     None => ChangeError::WouldLoseQuorum,
                 }
@@ -331,8 +331,8 @@ impl Core {
     }
 }
 
-fn encode(made: Result<(), ChangeError>) -> ChangeDonePb {
-    let (error, detail) = match made {
+fn encode(result: Result<(), ChangeError>) -> ChangeDonePb {
+    let (error, detail) = match result {
         Ok(()) => (0, String::new()),
         Err(ChangeError::NotCaughtUp) => (1, String::new()),
         Err(ChangeError::WouldLoseQuorum) => (2, String::new()),
@@ -363,7 +363,7 @@ mod tests {
     async fn a_change_left_half_done_is_finished() {
         let root = tempfile::tempdir().unwrap();
         let network = Network::new();
-        let patience = Duration::from_secs(20);
+        let max_wait = Duration::from_secs(20);
         let mut logs = Vec::new();
         for id in 1..=2 {
             let config = Config::new(root.path().join(id.to_string()), RaftId(id), ClusterTag(1));
@@ -373,7 +373,7 @@ mod tests {
         }
         let member = |id| Member { id: RaftId(id), addr: "10.0.0.1:1".into(), node: "a".into() };
         logs[0].bootstrap(member(1)).await.unwrap();
-        logs[0].add(member(2), MemberRole::Learner, patience).await.unwrap();
+        logs[0].add(member(2), MemberRole::Learner, max_wait).await.unwrap();
 
         let voters = vec![BTreeSet::from([1]), BTreeSet::from([1, 2])];
         let nodes: BTreeMap<u64, Contact> = [1, 2].map(|id| (id, member(id).contact())).into();
@@ -382,7 +382,7 @@ mod tests {
         raft.append_membership(joint, Payload::Blank, []).await.unwrap();
         for log in &logs {
             let finished = |status: &Status| status.voters.len() == 2 && !status.joint;
-            log.wait(patience, finished).await.expect("the change is finished");
+            log.wait(max_wait, finished).await.expect("the change is finished");
         }
         for log in logs {
             network.unplug(log.status().id);

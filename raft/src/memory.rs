@@ -113,7 +113,7 @@ impl Network {
     }
 
     fn connect(&self, from: RaftId, to: &Member) -> Result<Log, Unreachable> {
-        self.reach(from, to.id).ok_or_else(|| Unreachable::new(format!("no way to {to}")))
+        self.reach(from, to.id).ok_or_else(|| Unreachable::new(format!("no route to {to}")))
     }
 
     /// The frames until the connection is cut.
@@ -135,52 +135,52 @@ struct Port {
 }
 
 impl Transport for Port {
-    fn call<'a>(&'a self, to: &'a Member, frame: Bytes, patience: Duration) -> Exchange<'a, Bytes> {
+    fn call<'a>(&'a self, to: &'a Member, frame: Bytes, max_wait: Duration) -> Exchange<'a, Bytes> {
         Box::pin(async move {
-            let answer = match self.network.connect(self.me, to) {
+            let response = match self.network.connect(self.me, to) {
                 Err(error) => Err(error),
                 Ok(peer) => {
                     *self.network.state().calls.entry((self.me, to.id)).or_default() += 1;
                     tokio::select! {
-                        answer = peer.handle_call(frame) => Ok(answer),
+                        response = peer.handle_call(frame) => Ok(response),
                         () = self.network.broken(self.me, to.id) => {
-                            Err(Unreachable::new("the connection broke"))
+                            Err(Unreachable::new("connection lost"))
                         }
                     }
                 }
             };
             let silent = self.network.state().silent;
-            if answer.is_err() && silent {
-                tokio::time::sleep(patience).await;
+            if response.is_err() && silent {
+                tokio::time::sleep(max_wait).await;
             }
-            answer
+            response
         })
     }
 
     fn append<'a>(&'a self, to: &'a Member, frames: Frames) -> Exchange<'a, Answers> {
         Box::pin(async move {
             let peer = self.network.connect(self.me, to)?;
-            let mut answers = peer.handle_append(self.network.guarded(frames, self.me, to.id));
+            let mut responses = peer.handle_append(self.network.guarded(frames, self.me, to.id));
             let (network, me, to) = (self.network.clone(), self.me, to.id);
-            let (out, answered) = mpsc::channel(64);
+            let (out, result) = mpsc::channel(64);
             tokio::spawn(async move {
                 loop {
-                    let answer = tokio::select! {
-                        answer = answers.next() => answer.map(Ok),
-                        () = network.broken(me, to) => Some(Err(Unreachable::new("the connection broke"))),
+                    let response = tokio::select! {
+                        response = responses.next() => response.map(Ok),
+                        () = network.broken(me, to) => Some(Err(Unreachable::new("connection lost"))),
                         () = out.closed() => return,
                     };
-                    let Some(answer) = answer else { return };
-                    let broken = answer.is_err();
-                    if out.send(answer).await.is_err() || broken {
+                    let Some(response) = response else { return };
+                    let broken = response.is_err();
+                    if out.send(response).await.is_err() || broken {
                         return;
                     }
                 }
             });
-            let answers = futures_util::stream::unfold(answered, |mut answered| async move {
-                Some((answered.recv().await?, answered))
+            let responses = futures_util::stream::unfold(result, |mut result| async move {
+                Some((result.recv().await?, result))
             });
-            Ok(Box::pin(answers) as Answers)
+            Ok(Box::pin(responses) as Answers)
         })
     }
 
@@ -188,14 +188,14 @@ impl Transport for Port {
         Box::pin(async move {
             let peer = self.network.connect(self.me, to)?;
             tokio::select! {
-                answer = peer.handle_snapshot(self.network.guarded(frames, self.me, to.id)) => Ok(answer),
-                () = self.network.broken(self.me, to.id) => Err(Unreachable::new("the connection broke")),
+                response = peer.handle_snapshot(self.network.guarded(frames, self.me, to.id)) => Ok(response),
+                () = self.network.broken(self.me, to.id) => Err(Unreachable::new("connection lost")),
             }
         })
     }
 }
 
-/// A state machine that keeps nothing of what it is given.
+/// A state machine that discards all entries.
 pub struct Nothing;
 
 impl StateMachine for Nothing {

@@ -60,7 +60,7 @@ pub type Answers = Pin<Box<dyn Stream<Item = Result<Bytes, Unreachable>> + Send>
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Unreachable(
-    /// The reason, in words.
+    /// The error message.
     pub String,
 );
 
@@ -74,34 +74,34 @@ impl Unreachable {
 /// An exchange with a peer.
 pub type Exchange<'a, T> = BoxFuture<'a, Result<T, Unreachable>>;
 
-/// Transports frames (opaque bytes, at most [`crate::FRAME_BYTES_MAX`]) to other managers, and their answers
+/// Transports frames (opaque bytes, at most [`crate::FRAME_BYTES_MAX`]) to other managers, and their responses
 /// back.
 ///
 /// A transport connects as needed, authenticates the peer as [`Member::node`], and passes incoming frames to
 /// [`crate::Log::handle_call`], [`crate::Log::handle_append`] and [`crate::Log::handle_snapshot`] there.
 /// Append and snapshot streams should have connections of their own, so that neither delays a call. Dropping
-/// a future or an answer stream ends the exchange.
+/// a future or a response stream ends the exchange.
 pub trait Transport: Send + Sync + 'static {
-    /// Sends one frame and returns the answer, within `deadline`.
+    /// Sends one frame and returns the response, within `deadline`.
     fn call<'a>(&'a self, to: &'a Member, frame: Bytes, deadline: Duration) -> Exchange<'a, Bytes>;
 
     /// Exchanges frames in order until either side ends its stream. The second frame must be sent without
-    /// waiting for the first answer.
+    /// waiting for the first response.
     fn append<'a>(&'a self, to: &'a Member, frames: Frames) -> Exchange<'a, Answers>;
 
-    /// Sends many large frames and returns one answer.
+    /// Sends many large frames and returns one response.
     fn snapshot<'a>(&'a self, to: &'a Member, frames: Frames) -> Exchange<'a, Bytes>;
 }
 
 /// The data that every exchange with a peer needs.
 pub(crate) struct PeerContext {
     pub(crate) me: RaftId,
-    pub(crate) life: ClusterIdentity,
+    pub(crate) identity: ClusterIdentity,
     #[cfg(feature = "sim")]
     pub(crate) flaws: crate::sim::Flaws,
     pub(crate) transport: Arc<dyn Transport>,
-    /// Maximum time without an answer on an append stream.
-    pub(crate) append_patience: Duration,
+    /// Maximum time without a response on an append stream.
+    pub(crate) append_timeout: Duration,
     /// Maximum time without progress while a snapshot is sent and installed.
     pub(crate) snapshot_patience: Duration,
     pub(crate) snapshots: Snapshots,
@@ -115,7 +115,7 @@ pub(crate) struct PeerContext {
     pub(crate) members: Mutex<BTreeMap<RaftId, Member>>,
     /// When each peer last sent a valid message to this manager.
     pub(crate) seen: Mutex<BTreeMap<RaftId, std::time::Instant>>,
-    /// The later incarnation of the cluster that a peer belongs to; 0 if none is known. Once it is set, this
+    /// The later cluster epoch that a peer belongs to; 0 if none is known. Once it is set, this
     /// manager neither sends nor accepts messages.
     pub(crate) superseded: AtomicU64,
     /// The state of the followers' disks, as they last reported it.
@@ -125,22 +125,22 @@ pub(crate) struct PeerContext {
 }
 
 impl PeerContext {
-    /// Sends a request to a peer and returns the answer.
-    pub(crate) async fn ask(&self, to: &Member, body: Body, deadline: Duration) -> Result<Body, Unreachable> {
-        self.exchange(to, wire::seal(self.life, self.me, to.id, body), deadline).await
+    /// Sends a request to a peer and returns the response.
+    pub(crate) async fn send_request(&self, to: &Member, body: Body, deadline: Duration) -> Result<Body, Unreachable> {
+        self.exchange(to, wire::seal(self.identity, self.me, to.id, body), deadline).await
     }
 
     async fn exchange(&self, to: &Member, frame: Bytes, deadline: Duration) -> Result<Body, Unreachable> {
-        let answer = timeout(deadline, self.transport.call(to, frame, deadline))
+        let response = timeout(deadline, self.transport.call(to, frame, deadline))
             .await
-            .map_err(|_| Unreachable(format!("no answer from {to} within {deadline:?}")))??;
-        self.read(to, answer)
+            .map_err(|_| Unreachable(format!("no response from {to} within {deadline:?}")))??;
+        self.read(to, response)
     }
 
     fn read(&self, from: &Member, frame: Bytes) -> Result<Body, Unreachable> {
         let (sender, body) = self.open(frame).map_err(Unreachable)?;
         if sender != from.id {
-            return Err(Unreachable(format!("{from} answered as manager {sender}")));
+            return Err(Unreachable(format!("{from} responded as manager {sender}")));
         }
         match body {
             Body::AppendDone(done) => {
@@ -148,24 +148,24 @@ impl PeerContext {
                 disks.insert(sender, done.disk());
                 Ok(body)
             }
-            Body::Refused(refused) => Err(Unreachable(format!("{from} refused: {}", refused.reason))),
+            Body::Refused(refused) => Err(Unreachable(format!("{from} rejected the request: {}", refused.reason))),
             body => Ok(body),
         }
     }
 
-    /// Opens a message's envelope, and records it if the sender belongs to a later incarnation.
+    /// Opens a message's envelope, and records it if the sender belongs to a later cluster epoch.
     pub(crate) fn open(&self, frame: Bytes) -> Result<(RaftId, Body), String> {
         if let Some(now) = self.superseded() {
             return Err(format!(
-                "this manager is of incarnation {}, the cluster goes on as {now}",
-                self.life.incarnation
+                "this manager belongs to cluster epoch {}, but the current epoch is {now}",
+                self.identity.incarnation
             ));
         }
-        let opened = wire::open(self.life, self.me, frame).map_err(|unfit| {
-            if let Some(newer) = unfit.newer {
+        let opened = wire::open(self.identity, self.me, frame).map_err(|rejected| {
+            if let Some(newer) = rejected.newer {
                 self.superseded.fetch_max(newer.0, Ordering::Relaxed);
             }
-            unfit.words
+            rejected.message
         });
         if let Ok((from, _)) = &opened {
             let mut seen = self.seen.lock().expect("nothing panics while it holds this lock");
@@ -177,7 +177,7 @@ impl PeerContext {
     /// An append request, with the information that a leader adds to it.
     fn append(&self, to: RaftId, request: &AppendEntriesRequest<Types>) -> Bytes {
         let full = self.full_members(true).into_iter().map(|id| id.0).collect();
-        wire::seal_append(self.life, self.me, to, request, full)
+        wire::seal_append(self.identity, self.me, to, request, full)
     }
 
     /// The members without space for their log: from their own reports on a leader, from the leader's on
@@ -190,14 +190,14 @@ impl PeerContext {
         self.full.lock().expect("nothing panics while it holds this lock").clone()
     }
 
-    /// The later incarnation of the cluster, if one is known.
+    /// The later cluster epoch, if one is known.
     pub(crate) fn superseded(&self) -> Option<Incarnation> {
         Some(self.superseded.load(Ordering::Relaxed)).filter(|by| *by != 0).map(Incarnation)
     }
 }
 
 fn unexpected(from: &Member) -> Unreachable {
-    Unreachable(format!("{from} answered something else than was asked"))
+    Unreachable(format!("unexpected response from {from}"))
 }
 
 type Rpc<T> = Result<T, RPCError<Types>>;
@@ -258,8 +258,8 @@ impl NetAppend<Types> for Client {
         option: RPCOption,
     ) -> Rpc<AppendEntriesResponse<Types>> {
         self.find_peer();
-        let asked = self.context.append(self.to.id, &request);
-        match self.context.exchange(&self.to, asked, option.hard_ttl()).await.map_err(rpc_error)? {
+        let body = self.context.append(self.to.id, &request);
+        match self.context.exchange(&self.to, body, option.hard_ttl()).await.map_err(rpc_error)? {
             Body::AppendDone(done) => Ok(match StreamAppendResult::<Types>::from(done) {
                 Ok(matched) => AppendEntriesResponse::PartialSuccess(matched),
                 Err(StreamAppendError::Conflict(_)) => AppendEntriesResponse::Conflict,
@@ -294,41 +294,41 @@ impl NetStreamAppend<Types> for Client {
             let first = Pin::new(&mut input).peek().await;
             let sent = self.context.snapshots_sent.load(Ordering::Relaxed);
             if let Some(probe) = first.and_then(|first| self.search.probe(first, &self.context.log, sent)) {
-                let answer = self.append_entries(probe, option).await?;
-                if let Some(found) = self.search.landed(answer) {
+                let response = self.append_entries(probe, option).await?;
+                if let Some(found) = self.search.handle_response(response) {
                     return Ok(
                         Box::pin(futures_util::stream::once(async { Ok(Err(found)) })) as BoxStream<'s, _>
                     );
                 }
             }
-            let owed = Arc::new(AtomicU64::new(0));
+            let outstanding = Arc::new(AtomicU64::new(0));
             let frames = {
-                let (context, to, owed) = (self.context.clone(), self.to.id, owed.clone());
+                let (context, to, outstanding) = (self.context.clone(), self.to.id, outstanding.clone());
                 let known = self.search.known;
                 input.map(move |request| {
-                    owed.fetch_add(1, Ordering::Relaxed);
+                    outstanding.fetch_add(1, Ordering::Relaxed);
                     context.append(to, &match_index_probe::without_known(request, known))
                 })
             };
-            let patience = self.context.append_patience;
-            let answers = timeout(patience, self.context.transport.append(&self.to, Box::pin(frames)))
+            let max_wait = self.context.append_timeout;
+            let responses = timeout(max_wait, self.context.transport.append(&self.to, Box::pin(frames)))
                 .await
-                .map_err(|_| rpc_error(Unreachable(format!("{} takes no append stream", self.to))))?
+                .map_err(|_| rpc_error(Unreachable(format!("timed out opening an append stream to {}", self.to))))?
                 .map_err(rpc_error)?;
-            let state = Some((answers, owed));
+            let state = Some((responses, outstanding));
             let (context, from, matched) = (&*self.context, &self.to, &self.search.matched);
             let results = futures_util::stream::unfold(state, move |state| async move {
-                let (mut answers, owed) = state?;
-                let answer = patient_next(&mut answers, &owed, patience, from).await?;
-                let result = answer.and_then(|frame| match context.read(from, frame)? {
+                let (mut responses, outstanding) = state?;
+                let response = next_response(&mut responses, &outstanding, max_wait, from).await?;
+                let result = response.and_then(|frame| match context.read(from, frame)? {
                     Body::AppendDone(done) => Ok(StreamAppendResult::<Types>::from(done)),
                     _ => Err(unexpected(from)),
                 });
-                owed.fetch_sub(1, Ordering::Relaxed);
+                outstanding.fetch_sub(1, Ordering::Relaxed);
                 if let Ok(Ok(upto)) = &result {
                     matched.fetch_max(upto.map_or(0, |id| id.index), Ordering::Relaxed);
                 }
-                let state = result.is_ok().then_some((answers, owed));
+                let state = result.is_ok().then_some((responses, outstanding));
                 Some((result.map_err(rpc_error), state))
             });
             Ok(Box::pin(results) as BoxStream<'s, _>)
@@ -336,19 +336,19 @@ impl NetStreamAppend<Types> for Client {
     }
 }
 
-/// The next answer, or an error if one has been due for longer than `patience`.
-async fn patient_next(
-    answers: &mut Answers,
-    owed: &AtomicU64,
-    patience: Duration,
+/// The next response, or an error if one has been outstanding for longer than `max_wait`.
+async fn next_response(
+    responses: &mut Answers,
+    outstanding: &AtomicU64,
+    max_wait: Duration,
     from: &Member,
 ) -> Option<Result<Bytes, Unreachable>> {
     loop {
-        let in_debt = owed.load(Ordering::Relaxed) > 0;
-        match timeout(patience, answers.next()).await {
-            Ok(answer) => return answer,
-            Err(_) if in_debt => {
-                return Some(Err(Unreachable(format!("{from} owes an answer since {patience:?}"))));
+        let is_outstanding = outstanding.load(Ordering::Relaxed) > 0;
+        match timeout(max_wait, responses.next()).await {
+            Ok(response) => return response,
+            Err(_) if is_outstanding => {
+                return Some(Err(Unreachable(format!("no response from {from} for {max_wait:?}"))));
             }
             Err(_) => {}
         }
@@ -356,8 +356,8 @@ async fn patient_next(
 }
 
 impl Client {
-    async fn ask_vote(&self, asked: Body, option: &RPCOption) -> Rpc<VoteResponse<Types>> {
-        match self.context.ask(&self.to, asked, option.hard_ttl()).await.map_err(rpc_error)? {
+    async fn request_vote(&self, body: Body, option: &RPCOption) -> Rpc<VoteResponse<Types>> {
+        match self.context.send_request(&self.to, body, option.hard_ttl()).await.map_err(rpc_error)? {
             Body::VoteDone(done) => {
                 if let Some(index) = done.removed_by {
                     self.context.removed_by.fetch_max(index, Ordering::Relaxed);
@@ -371,7 +371,7 @@ impl Client {
 
 #[cfg(feature = "sim")]
 impl Client {
-    /// The planted fault of a candidate that counts its own vote twice: the second time it replaces the vote
+    /// The injected fault of a candidate that counts its own vote twice: the second time it replaces the vote
     /// of the first other manager.
     fn own_vote(&self, request: &VoteRequest<Types>) -> Option<VoteResponse<Types>> {
         let first = RaftId(if self.context.me == RaftId(1) { 2 } else { 1 });
@@ -390,7 +390,7 @@ impl NetVote<Types> for Client {
         if let Some(granted) = self.own_vote(&request) {
             return Ok(granted);
         }
-        self.ask_vote(Body::Vote(request.into()), &option).await
+        self.request_vote(Body::Vote(request.into()), &option).await
     }
 
     async fn pre_vote(&mut self, request: VoteRequest<Types>, option: RPCOption) -> Rpc<VoteResponse<Types>> {
@@ -398,7 +398,7 @@ impl NetVote<Types> for Client {
         if let Some(granted) = self.own_vote(&request) {
             return Ok(granted);
         }
-        self.ask_vote(Body::PreVote(request.into()), &option).await
+        self.request_vote(Body::PreVote(request.into()), &option).await
     }
 }
 
@@ -409,12 +409,12 @@ impl NetTransferLeader<Types> for Client {
         option: RPCOption,
     ) -> Rpc<TransferLeaderResponse<Types>> {
         self.find_peer();
-        let asked = Body::Transfer(TransferPb {
+        let body = Body::Transfer(TransferPb {
             from: (*request.from_leader()).into(),
             to: *request.to_node_id(),
             last: request.last_log_id().copied().map(LogIdPb::from),
         });
-        match self.context.ask(&self.to, asked, option.hard_ttl()).await.map_err(rpc_error)? {
+        match self.context.send_request(&self.to, body, option.hard_ttl()).await.map_err(rpc_error)? {
             Body::TransferDone(done) => Ok(match (done.vote_changed, done.not_flushed) {
                 (Some(actual), _) => Err(TransferLeaderError::VoteChanged {
                     expected: *request.from_leader(),
@@ -451,11 +451,11 @@ impl NetSnapshot<Types> for Client {
             closed = cancel => return Err(StreamingError::Closed(closed)),
             sent = while_progress(sending, &taken, self.context.snapshot_patience) => sent,
         };
-        let answered = sent.and_then(|frame| match self.context.read(&self.to, frame)? {
+        let result = sent.and_then(|frame| match self.context.read(&self.to, frame)? {
             Body::SnapshotDone(done) => Ok(SnapshotResponse::new(done.vote.into())),
             _ => Err(unexpected(&self.to)),
         });
-        answered.map_err(|error| {
+        result.map_err(|error| {
             if reader.load(Ordering::Relaxed) {
                 tracing::error!(to = %self.to, "a snapshot could not be read and was not sent");
             }
@@ -476,7 +476,7 @@ impl Client {
         let (frames, out) = mpsc::channel(2);
         let (context, to, unread) = (self.context.clone(), self.to.id, failed.clone());
         let read = move |send: &dyn Fn(Bytes) -> bool| {
-            let send = |body| send(wire::seal(context.life, context.me, to, body));
+            let send = |body| send(wire::seal(context.identity, context.me, to, body));
             if let Err(error) = read_snapshot(&context.snapshots, &file, vote, send) {
                 tracing::error!(file = %file.path.display(), %error, "cannot read a snapshot");
                 unread.store(true, Ordering::Relaxed);
@@ -510,7 +510,7 @@ impl Client {
     }
 }
 
-/// Reads a snapshot and sends it in frames. After an error the last frame is missing, so the receiver refuses
+/// Reads a snapshot and sends it in frames. After an error the last frame is missing, so the receiver rejects
 /// the snapshot.
 fn read_snapshot(
     snapshots: &Snapshots,
@@ -550,20 +550,20 @@ fn read_snapshot(
 async fn while_progress<T>(
     sending: impl Future<Output = Result<T, Unreachable>>,
     taken: &AtomicU64,
-    patience: Duration,
+    max_wait: Duration,
 ) -> Result<T, Unreachable> {
     let mut sending = std::pin::pin!(sending);
     let mut before = taken.load(Ordering::Relaxed);
     let mut since = Instant::now();
     loop {
-        if let Ok(sent) = timeout(patience / 4, &mut sending).await {
+        if let Ok(sent) = timeout(max_wait / 4, &mut sending).await {
             return sent;
         }
         let now = taken.load(Ordering::Relaxed);
         if now != before {
             (before, since) = (now, Instant::now());
-        } else if since.elapsed() > patience {
-            return Err(Unreachable(format!("a snapshot made no progress for {patience:?}")));
+        } else if since.elapsed() > max_wait {
+            return Err(Unreachable(format!("a snapshot made no progress for {max_wait:?}")));
         }
     }
 }

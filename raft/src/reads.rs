@@ -15,41 +15,41 @@ use crate::{Member, ReadError, Status};
 /// Maximum number of waiting reads; further ones are delayed before they are registered.
 const WAITING_MAX: usize = 4096;
 
-type Answer = oneshot::Sender<Result<u64, ReadError>>;
+type Responder = oneshot::Sender<Result<u64, ReadError>>;
 
 /// The queue of read requests.
-pub(crate) struct Reads(mpsc::Sender<Answer>);
+pub(crate) struct Reads(mpsc::Sender<Responder>);
 
 impl Reads {
-    pub(crate) fn new() -> (Self, mpsc::Receiver<Answer>) {
-        let (reads, asked) = mpsc::channel(WAITING_MAX);
-        (Self(reads), asked)
+    pub(crate) fn new() -> (Self, mpsc::Receiver<Responder>) {
+        let (reads, pending) = mpsc::channel(WAITING_MAX);
+        (Self(reads), pending)
     }
 
-    pub(crate) async fn ask(&self, patience: Duration) -> Result<u64, ReadError> {
+    pub(crate) async fn send_request(&self, max_wait: Duration) -> Result<u64, ReadError> {
         let stopped = || ReadError::Stopped("it was shut down".into());
-        let deadline = Instant::now() + patience;
-        let (answer, answered) = oneshot::channel();
-        let asked = async {
-            self.0.send(answer).await.map_err(|_| stopped())?;
-            answered.await.map_err(|_| stopped())?
+        let deadline = Instant::now() + max_wait;
+        let (response, result) = oneshot::channel();
+        let pending = async {
+            self.0.send(response).await.map_err(|_| stopped())?;
+            result.await.map_err(|_| stopped())?
         };
-        let late = || ReadError::Unavailable(format!("no answer within {patience:?}"));
-        timeout_at(deadline, asked).await.unwrap_or_else(|_| Err(late()))
+        let late = || ReadError::Unavailable(format!("no response within {max_wait:?}"));
+        timeout_at(deadline, pending).await.unwrap_or_else(|_| Err(late()))
     }
 }
 
-/// Answers reads until the log is shut down.
-pub(crate) async fn serve(core: Arc<Core>, mut asked: mpsc::Receiver<Answer>) {
+/// Serves reads until the log is shut down.
+pub(crate) async fn serve(core: Arc<Core>, mut pending: mpsc::Receiver<Responder>) {
     let mut waiting = Vec::new();
-    while asked.recv_many(&mut waiting, WAITING_MAX).await > 0 {
-        waiting.retain(|answer| !answer.is_closed());
+    while pending.recv_many(&mut waiting, WAITING_MAX).await > 0 {
+        waiting.retain(|response| !response.is_closed());
         if waiting.is_empty() {
             continue;
         }
         let read = core.read().await;
-        for answer in waiting.drain(..) {
-            drop(answer.send(read.clone()));
+        for response in waiting.drain(..) {
+            drop(response.send(read.clone()));
         }
     }
 }
@@ -57,7 +57,7 @@ pub(crate) async fn serve(core: Arc<Core>, mut asked: mpsc::Receiver<Answer>) {
 impl Core {
     async fn read(&self) -> Result<u64, ReadError> {
         let deadline = Instant::now() + self.config.patience;
-        let late = |_| ReadError::Unavailable(format!("not within {:?}", self.config.patience));
+        let late = |_| ReadError::Unavailable(format!("timed out after {:?}", self.config.patience));
         let index = timeout_at(deadline, self.confirmed_index()).await.map_err(late)??;
         let mut applied = self.applied.clone();
         if *applied.borrow() >= index {
@@ -86,17 +86,17 @@ impl Core {
                 return Err(ReadError::Stopped(reason));
             }
             let Some(leader) = status.leader else { continue };
-            let asked = match leader.id == self.config.id {
+            let outcome = match leader.id == self.config.id {
                 true => self.leader_index().await,
                 false => tokio::select! {
-                    asked = self.ask_index(&leader) => asked,
-                    // A leader that has lost its power never answers, but a change of leader ends the wait.
+                    outcome = self.request_read_index(&leader) => outcome,
+                    // A leader that has lost power never responds, but a change of leader ends the wait.
                     _ = self.wait(self.config.patience, |now| now.leader.as_ref() != Some(&leader)) => {
                         Err(ReadError::NoLeader)
                     }
                 },
             };
-            match asked {
+            match outcome {
                 Ok(index) => return Ok(index),
                 Err(ReadError::NoLeader) => {
                     // The leader has stepped down; wait until this manager knows.
@@ -117,29 +117,29 @@ impl Core {
             return Ok(self.status.borrow().applied);
         }
         let confirmed = self.raft.get_read_linearizer(ReadPolicy::ReadIndex);
-        let lost = || ReadError::Unavailable("the leader hears from no majority".into());
-        match timeout(self.config.quorum_patience(), confirmed).await.map_err(|_| lost())? {
+        let lost = || ReadError::Unavailable("the leader cannot reach a quorum".into());
+        match timeout(self.config.quorum_timeout(), confirmed).await.map_err(|_| lost())? {
             Ok(linearizer) => Ok(linearizer.read_log_id().index()),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
-                Err(match self.elsewhere(&forward) {
+                Err(match self.redirect_target(&forward) {
                     Some(_) => ReadError::NoLeader,
                     None => lost(),
                 })
             }
             Err(RaftError::APIError(error)) => {
-                tracing::debug!(%error, "a read is not confirmed");
+                tracing::debug!(%error, "cannot confirm a linearizable read");
                 Err(lost())
             }
             Err(RaftError::Fatal(error)) => Err(ReadError::Stopped(error.to_string())),
         }
     }
 
-    async fn ask_index(&self, leader: &Member) -> Result<u64, ReadError> {
-        let asked = self.context.ask(leader, Body::ReadIndex(Empty {}), self.config.quorum_patience()).await;
-        match asked.map_err(|error| ReadError::Unavailable(error.to_string()))? {
+    async fn request_read_index(&self, leader: &Member) -> Result<u64, ReadError> {
+        let outcome = self.context.send_request(leader, Body::ReadIndex(Empty {}), self.config.quorum_timeout()).await;
+        match outcome.map_err(|error| ReadError::Unavailable(error.to_string()))? {
             Body::ReadIndexDone(done) => Ok(done.index),
             Body::NotLeader(_) => Err(ReadError::NoLeader),
-            _ => Err(ReadError::Unavailable(format!("{leader} answered something else"))),
+            _ => Err(ReadError::Unavailable(format!("unexpected response from {leader}"))),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Incoming messages: passes frames of other managers to openraft, and returns its answers.
+//! Incoming messages: passes frames of other managers to openraft, and returns its responses.
 
 use std::io::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,19 +26,19 @@ use crate::{Frames, RaftId, ReadError};
 type AppendRequest = AppendEntriesRequest<Types>;
 
 impl Log {
-    /// Answers a frame that [`crate::Transport::call`] has delivered. The caller has authenticated the sender
+    /// Handles a frame that [`crate::Transport::call`] has delivered. The caller has authenticated the sender
     /// as a manager of this cluster; this function checks that the frame is meant for this manager.
     pub async fn handle_call(&self, frame: Bytes) -> Bytes {
         let core = self.core();
-        let (from, answer) = match core.open(frame) {
+        let (from, response) = match core.open(frame) {
             Ok((from, body)) => (from, core.answer(from, body).await),
             Err(reason) => (RaftId(0), Body::refused(reason)),
         };
-        core.seal(from, answer)
+        core.seal(from, response)
     }
 
-    /// Answers the frames that [`crate::Transport::append`] delivers, one by one and in order. Ends with
-    /// them, or after refusing one.
+    /// Handles the frames that [`crate::Transport::append`] delivers, one by one and in order. Ends with
+    /// them, or after rejecting one.
     pub fn handle_append(&self, frames: impl Stream<Item = Bytes> + Send + 'static) -> Frames {
         let core = self.core().clone();
         let from = Arc::new(AtomicU64::new(0));
@@ -51,10 +51,10 @@ impl Log {
                     from.store(sender.0, Ordering::Relaxed);
                     match body {
                         Body::Append(append) => {
-                            core.told(&append);
+                            core.record_full_members(&append);
                             AppendRequest::try_from(append).map_err(|error| error.to_string())
                         }
-                        _ => Err("only appends belong on an append stream".into()),
+                        _ => Err("unexpected message on an append stream".into()),
                     }
                 });
                 let request = request.map_err(|reason| {
@@ -64,7 +64,7 @@ impl Log {
             })
         };
         let results = core.raft.stream_append(requests);
-        let answers = {
+        let responses = {
             let (core, from) = (core.clone(), from.clone());
             results.map(move |result| {
                 let body = match result {
@@ -83,18 +83,18 @@ impl Log {
             let reason = refusal.lock().expect("nothing panics while it holds this lock").take()?;
             Some(core.seal(RaftId(from.load(Ordering::Relaxed)), Body::refused(reason)))
         });
-        Box::pin(answers.chain(refused.filter_map(std::future::ready)))
+        Box::pin(responses.chain(refused.filter_map(std::future::ready)))
     }
 
     /// Receives and installs the snapshot that [`crate::Transport::snapshot`] delivers.
     pub async fn handle_snapshot(&self, frames: impl Stream<Item = Bytes> + Send + 'static) -> Bytes {
         let core = self.core();
         let mut from = RaftId(0);
-        let answer = match core.receive_snapshot(std::pin::pin!(frames), &mut from).await {
+        let response = match core.receive_snapshot(std::pin::pin!(frames), &mut from).await {
             Ok(done) => Body::SnapshotDone(done),
             Err(reason) => Body::refused(reason),
         };
-        core.seal(from, answer)
+        core.seal(from, response)
     }
 }
 
@@ -104,46 +104,46 @@ impl Core {
     }
 
     fn seal(&self, to: RaftId, body: Body) -> Bytes {
-        wire::seal(self.context.life, self.config.id, to, body)
+        wire::seal(self.context.identity, self.config.id, to, body)
     }
 
     async fn answer(&self, from: RaftId, body: Body) -> Body {
         match body {
             Body::Append(append) => {
-                self.told(&append);
+                self.record_full_members(&append);
                 match AppendRequest::try_from(append) {
-                    Ok(request) => self.answer_append(request).await,
+                    Ok(request) => self.serve_append(request).await,
                     Err(error) => Body::refused(error),
                 }
             }
-            Body::Vote(ask) => match self.raft.vote(ask.into()).await {
-                Ok(response) => Body::VoteDone(VoteDonePb::new(response, self.left_out(from))),
+            Body::Vote(vote_request) => match self.raft.vote(vote_request.into()).await {
+                Ok(response) => Body::VoteDone(VoteDonePb::new(response, self.removed_at_index(from))),
                 Err(error) => Body::refused(error),
             },
-            Body::PreVote(ask) => match self.raft.pre_vote(ask.into()).await {
-                Ok(response) => Body::VoteDone(VoteDonePb::new(response, self.left_out(from))),
+            Body::PreVote(vote_request) => match self.raft.pre_vote(vote_request.into()).await {
+                Ok(response) => Body::VoteDone(VoteDonePb::new(response, self.removed_at_index(from))),
                 Err(error) => Body::refused(error),
             },
-            Body::Transfer(transfer) => self.answer_transfer(transfer).await,
+            Body::Transfer(transfer) => self.serve_transfer(transfer).await,
             Body::ReadIndex(_) => match self.leader_index().await {
                 Ok(index) => Body::ReadIndexDone(ReadIndexDonePb { index }),
                 Err(ReadError::NoLeader) => self.not_leader(),
                 Err(error) => Body::refused(error),
             },
-            Body::Change(change) => self.answer_change(change).await,
-            _ => Body::refused("that is no question"),
+            Body::Change(change) => self.handle_change(change).await,
+            _ => Body::refused("the message is not a request"),
         }
     }
 
     /// Records the information that a leader adds to its entries.
-    fn told(&self, append: &AppendPb) {
+    fn record_full_members(&self, append: &AppendPb) {
         let mut full = self.context.full.lock().expect("nothing panics while it holds this lock");
         if !(full.is_empty() && append.full.is_empty()) {
             *full = append.full.iter().map(|id| RaftId(*id)).collect();
         }
     }
 
-    async fn answer_append(&self, request: AppendRequest) -> Body {
+    async fn serve_append(&self, request: AppendRequest) -> Body {
         let prev = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
         match self.raft.append_entries(request).await {
@@ -158,7 +158,7 @@ impl Core {
         }
     }
 
-    async fn answer_transfer(&self, transfer: TransferPb) -> Body {
+    async fn serve_transfer(&self, transfer: TransferPb) -> Body {
         let request: TransferLeaderRequest<Types> =
             TransferLeaderRequest::new(transfer.from.into(), transfer.to, transfer.last.map(LogId::from));
         let mut done = TransferDonePb { vote_changed: None, not_flushed: None };
@@ -177,7 +177,7 @@ impl Core {
 
     /// The index of a committed membership without `id`. A removed manager learns of its removal this way, as
     /// the leader no longer sends messages to it.
-    fn left_out(&self, id: RaftId) -> Option<u64> {
+    fn removed_at_index(&self, id: RaftId) -> Option<u64> {
         let metrics = self.raft.metrics().current();
         let committed = &metrics.committed_membership_config;
         let settled = committed.log_id() == metrics.membership_config.log_id();
@@ -198,11 +198,11 @@ impl Core {
         mut frames: impl Stream<Item = Bytes> + Unpin,
         from: &mut RaftId,
     ) -> Result<SnapshotDonePb, String> {
-        let broken = "the snapshot broke off";
+        let broken = "the snapshot stream ended unexpectedly";
         let (sender, begin) = self.open(frames.next().await.ok_or(broken)?)?;
         *from = sender;
         let Body::SnapshotBegin(begin) = begin else {
-            return Err("a snapshot begins with what it covers".into());
+            return Err("the first message of a snapshot must contain its metadata".into());
         };
         let vote = Vote::from(begin.vote);
         let meta = SnapshotMeta::try_from(begin.meta).map_err(|Malformed(what)| what.to_owned())?;
@@ -215,7 +215,7 @@ impl Core {
         loop {
             let (sender, body) = self.open(frames.next().await.ok_or(broken)?)?;
             if sender != *from {
-                return Err("a snapshot comes from one manager".into());
+                return Err("the snapshot's frames come from different managers".into());
             }
             match body {
                 Body::SnapshotChunk(chunk) => {
@@ -224,8 +224,8 @@ impl Core {
                     writer = blocking(move || write_chunk(writer, &chunk)).await.map_err(local)?;
                 }
                 Body::SnapshotEnd(end) if (end.bytes, end.crc32c) == (bytes, sum) => break,
-                Body::SnapshotEnd(_) => return Err("the snapshot arrived damaged".into()),
-                _ => return Err("only chunks belong in a snapshot".into()),
+                Body::SnapshotEnd(_) => return Err("snapshot checksum mismatch".into()),
+                _ => return Err("unexpected message in a snapshot stream".into()),
             }
             self.context.heard.now();
         }

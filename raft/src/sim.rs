@@ -1,4 +1,4 @@
-//! Support for simulations: a disk with delays and power cuts, random numbers from a seed, and planted faults
+//! Support for simulations: a disk with delays and power cuts, random numbers from a seed, and injected faults
 //! that the tests must detect. Not part of a release (feature `sim`).
 
 use std::cell::{Cell, RefCell};
@@ -21,7 +21,7 @@ const SECTOR: u64 = 512;
 pub struct Sim {
     /// The simulated disk under the log. Needs a current-thread runtime.
     pub disk: Option<Disk>,
-    /// The planted faults.
+    /// The injected faults.
     pub flaws: Flaws,
 }
 
@@ -30,7 +30,7 @@ pub struct Sim {
 pub struct Flaws {
     /// Acknowledges writes before they are synced.
     pub ack_before_sync: bool,
-    /// Lets a manager that believes to lead answer reads without asking a majority.
+    /// Lets a manager that believes it is the leader serve reads without confirming with a quorum.
     pub read_local_state: bool,
     /// Lets a leader continue to lead after a restart.
     pub restore_leader: bool,
@@ -216,7 +216,7 @@ pub const POINTS: [&str; 47] = [
     "member.handed-over",
 ];
 
-/// The points at which a crash can interrupt operations on a closed log: the start of a new incarnation, or
+/// The points at which a crash can interrupt operations on a closed log: the start of a new cluster epoch, or
 /// of a log from a backup.
 pub const POINTS_ALONE: [&str; 6] =
     ["force.begin", "force.written", "begin.snapshot", "begin.vote", "begin.purge", "begun"];
@@ -230,7 +230,7 @@ thread_local! {
 /// Calls `strike` once, when this thread next reaches the given one of [`POINTS`] or [`POINTS_ALONE`]. The
 /// operation that reached it then fails.
 pub fn arm(point: &str, strike: impl FnOnce() + 'static) {
-    assert!(is_point(point), "there is no point {point}");
+    assert!(is_point(point), "unknown failpoint {point}");
     ARMED.set(Some((point.to_owned(), Box::new(strike))));
 }
 
@@ -239,7 +239,7 @@ fn is_point(point: &str) -> bool {
 }
 
 pub(crate) fn reach(point: &'static str) -> io::Result<()> {
-    debug_assert!(is_point(point), "{point} is missing among the points");
+    debug_assert!(is_point(point), "failpoint {point} is not registered");
     let armed = ARMED.with_borrow_mut(|armed| armed.take_if(|(at, _)| at == point));
     let Some((_, strike)) = armed else { return Ok(()) };
     strike();

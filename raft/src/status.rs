@@ -64,9 +64,9 @@ pub struct Status {
     /// Whether the others have committed a membership without this manager. It receives no more entries, and
     /// should wipe its directory.
     pub removed: bool,
-    /// The incarnation of the cluster to which this log belongs.
+    /// The cluster epoch to which this log belongs.
     pub incarnation: Incarnation,
-    /// The later incarnation in which the cluster continues without this manager. The manager no longer votes
+    /// The later epoch in which the cluster continues without this manager. The manager no longer votes
     /// or follows, and must be shut down.
     pub superseded: Option<Incarnation>,
     /// The reason why the log stopped; it must be opened again.
@@ -97,26 +97,26 @@ impl Status {
     }
 
     /// Replaces the status by `next`, and returns whether to notify watchers.
-    fn become_next(&mut self, mut next: Self) -> bool {
+    fn replace_with(&mut self, mut next: Self) -> bool {
         // A heartbeat alone does not notify watchers.
         let heard = next.quorum_heard_at.take();
         self.quorum_heard_at = None;
-        let news = *self != next;
+        let wait_for_change = *self != next;
         *self = next;
         self.quorum_heard_at = heard;
-        news
+        wait_for_change
     }
 }
 
 pub(crate) type Metrics = RaftMetrics<Types>;
 
 /// Minimum time between two statuses, unless the leader, a vote or the membership changes.
-const BREATH: Duration = Duration::from_millis(10);
+const PUBLISH_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
 /// Converts openraft's metrics to statuses until openraft stops. Runs as a task.
 pub(crate) async fn publish(
     mut metrics: impl WatchReceiverOf,
-    mut turns: openraft::alias::WatchReceiverOf<Types, RaftServerMetrics<Types>>,
+    mut server_metrics: openraft::alias::WatchReceiverOf<Types, RaftServerMetrics<Types>>,
     status: Arc<watch::Sender<Status>>,
     context: Arc<PeerContext>,
     (heartbeat, stall): (Duration, Duration),
@@ -124,7 +124,7 @@ pub(crate) async fn publish(
     let mut members = Members::default();
     let mut progress = (0, Instant::now());
     let mut membership = 0;
-    let mut looked_at = tokio::time::Instant::now();
+    let mut polled_at = tokio::time::Instant::now();
     loop {
         let now = metrics.current();
         let mut next = members.status(&now);
@@ -143,24 +143,24 @@ pub(crate) async fn publish(
         }
         let left_out_by = context.removed_by.load(Ordering::Relaxed);
         next.removed = left_out_by > next.membership_index;
-        next.incarnation = context.life.incarnation;
+        next.incarnation = context.identity.incarnation;
         next.heartbeat = heartbeat;
         next.superseded = context.superseded();
-        let is_news = status.send_if_modified(|status| status.become_next(next));
-        // Under load the metrics change several times for each entry or read, and each look costs time. In an idle
+        let is_changed = status.send_if_modified(|status| status.replace_with(next));
+        // Under load the metrics change several times for each entry or read, and each poll costs time. In an idle
         // cluster they change twice for each heartbeat, and a timer for each of these changes would cost more than the
-        // look itself.
-        let before = std::mem::replace(&mut looked_at, tokio::time::Instant::now());
-        if is_news || before.elapsed() < BREATH {
+        // poll itself.
+        let before = std::mem::replace(&mut polled_at, tokio::time::Instant::now());
+        if is_changed || before.elapsed() < PUBLISH_INTERVAL_MIN {
             tokio::select! {
-                () = sleep(BREATH) => {}
+                () = sleep(PUBLISH_INTERVAL_MIN) => {}
                 // An error means that openraft has stopped, which is detected below.
-                _ = turns.changed() => {}
+                _ = server_metrics.changed() => {}
             }
         }
         // Removal and stalling cause no change of openraft's metrics.
-        let news = timeout(Duration::from_secs(1), metrics.news()).await;
-        if let Ok(false) = news {
+        let wait_for_change = timeout(Duration::from_secs(1), metrics.wait_for_change()).await;
+        if let Ok(false) = wait_for_change {
             let now = metrics.current();
             status.send_modify(|status| {
                 status.role = Role::Stopped;
@@ -179,7 +179,7 @@ pub(crate) async fn publish(
 pub(crate) trait WatchReceiverOf: Send {
     fn current(&self) -> Metrics;
     /// Waits for a change; `false` once there will be no more.
-    fn news(&mut self) -> impl Future<Output = bool> + Send;
+    fn wait_for_change(&mut self) -> impl Future<Output = bool> + Send;
 }
 
 impl WatchReceiverOf for openraft::alias::WatchReceiverOf<Types, Metrics> {
@@ -187,7 +187,7 @@ impl WatchReceiverOf for openraft::alias::WatchReceiverOf<Types, Metrics> {
         self.borrow_watched().clone()
     }
 
-    async fn news(&mut self) -> bool {
+    async fn wait_for_change(&mut self) -> bool {
         self.changed().await.is_ok()
     }
 }

@@ -21,7 +21,7 @@ impl fmt::Display for Command {
     }
 }
 
-/// The address of a member, and the node id that it must prove.
+/// The address of a member, and the node ID as which it must authenticate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Contact {
     pub(crate) addr: String,

@@ -16,7 +16,7 @@ type AppendResult = openraft::raft::StreamAppendResult<Types>;
 type VoteRequest = openraft::raft::VoteRequest<Types>;
 type VoteResponse = openraft::raft::VoteResponse<Types>;
 
-/// The version of the messages. A receiver refuses newer ones.
+/// The version of the messages. A receiver rejects newer ones.
 pub(crate) const VERSION: u32 = 1;
 
 /// Maximum size of a command, chosen so that a frame always fits the limits of transports and peers.
@@ -36,7 +36,7 @@ pub(crate) struct Envelope {
     pub(crate) to: u64,
     #[prost(oneof = "Body", tags = "5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21")]
     pub(crate) body: Option<Body>,
-    /// 0 from managers without incarnations, which means the first.
+    /// 0 from managers that predate cluster epochs, which means the first.
     #[prost(uint64, tag = "22")]
     pub(crate) incarnation: u64,
 }
@@ -48,9 +48,9 @@ pub(crate) enum Body {
     #[prost(message, tag = "6")]
     AppendDone(AppendDonePb),
     #[prost(message, tag = "7")]
-    Vote(AskVotePb),
+    Vote(VoteRequestPb),
     #[prost(message, tag = "8")]
-    PreVote(AskVotePb),
+    PreVote(VoteRequestPb),
     #[prost(message, tag = "9")]
     VoteDone(VoteDonePb),
     #[prost(message, tag = "10")]
@@ -107,7 +107,7 @@ impl TryFrom<AppendPb> for AppendRequest {
         let mut next = prev.map_or(0, |id| id.index.saturating_add(1));
         for entry in &entries {
             if entry.log_id.index != next {
-                return Err(Malformed("entries that do not follow one another"));
+                return Err(Malformed("non-consecutive entries"));
             }
             next = next.saturating_add(1);
         }
@@ -182,7 +182,7 @@ impl From<AppendDonePb> for AppendResult {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub(crate) struct AskVotePb {
+pub(crate) struct VoteRequestPb {
     #[prost(message, required, tag = "1")]
     vote: VotePb,
     #[prost(message, optional, tag = "2")]
@@ -191,7 +191,7 @@ pub(crate) struct AskVotePb {
     transfer: bool,
 }
 
-impl From<VoteRequest> for AskVotePb {
+impl From<VoteRequest> for VoteRequestPb {
     fn from(request: VoteRequest) -> Self {
         Self {
             vote: request.vote.into(),
@@ -201,10 +201,10 @@ impl From<VoteRequest> for AskVotePb {
     }
 }
 
-impl From<AskVotePb> for VoteRequest {
-    fn from(ask: AskVotePb) -> Self {
-        let mut request = VoteRequest::new(ask.vote.into(), ask.last.map(LogId::from));
-        request.leadership_transfer = ask.transfer;
+impl From<VoteRequestPb> for VoteRequest {
+    fn from(vote_request: VoteRequestPb) -> Self {
+        let mut request = VoteRequest::new(vote_request.vote.into(), vote_request.last.map(LogId::from));
+        request.leadership_transfer = vote_request.transfer;
         request
     }
 }
@@ -253,7 +253,7 @@ pub(crate) struct TransferPb {
     pub(crate) last: Option<LogIdPb>,
 }
 
-/// The answer to a transfer. One of the fields is set if it was declined.
+/// The response to a transfer. One of the fields is set if it was declined.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct TransferDonePb {
     #[prost(message, optional, tag = "1")]
@@ -341,7 +341,7 @@ impl Body {
     }
 }
 
-/// The cluster and incarnation to which a message must belong.
+/// The cluster and epoch to which a message must belong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ClusterIdentity {
     pub(crate) cluster: ClusterTag,
@@ -350,32 +350,32 @@ pub(crate) struct ClusterIdentity {
 
 /// The error for a message that was not accepted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Unfit {
-    pub(crate) words: String,
-    /// The sender's incarnation, if it is later than ours.
+pub(crate) struct RejectedMessage {
+    pub(crate) message: String,
+    /// The sender's cluster epoch, if it is later than ours.
     pub(crate) newer: Option<Incarnation>,
 }
 
-impl From<String> for Unfit {
-    fn from(words: String) -> Self {
-        Self { words, newer: None }
+impl From<String> for RejectedMessage {
+    fn from(message: String) -> Self {
+        Self { message, newer: None }
     }
 }
 
-impl From<&str> for Unfit {
-    fn from(words: &str) -> Self {
-        words.to_owned().into()
+impl From<&str> for RejectedMessage {
+    fn from(message: &str) -> Self {
+        message.to_owned().into()
     }
 }
 
-pub(crate) fn seal(life: ClusterIdentity, from: RaftId, to: RaftId, body: Body) -> Bytes {
+pub(crate) fn seal(identity: ClusterIdentity, from: RaftId, to: RaftId, body: Body) -> Bytes {
     let envelope = Envelope {
         version: VERSION,
-        cluster: life.cluster.0,
+        cluster: identity.cluster.0,
         from: from.0,
         to: to.0,
         body: Some(body),
-        incarnation: life.incarnation.0,
+        incarnation: identity.incarnation.0,
     };
     envelope.encode_to_vec().into()
 }
@@ -385,7 +385,7 @@ const ENTRIES_TAG: u32 = 4;
 
 /// Like [`seal`], for an append request, whose entries are encoded without a copy.
 pub(crate) fn seal_append(
-    life: ClusterIdentity,
+    identity: ClusterIdentity,
     from: RaftId,
     to: RaftId,
     request: &AppendRequest,
@@ -400,11 +400,11 @@ pub(crate) fn seal_append(
     };
     let envelope = Envelope {
         version: VERSION,
-        cluster: life.cluster.0,
+        cluster: identity.cluster.0,
         from: from.0,
         to: to.0,
         body: None,
-        incarnation: life.incarnation.0,
+        incarnation: identity.incarnation.0,
     };
     let entries: Vec<EntryField<'_>> = request.entries.iter().map(EntryField::new).collect();
     let len = head.encoded_len() + entries.iter().map(|entry| entry.encoded_len(ENTRIES_TAG)).sum::<usize>();
@@ -422,25 +422,25 @@ pub(crate) fn seal_append(
 }
 
 /// Opens the envelope of a message for `me`, and returns the sender and the message.
-pub(crate) fn open(life: ClusterIdentity, me: RaftId, frame: Bytes) -> Result<(RaftId, Body), Unfit> {
+pub(crate) fn open(identity: ClusterIdentity, me: RaftId, frame: Bytes) -> Result<(RaftId, Body), RejectedMessage> {
     if frame.len() > FRAME_BYTES_MAX {
-        return Err(format!("a frame of {} bytes; at most {FRAME_BYTES_MAX} are read", frame.len()).into());
+        return Err(format!("the frame is too large: {} bytes (maximum {FRAME_BYTES_MAX})", frame.len()).into());
     }
     let envelope = Envelope::decode(frame).map_err(|error| Malformed::from(error).to_string())?;
     if envelope.version != VERSION {
         return Err(format!(
-            "the message has format {}, this manager speaks {VERSION}; upgrade the older of the two",
+            "the message uses protocol version {}, but this manager uses {VERSION}; upgrade the older manager",
             envelope.version
         )
         .into());
     }
-    if envelope.cluster != life.cluster.0 {
+    if envelope.cluster != identity.cluster.0 {
         let theirs = ClusterTag(envelope.cluster);
-        return Err(format!("the message is from cluster {theirs}, this is {}", life.cluster).into());
+        return Err(format!("the message is from cluster {theirs}, this is {}", identity.cluster).into());
     }
     let theirs = Incarnation(envelope.incarnation.max(Incarnation::FIRST.0));
-    if theirs != life.incarnation {
-        return Err(other_life(life.incarnation, theirs));
+    if theirs != identity.incarnation {
+        return Err(epoch_mismatch(identity.incarnation, theirs));
     }
     if envelope.to != me.0 {
         return Err(format!("the message is meant for manager {}, this is {me}", RaftId(envelope.to)).into());
@@ -448,7 +448,7 @@ pub(crate) fn open(life: ClusterIdentity, me: RaftId, frame: Bytes) -> Result<(R
     if envelope.from == me.0 {
         return Err(format!("manager {me} is talking to itself; check the addresses of the managers").into());
     }
-    let body = envelope.body.ok_or("an envelope without a message this version knows")?;
+    let body = envelope.body.ok_or("unknown message type")?;
     Ok((RaftId(envelope.from), body))
 }
 
@@ -462,7 +462,7 @@ pub(crate) fn understand(body: Body) {
             let _ = done.disk();
             drop(AppendResult::from(done));
         }
-        Body::Vote(ask) | Body::PreVote(ask) => drop(VoteRequest::from(ask)),
+        Body::Vote(vote_request) | Body::PreVote(vote_request) => drop(VoteRequest::from(vote_request)),
         Body::VoteDone(done) => drop(VoteResponse::from(done)),
         Body::Transfer(transfer) => drop((Vote::from(transfer.from), transfer.last.map(LogId::from))),
         Body::SnapshotBegin(begin) => drop((Vote::from(begin.vote), SnapshotMeta::try_from(begin.meta))),
@@ -470,16 +470,16 @@ pub(crate) fn understand(body: Body) {
     }
 }
 
-fn other_life(ours: Incarnation, theirs: Incarnation) -> Unfit {
+fn epoch_mismatch(ours: Incarnation, theirs: Incarnation) -> RejectedMessage {
     let newer = ours.precedes(theirs).then_some(theirs);
-    let words = match (newer, theirs.precedes(ours)) {
-        (Some(_), _) => format!("this manager is of incarnation {ours}, the cluster goes on as {theirs}"),
-        (None, true) => format!("the message is of incarnation {theirs}, the cluster goes on as {ours}"),
+    let message = match (newer, theirs.precedes(ours)) {
+        (Some(_), _) => format!("this manager belongs to cluster epoch {ours}, but the current epoch is {theirs}"),
+        (None, true) => format!("the message belongs to cluster epoch {theirs}, but the current epoch is {ours}"),
         (None, false) => format!(
-            "two clusters were forced from the same one, both as incarnation {ours}; give one of them up"
+            "two clusters were force-created from the same cluster, both with epoch {ours}; abandon one of them"
         ),
     };
-    Unfit { words, newer }
+    RejectedMessage { message, newer }
 }
 
 #[cfg(test)]
@@ -495,22 +495,22 @@ mod tests {
     #[test]
     fn a_message_for_another_is_refused() {
         let body = || Body::ReadIndex(Empty {});
-        let life =
+        let identity =
             |cluster| ClusterIdentity { cluster: ClusterTag(cluster), incarnation: Incarnation::FIRST };
-        let frame = seal(life(1), RaftId(2), RaftId(3), body());
-        assert_eq!(open(life(1), RaftId(3), frame.clone()), Ok((RaftId(2), body())));
-        assert!(open(life(9), RaftId(3), frame.clone()).unwrap_err().words.contains("cluster"));
-        assert!(open(life(1), RaftId(4), frame).unwrap_err().words.contains("meant for"));
-        let mirror = seal(life(1), RaftId(3), RaftId(3), body());
-        assert!(open(life(1), RaftId(3), mirror).unwrap_err().words.contains("itself"));
+        let frame = seal(identity(1), RaftId(2), RaftId(3), body());
+        assert_eq!(open(identity(1), RaftId(3), frame.clone()), Ok((RaftId(2), body())));
+        assert!(open(identity(9), RaftId(3), frame.clone()).unwrap_err().message.contains("cluster"));
+        assert!(open(identity(1), RaftId(4), frame).unwrap_err().message.contains("meant for"));
+        let mirror = seal(identity(1), RaftId(3), RaftId(3), body());
+        assert!(open(identity(1), RaftId(3), mirror).unwrap_err().message.contains("itself"));
     }
 
     #[test]
     fn a_message_of_another_incarnation_is_refused_and_a_later_one_ends_ours() {
-        let life = |incarnation| ClusterIdentity { cluster: ClusterTag(1), incarnation };
+        let identity = |incarnation| ClusterIdentity { cluster: ClusterTag(1), incarnation };
         let (first, second) = (Incarnation::FIRST, Incarnation::FIRST.next(7));
-        let sealed = |of| seal(life(of), RaftId(2), RaftId(3), Body::ReadIndex(Empty {}));
-        let heard = |of, by| open(life(by), RaftId(3), sealed(of)).map_err(|unfit| unfit.newer);
+        let sealed = |of| seal(identity(of), RaftId(2), RaftId(3), Body::ReadIndex(Empty {}));
+        let heard = |of, by| open(identity(by), RaftId(3), sealed(of)).map_err(|unfit| unfit.newer);
         assert!(heard(second, second).is_ok());
         assert_eq!(heard(second, first), Err(Some(second)));
         assert_eq!(heard(first, second), Err(None));
@@ -528,7 +528,7 @@ mod tests {
 
     #[test]
     fn appended_entries_arrive_unchanged() {
-        let life = ClusterIdentity { cluster: ClusterTag(7), incarnation: Incarnation::FIRST };
+        let identity = ClusterIdentity { cluster: ClusterTag(7), incarnation: Incarnation::FIRST };
         let vote: Vote = Vote::new_committed(4, 1);
         let id = |index| LogId { leader_id: vote.leader_id, index };
         let command = |byte| crate::types::Payload::Normal(crate::types::Command(vec![byte; 200].into()));
@@ -539,8 +539,8 @@ mod tests {
         ];
         for entries in [Vec::new(), entries] {
             let request = sent(entries.clone());
-            let frame = seal_append(life, RaftId(1), RaftId(2), &request, vec![3, 400]);
-            let (from, body) = open(life, RaftId(2), frame).unwrap();
+            let frame = seal_append(identity, RaftId(1), RaftId(2), &request, vec![3, 400]);
+            let (from, body) = open(identity, RaftId(2), frame).unwrap();
             let Body::Append(append) = body else { panic!("{body:?}") };
             assert_eq!((from, &append.full[..]), (RaftId(1), &[3, 400][..]));
             let got = AppendRequest::try_from(append).unwrap();

@@ -20,7 +20,7 @@ use crate::types::{Entry, LogId, Types, Vote};
 const MESSAGE_BYTES: usize = 1 << 20;
 /// Delay before the committed index is written. It only makes the next start faster, and writing it each time
 /// would wake the writer once more for every proposal.
-const MARK_PAUSE: Duration = Duration::from_millis(100);
+const COMMIT_MARK_DELAY: Duration = Duration::from_millis(100);
 
 /// A handle to the log; clones share it.
 #[derive(Clone)]
@@ -104,13 +104,13 @@ impl LogStore {
         later.map(|entry| payload_len(entry) as u64).sum()
     }
 
-    /// The last entry that does not belong to the newest ones with at most so many bytes together; 0 if all do.
+    /// The last entry before the newest ones whose total size is at most `bytes`; 0 if all entries fit.
     pub(crate) fn last_before_newest(&self, bytes: u64) -> u64 {
         let memory = self.read();
-        let mut room = bytes;
-        let fits = |entry: &&Entry| match room.checked_sub(payload_len(entry) as u64) {
+        let mut remaining = bytes;
+        let fits = |entry: &&Entry| match remaining.checked_sub(payload_len(entry) as u64) {
             Some(left) => {
-                room = left;
+                remaining = left;
                 true
             }
             None => false,
@@ -161,8 +161,8 @@ impl Shared {
     }
 }
 
-async fn told(answer: oneshot::Receiver<io::Result<()>>) -> io::Result<()> {
-    answer.await.unwrap_or_else(|_| Err(io::Error::other("the log's writer ended without an answer")))
+async fn await_completion(response: oneshot::Receiver<io::Result<()>>) -> io::Result<()> {
+    response.await.unwrap_or_else(|_| Err(io::Error::other("the WAL writer stopped unexpectedly")))
 }
 
 impl RaftLogReader<Types> for LogStore {
@@ -180,14 +180,14 @@ impl RaftLogReader<Types> for LogStore {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let memory = self.read();
-        let mut room = MESSAGE_BYTES;
+        let mut remaining = MESSAGE_BYTES;
         let mut entries = Vec::new();
         for entry in memory.entries.range(memory.range(&(start..end))) {
             let len = payload_len(entry);
-            if len > room && !entries.is_empty() {
+            if len > remaining && !entries.is_empty() {
                 break;
             }
-            room = room.saturating_sub(len);
+            remaining = remaining.saturating_sub(len);
             entries.push(entry.clone());
         }
         Ok(entries)
@@ -208,13 +208,13 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        let (done, answer) = oneshot::channel();
+        let (done, response) = oneshot::channel();
         {
             let mut memory = self.write();
             memory.vote = Some(*vote);
-            self.0.wal.push(Op::Vote { vote: *vote, done: Done::Told(done) });
+            self.0.wal.push(Op::Vote { vote: *vote, done: Done::Notify(done) });
         }
-        told(answer).await
+        await_completion(response).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
@@ -224,7 +224,7 @@ impl RaftLogStorage<Types> for LogStore {
             if !std::mem::replace(&mut memory.unmarked, true) {
                 let shared = Arc::downgrade(&self.0);
                 tokio::spawn(async move {
-                    tokio::time::sleep(MARK_PAUSE).await;
+                    tokio::time::sleep(COMMIT_MARK_DELAY).await;
                     if let Some(shared) = shared.upgrade() {
                         shared.mark();
                     }
@@ -262,7 +262,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        let (done, answer) = oneshot::channel();
+        let (done, response) = oneshot::channel();
         {
             let mut memory = self.write();
             let next = last.map_or(0, |id| id.index + 1);
@@ -270,13 +270,13 @@ impl RaftLogStorage<Types> for LogStore {
                 let entry = memory.entries.pop_back().expect("there is a last one");
                 memory.bytes -= payload_len(&entry);
             }
-            self.0.wal.push(Op::Truncate { after: last, done: Done::Told(done) });
+            self.0.wal.push(Op::Truncate { after: last, done: Done::Notify(done) });
         }
-        told(answer).await
+        await_completion(response).await
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        let (done, answer) = oneshot::channel();
+        let (done, response) = oneshot::channel();
         {
             let mut memory = self.write();
             if memory.purged >= Some(upto) {
@@ -287,8 +287,8 @@ impl RaftLogStorage<Types> for LogStore {
                 memory.bytes -= payload_len(&entry);
             }
             memory.purged = Some(upto);
-            self.0.wal.push(Op::Purge { upto, done: Done::Told(done) });
+            self.0.wal.push(Op::Purge { upto, done: Done::Notify(done) });
         }
-        told(answer).await
+        await_completion(response).await
     }
 }

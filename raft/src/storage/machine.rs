@@ -15,7 +15,7 @@ use crate::failpoint::reach;
 use crate::types::{LogId, Payload, SnapshotMeta, StoredMembership, Types};
 use crate::{Entry, Frozen, StateMachine};
 
-/// Maximum number of entries that are applied before their proposers are answered.
+/// Maximum number of entries that are applied before their proposers get a response.
 const BATCH_ENTRIES: usize = 1024;
 
 /// A handle to the state machine; clones share it.
@@ -60,29 +60,29 @@ impl Machine {
 impl State {
     fn guarded<T>(&mut self, what: &str, act: impl FnOnce(&mut dyn StateMachine) -> T) -> io::Result<T> {
         if self.poisoned {
-            return Err(io::Error::other("the state machine panicked before; the log must be opened anew"));
+            return Err(io::Error::other("the state machine panicked before; the log must be reopened"));
         }
         let machine = &mut *self.machine;
         catch_unwind(AssertUnwindSafe(|| act(machine))).map_err(|_| {
             self.poisoned = true;
-            io::Error::other(format!("the state machine panicked while it was to {what}"))
+            io::Error::other(format!("the state machine panicked while trying to {what}"))
         })
     }
 
-    /// Applies a batch and returns the answer for the proposer of each entry.
+    /// Applies a batch and returns the response for the proposer of each entry.
     fn apply(&mut self, batch: Vec<crate::types::Entry>) -> io::Result<Vec<Bytes>> {
         let count = batch.len();
-        let mut answers = vec![Bytes::new(); count];
-        let mut places = Vec::with_capacity(count);
+        let mut responses = vec![Bytes::new(); count];
+        let mut positions = Vec::with_capacity(count);
         let mut entries = Vec::with_capacity(count);
         let mut applied = self.applied;
         let mut membership = None;
-        for (place, entry) in batch.into_iter().enumerate() {
+        for (position, entry) in batch.into_iter().enumerate() {
             applied = Some(entry.log_id);
             match entry.payload {
                 Payload::Blank => {}
                 Payload::Normal(command) => {
-                    places.push(place);
+                    positions.push(position);
                     let (index, term) = (entry.log_id.index, entry.log_id.leader_id.term);
                     entries.push(Entry { index, term, bytes: command.0 });
                 }
@@ -91,19 +91,19 @@ impl State {
         }
         if !entries.is_empty() {
             let given = self.guarded("apply entries", |machine| machine.apply(entries))?;
-            if given.len() != places.len() {
+            if given.len() != positions.len() {
                 self.poisoned = true;
-                return Err(io::Error::other("the state machine did not answer each entry"));
+                return Err(io::Error::other("the state machine did not return a response for each entry"));
             }
-            for (place, answer) in places.into_iter().zip(given) {
-                answers[place] = answer;
+            for (position, response) in positions.into_iter().zip(given) {
+                responses[position] = response;
             }
         }
         self.applied = applied;
         if let Some(membership) = membership {
             self.membership = membership;
         }
-        Ok(answers)
+        Ok(responses)
     }
 }
 
@@ -120,10 +120,10 @@ impl RaftSnapshotBuilder<Types> for Builder {
 
     async fn build_snapshot(&mut self) -> io::Result<openraft::alias::SnapshotOf<Types, SnapshotFile>> {
         let frozen = self.frozen.get_mut().unwrap_or_else(std::sync::PoisonError::into_inner).take();
-        let frozen = frozen.ok_or_else(|| io::Error::other("a builder builds once"))??;
+        let frozen = frozen.ok_or_else(|| io::Error::other("the snapshot builder was already used"))??;
         let (meta, snapshots) = (self.meta.clone(), self.snapshots.clone());
         let file = blocking(move || {
-            let mut writer = snapshots.create_patiently(meta)?;
+            let mut writer = snapshots.create_waiting_for_space(meta)?;
             frozen.write(&mut writer)?;
             writer.flush()?;
             snapshots.adopt(writer.finish()?)
@@ -156,15 +156,15 @@ impl RaftStateMachine<Types> for Machine {
                 responders.push(responder);
             }
             reach("apply")?;
-            let (answers, applied) = {
+            let (responses, applied) = {
                 let mut state = self.state();
                 (state.apply(entries)?, state.applied)
             };
             self.reached(applied);
             reach("applied")?;
-            for (responder, answer) in responders.into_iter().zip(answers) {
+            for (responder, response) in responders.into_iter().zip(responses) {
                 if let Some(responder) = responder {
-                    responder.send(answer);
+                    responder.send(response);
                 }
             }
         }

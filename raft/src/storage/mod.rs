@@ -21,7 +21,7 @@ pub(crate) use seal::{MasterKey, sync_dir};
 use crate::disk::Gauge;
 use crate::{ClusterTag, OpenError, RaftId};
 
-/// The format version of all files. Files with another version are refused.
+/// The format version of all files. Files with another version are rejected.
 const FORMAT: u32 = 1;
 
 const LOCK: &str = "lock";

@@ -56,7 +56,7 @@ impl MasterKey {
             _ => return Err(damaged("the key file has the wrong length")),
         };
         if &body[..8] != KEY_MAGIC || crc32c::crc32c(body) != u32::from_le_bytes(*sum) {
-            return Err(damaged("the key file fails its checksum"));
+            return Err(damaged("key file checksum mismatch"));
         }
         if body[8..12] != WRAP_NONE.to_le_bytes() {
             return Err(OpenError::Locked { file: path.to_owned() });

@@ -26,7 +26,7 @@ const HEADER_BYTES: usize = 64;
 /// Size of a chunk before sealing.
 pub(crate) const CHUNK_BYTES: usize = 1 << 20;
 /// Number of complete snapshots that are kept: the newest, and one as a fallback.
-const KEPT: usize = 2;
+const RETAINED_MAX: usize = 2;
 const META_BYTES_MAX: usize = 1 << 20;
 
 /// A complete snapshot file, or a received one that is not installed yet.
@@ -49,7 +49,7 @@ struct State {
 }
 
 impl Snapshots {
-    /// Examines the existing files. Unreadable ones are skipped in favour of older ones.
+    /// Examines the existing files. Unreadable ones are skipped in favor of older ones.
     pub(crate) fn open(dir: Arc<Dir>) -> Result<Self, OpenError> {
         let io = |error| OpenError::io(&dir.path, error);
         for file in std::fs::read_dir(&dir.path).map_err(io)? {
@@ -67,7 +67,7 @@ impl Snapshots {
                     break;
                 }
                 Err(error) => {
-                    tracing::error!(file = %path.display(), %error, "passing over an unusable snapshot");
+                    tracing::error!(file = %path.display(), %error, "skipping an unusable snapshot");
                     last_error.get_or_insert(error);
                 }
             }
@@ -107,7 +107,7 @@ impl Snapshots {
 
     /// Like [`Snapshots::create`], but if the disk is full, writing waits until there is space or the log is
     /// closed.
-    pub(crate) fn create_patiently(&self, meta: SnapshotMeta) -> io::Result<Writer> {
+    pub(crate) fn create_waiting_for_space(&self, meta: SnapshotMeta) -> io::Result<Writer> {
         self.create_file(meta, Some(self.state.clone()))
     }
 
@@ -147,7 +147,7 @@ impl Snapshots {
         let file = SnapshotFile { path, meta: file.meta };
         state.newest = Some(file.clone());
         let mut old = complete(&self.dir.path)?;
-        old.truncate(old.len().saturating_sub(KEPT));
+        old.truncate(old.len().saturating_sub(RETAINED_MAX));
         for path in old {
             std::fs::remove_file(path)?;
             reach("snapshot.old")?;
@@ -197,7 +197,7 @@ fn aad(last: bool) -> [u8; 1] {
 }
 
 /// Interval of the attempts to write to a full disk.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The file to which a [`Writer`] writes.
 struct Out {
@@ -215,8 +215,8 @@ impl Write for Out {
             if !no_space(error) || closed() {
                 return written;
             }
-            tracing::warn!("no space left for a snapshot, waiting for some");
-            std::thread::sleep(RETRY);
+            tracing::warn!("no space left for a snapshot; waiting for free space");
+            std::thread::sleep(RETRY_INTERVAL);
         }
     }
 
@@ -320,7 +320,7 @@ impl Drop for Writer {
 
 fn unreadable(path: &Path, error: io::Error) -> OpenError {
     match error.kind() {
-        io::ErrorKind::InvalidData => OpenError::damaged(path, 0, "a chunk is not what was sealed"),
+        io::ErrorKind::InvalidData => OpenError::damaged(path, 0, "a chunk is truncated or fails authentication"),
         _ => OpenError::io(path, error),
     }
 }
@@ -343,9 +343,9 @@ impl Reader {
         let damaged = |what| OpenError::damaged(path, 0, what);
         let mut file = BufReader::new(File::open(path).map_err(io)?);
         let mut header = [0; HEADER_BYTES];
-        file.read_exact(&mut header).map_err(|_| damaged("it is too short for a header"))?;
+        file.read_exact(&mut header).map_err(|_| damaged("truncated header"))?;
         if &header[..8] != MAGIC || header[60..] != crc32c::crc32c(&header[..60]).to_le_bytes() {
-            return Err(damaged("its header fails the checksum"));
+            return Err(damaged("header checksum mismatch"));
         }
         let format = u32::from_le_bytes(header[8..12].try_into().expect("four bytes"));
         if format != FORMAT {
@@ -365,11 +365,11 @@ impl Reader {
         };
         reader.next_chunk().map_err(|error| unreadable(path, error))?;
         if reader.chunk.len() > META_BYTES_MAX {
-            return Err(damaged("its description is too long"));
+            return Err(damaged("the snapshot metadata is too long"));
         }
         let meta =
-            SnapshotMetaPb::decode(&*reader.chunk).map_err(|_| damaged("its description is unreadable"))?;
-        reader.meta = meta.try_into().map_err(|_| damaged("its description makes no sense"))?;
+            SnapshotMetaPb::decode(&*reader.chunk).map_err(|_| damaged("cannot decode the snapshot metadata"))?;
+        reader.meta = meta.try_into().map_err(|_| damaged("invalid snapshot metadata"))?;
         reader.at = reader.chunk.len();
         Ok(reader)
     }
@@ -385,7 +385,7 @@ impl Reader {
 
     fn next_chunk(&mut self) -> io::Result<()> {
         let damaged = |path: &Path, chunk: u64| {
-            let what = format!("chunk {chunk} of {} is damaged", path.display());
+            let what = format!("chunk {chunk} of {} is corrupt", path.display());
             io::Error::new(io::ErrorKind::InvalidData, what)
         };
         let cut = |error: io::Error| match error.kind() {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use super::*;
 use crate::types::{Command, Contact, LeaderId, Membership, Payload, SnapshotMeta, StoredMembership, Vote};
 
-const LIFE: ClusterIdentity =
+const IDENTITY: ClusterIdentity =
     ClusterIdentity { cluster: ClusterTag(0x0102_0304), incarnation: Incarnation(1 << 32 | 7) };
 
 fn name(body: &Body) -> &'static str {
@@ -56,7 +56,7 @@ fn bodies() -> Vec<Body> {
         entries: entries.map(|entry| EntryPb::from(&entry)).collect(),
         full: vec![3],
     };
-    let ask = AskVotePb { vote, last: Some(pb(7)), transfer: true };
+    let ask = VoteRequestPb { vote, last: Some(pb(7)), transfer: true };
     let meta = SnapshotMeta {
         last_log_id: Some(id(7)),
         last_membership: StoredMembership::new(Some(id(5)), membership),
@@ -104,8 +104,8 @@ fn understood(body: Body) -> Body {
         Body::Append(append) => {
             let full = append.full.clone();
             let request = AppendRequest::try_from(append).expect("it made sense once");
-            let frame = seal_append(LIFE, RaftId(2), RaftId(3), &request, full);
-            open(LIFE, RaftId(3), frame).expect("it was just sealed").1
+            let frame = seal_append(IDENTITY, RaftId(2), RaftId(3), &request, full);
+            open(IDENTITY, RaftId(3), frame).expect("it was just sealed").1
         }
         Body::Vote(ask) => Body::Vote(VoteRequest::from(ask).into()),
         Body::PreVote(ask) => Body::PreVote(VoteRequest::from(ask).into()),
@@ -133,10 +133,10 @@ fn forms_of_messages_are_understood_for_good() {
         let stored = path.file_stem().unwrap().to_str().unwrap();
         let bytes = Bytes::from(std::fs::read(&path).unwrap());
         let (from, body) =
-            open(LIFE, RaftId(3), bytes.clone()).unwrap_or_else(|why| panic!("{path:?}: {}", why.words));
+            open(IDENTITY, RaftId(3), bytes.clone()).unwrap_or_else(|why| panic!("{path:?}: {}", why.message));
         assert_eq!(name(&body), stored);
         assert_eq!(
-            seal(LIFE, from, RaftId(3), understood(body)),
+            seal(IDENTITY, from, RaftId(3), understood(body)),
             bytes,
             "{path:?} says something else today"
         );
@@ -145,7 +145,7 @@ fn forms_of_messages_are_understood_for_good() {
     if std::env::var_os("ADD_FORMS").is_some() {
         std::fs::create_dir_all(&here).unwrap();
         for (name, body) in std::mem::take(&mut missing) {
-            std::fs::write(here.join(name).with_extension("bin"), seal(LIFE, RaftId(2), RaftId(3), body))
+            std::fs::write(here.join(name).with_extension("bin"), seal(IDENTITY, RaftId(2), RaftId(3), body))
                 .unwrap();
         }
     }

@@ -1,47 +1,47 @@
-//! Connections that the kernel has accepted for a program, and the program has not yet taken from the kernel.
-//! A program that is asked to stop usually closes its listener first, and the kernel then resets them,
-//! although clients made them while the task was still offered. So the program is asked once there are none.
+//! Waits for a container's TCP accept queues to drain before it is stopped. A server usually closes its listener
+//! first on shutdown, and the kernel then resets the queued connections, although clients opened them while the
+//! task was still in the load balancer. So the stop signal is sent only once the queues are empty.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read};
 use std::time::Duration;
 
-/// How long a program on a busy machine may take to accept its waiting connections. After that it is stopped
+/// How long a process on a busy host may take to accept its queued connections. After that it is stopped
 /// anyway.
-pub const PATIENCE: Duration = Duration::from_secs(3);
+pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// The wait for connections through published ports, which do not arrive as packets of a network. An ingress
 /// tries another task after a failure, unless the connection was just being made.
-const UNDER_WAY: Duration = Duration::from_millis(50);
-/// The time between two checks: the kernel sends no event when a connection is accepted.
-const LOOK: Duration = Duration::from_millis(5);
-/// How much is read of the kernel's list, in which listeners come first.
+const IN_FLIGHT_DELAY: Duration = Duration::from_millis(50);
+/// The kernel sends no event when a connection is accepted, so the queues are polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How much of `/proc/net/tcp` is read. Listeners come first.
 const LIST_BYTES_MAX: u64 = 1 << 20;
 
 const SYN_RECEIVED: &str = "03";
 const LISTENING: &str = "0A";
 
-/// Waits up to [`PATIENCE`] until the programs in the network namespace of process `pid` have accepted all
-/// pending connections. `settled` ends when the packets in flight have arrived. Does not wait for programs in
-/// the machine's own network namespace, which others use too.
+/// Waits up to [`DRAIN_TIMEOUT`] until the processes in the network namespace of `pid` have accepted all pending
+/// connections. `settled` resolves when the packets in flight have arrived. Does not wait for processes in the
+/// host network namespace, which is shared.
 pub async fn accepted(pid: i32, settled: impl Future<Output = ()>) {
-    tokio::join!(tokio::time::sleep(UNDER_WAY), settled);
+    tokio::join!(tokio::time::sleep(IN_FLIGHT_DELAY), settled);
     let wait = async {
-        while crate::background::spawn_blocking(move || waits(pid))
+        while crate::background::spawn_blocking(move || has_queued_connections(pid))
             .await
-            .is_ok_and(|waits| waits.unwrap_or(false))
+            .is_ok_and(|has_queued_connections| has_queued_connections.unwrap_or(false))
         {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    if tokio::time::timeout(PATIENCE, wait).await.is_err() {
+    if tokio::time::timeout(DRAIN_TIMEOUT, wait).await.is_err() {
         tracing::debug!(
             pid,
-            "the program does not accept its waiting connections; it is asked to stop anyway"
+            "timed out waiting for the container to accept its queued connections; stopping it anyway"
         );
     }
 }
 
-fn waits(pid: i32) -> io::Result<bool> {
+fn has_queued_connections(pid: i32) -> io::Result<bool> {
     let network = |process: &str| fs::read_link(format!("/proc/{process}/ns/net"));
     if network(&pid.to_string())? == network("self")? {
         return Ok(false);
@@ -121,14 +121,14 @@ mod tests {
             drop((client, server));
         });
         let thread = thread.await.unwrap();
-        assert!(waits(thread).unwrap());
+        assert!(has_queued_connections(thread).unwrap());
         let began = Instant::now();
         accepted(thread, async {}).await;
-        assert!(began.elapsed() >= PATIENCE);
+        assert!(began.elapsed() >= DRAIN_TIMEOUT);
         accept.send(()).unwrap();
         accepted(thread, async {}).await;
-        assert!(!waits(thread).unwrap(), "all have been accepted");
-        assert!(!waits(std::process::id() as i32).unwrap(), "the machine's own network is not waited for");
+        assert!(!has_queued_connections(thread).unwrap(), "all have been accepted");
+        assert!(!has_queued_connections(std::process::id() as i32).unwrap(), "the machine's own network is not waited for");
         accept.send(()).unwrap();
         program.join().unwrap();
     }

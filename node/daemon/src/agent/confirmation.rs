@@ -1,8 +1,8 @@
-//! The confirmation of the table in force. The leader lets an authority check a host once all nodes have confirmed the
-//! answers, so a node confirms them only when its gateway has them.
+//! Acknowledges the applied table. The leader asks the ACME server to validate a hostname once all nodes have
+//! acknowledged its challenge responses, so a node acknowledges them only when its gateway has them.
 //!
-//! A gateway that has outlived its daemon follows the next one from the first assignment on, which comes after the first
-//! table. So the agent goes on meanwhile.
+//! A gateway that has outlived its daemon reconnects to the next one at the first assignment, which arrives after the
+//! first table. The agent therefore must not block while it waits.
 
 use super::session::Outbox;
 use crate::gateway::Teller;
@@ -10,14 +10,14 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 /// How long the gateway may take: about as long as the leader waits for a node that is alive.
-const PATIENCE: Duration = Duration::from_secs(5);
+const GATEWAY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The confirmation of the last table.
 pub(super) struct Confirmation {
     outbox: Outbox,
-    /// The generation of the table in force, until it is confirmed.
+    /// The generation of the applied table, until it is confirmed.
     open: Option<u64>,
-    /// Until when a gateway that lacks answers is waited for. One that stays behind holds up no further tables.
+    /// The deadline for a gateway that lacks challenge responses. A lagging gateway does not delay later tables.
     until: Option<Instant>,
 }
 
@@ -27,17 +27,17 @@ impl Confirmation {
         Self { outbox, open: None, until: None }
     }
 
-    /// Confirms a table that is in force: at once if the gateway has its answers, or else when that is [due](Self::due).
+    /// Confirms an applied table: immediately if the gateway has its challenge responses, else when [due](Self::due).
     pub(super) fn begin(&mut self, generation: u64, gateway: &Teller) {
         self.open = Some(generation);
         if gateway.has_answers() {
             self.finish(gateway);
         } else {
-            self.until.get_or_insert(Instant::now() + PATIENCE);
+            self.until.get_or_insert(Instant::now() + GATEWAY_TIMEOUT);
         }
     }
 
-    /// Returns when the last table is to be confirmed. If it is confirmed already, that is never.
+    /// Resolves when the last table should be confirmed. Never resolves if it already is.
     pub(super) fn due(&self, gateway: &Teller) -> impl Future<Output = ()> + use<> {
         let open = self.open.and(self.until).map(|until| timeout_at(until, gateway.answering()));
         async move {
@@ -63,7 +63,7 @@ impl Confirmation {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tables::{Tables, Takes};
+    use super::super::tables::{Tables, TableSink};
     use super::*;
     use crate::gateway::{Listener, Routes, channel};
     use futures_util::FutureExt as _;
@@ -79,7 +79,7 @@ mod tests {
     /// An overlay that accepts all tables.
     struct Fake;
 
-    impl Takes for Fake {
+    impl TableSink for Fake {
         async fn take(&self, _: overlay::Table) -> Result<(), Error> {
             Ok(())
         }
@@ -97,16 +97,16 @@ mod tests {
         vec![ChallengeAnswer { host: "a.test".into(), token: token.into(), ..ChallengeAnswer::default() }]
     }
 
-    async fn put_in_force(tables: &mut Tables, generation: u64, token: &str) {
+    async fn apply_pending(tables: &mut Tables, generation: u64, token: &str) {
         let table = Table { answers: answers(token), ..Table::default() };
         tables.table(pb::Table { generation, ..(&table).into() });
-        tables.put_in_force(&Fake).await;
+        tables.apply_pending(&Fake).await;
     }
 
     #[tokio::test(start_paused = true)]
     async fn answers_for_an_authority_are_confirmed_once_the_gateway_has_them() {
         let (mut tables, outbox, listener) = tables();
-        put_in_force(&mut tables, 3, "t").await;
+        apply_pending(&mut tables, 3, "t").await;
         assert_eq!(outbox.take(), [], "the authority would look too early");
         assert!(tables.confirmable().now_or_never().is_none());
         listener.follows(Arc::new(Routes { answers: answers("t"), ..Routes::default() }));
@@ -121,11 +121,11 @@ mod tests {
         let (mut tables, outbox, _listener) = tables();
         let began = Instant::now();
         for (generation, token) in [(3, "t"), (4, "u"), (5, "v")] {
-            put_in_force(&mut tables, generation, token).await;
+            apply_pending(&mut tables, generation, token).await;
             tables.confirmable().await;
             tables.confirm();
             assert_eq!(outbox.take(), [Up::Taken(generation)]);
         }
-        assert!((PATIENCE..PATIENCE * 2).contains(&began.elapsed()), "{:?}", began.elapsed());
+        assert!((GATEWAY_TIMEOUT..GATEWAY_TIMEOUT * 2).contains(&began.elapsed()), "{:?}", began.elapsed());
     }
 }

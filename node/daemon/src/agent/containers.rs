@@ -1,11 +1,11 @@
-//! The containers of this node, as clients on this machine see them: those of the executor, with what the managers
-//! have said about their tasks.
+//! This node's containers as local clients see them: the executor's containers, combined with their tasks from the
+//! assignment.
 
 use super::{Agent, node_api, task_runner};
 use rswarm_containers::executor::{Container, Event, Executor, State};
 use rswarm_proto::v1 as pb;
 
-/// All containers. `agent` is missing while the node takes no part in a cluster.
+/// Lists all containers. `agent` is `None` while the node is not part of a cluster.
 pub fn list(executor: &Executor, agent: Option<&Agent>) -> pb::ListContainersResponse {
     let assignment = agent.map(Agent::assignment).unwrap_or_default();
     let ports = agent.map(Agent::ports).unwrap_or_default();
@@ -32,7 +32,7 @@ pub fn list(executor: &Executor, agent: Option<&Agent>) -> pb::ListContainersRes
     }
 }
 
-/// The start or the end of a container, as the managers tell it later. `None` for other events.
+/// Converts a container's start or exit to the event that the managers publish later. `None` for other events.
 pub fn event(executor: &Executor, agent: &Agent, event: Event) -> Option<pb::Event> {
     let (id, action, exit) = match event {
         Event::Started { id, .. } => (id, "start", None),
@@ -42,7 +42,7 @@ pub fn event(executor: &Executor, agent: &Agent, event: Event) -> Option<pb::Eve
     task_runner::task_of(&id)?;
     let exit = exit.map(|code| pb::event::Attribute { name: "exitCode".into(), value: code.to_string() });
     let mut event = pb::Event {
-        // Clients skip entries of the log that they know, and this is none.
+        // Clients deduplicate by Raft log index, and this event is not in the log.
         index: u64::MAX,
         at_ms: crate::clock::now().0,
         r#type: "container".into(),
@@ -72,7 +72,7 @@ pub fn add_health_logs(agent: &Agent, containers: &mut [pb::Container]) {
     containers.iter_mut().for_each(|container| container.health_log = agent.health_logs.get(&container.task));
 }
 
-/// Adds the resources that the running containers use now, with the pressure only if it is asked for.
+/// Adds the current resource usage of running containers, including pressure stall information if requested.
 pub async fn measure(executor: &Executor, containers: &mut [pb::Container], pressure: bool) {
     let mut measured = executor.measure(pressure).await;
     let machine_bytes = crate::machine::memory_bytes();
@@ -83,7 +83,7 @@ pub async fn measure(executor: &Executor, containers: &mut [pb::Container], pres
 }
 
 fn describe(container: Container, is_paused: bool) -> pb::Container {
-    use pb::container::State as Shown;
+    use pb::container::State as WireState;
     let label = |name: &str| container.labels.get(name).cloned().unwrap_or_default();
     let described = pb::Container {
         name: label(task_runner::NAME_LABEL),
@@ -92,15 +92,15 @@ fn describe(container: Container, is_paused: bool) -> pb::Container {
         ..Default::default()
     };
     match container.state {
-        State::Created => pb::Container { state: Shown::Created.into(), ..described },
+        State::Created => pb::Container { state: WireState::Created.into(), ..described },
         State::Running(running) => pb::Container {
-            state: if is_paused { Shown::Paused } else { Shown::Running }.into(),
+            state: if is_paused { WireState::Paused } else { WireState::Running }.into(),
             started_at_ns: running.started_unix_ns,
             pid: running.pid.unsigned_abs(),
             ..described
         },
         State::Exited(exit) => pb::Container {
-            state: Shown::Exited.into(),
+            state: WireState::Exited.into(),
             started_at_ns: exit.started_unix_ns.unwrap_or_default(),
             finished_at_ns: exit.finished_unix_ns,
             exit_code: exit.code,

@@ -29,18 +29,18 @@ impl TaskRunner {
     /// If a template cannot be filled in. The message names the file.
     pub(super) fn files(&self, task: &AssignedTask, payloads: &OpenPayloads) -> Result<Vec<MemoryFile>> {
         let machine = crate::machine::hostname();
-        let words = Placeholders::new(task, &self.node, &machine);
+        let placeholders = Placeholders::new(task, &self.node, &machine);
         let mut all = Vec::new();
         for spec in &task.spec.containers {
             for (kind, file) in spec.profile.files() {
-                let made = make(payloads, spec, (kind, file), &words);
-                all.push(made.with_context(|| format!("cannot give the task its {kind} {}", file.name))?);
+                let made = make(payloads, spec, (kind, file), &placeholders);
+                all.push(made.with_context(|| format!("cannot prepare {kind} {} for the task", file.name))?);
             }
         }
         Ok(all)
     }
 
-    /// Gives the task's container the present versions of its files, if it has any.
+    /// Updates the secrets and configs in the task's container to their current versions, if it has any.
     pub(super) async fn change_files(&self, task: &AssignedTask) -> Result<()> {
         if task.spec.payloads().next().is_none() {
             return Ok(());
@@ -49,7 +49,7 @@ impl TaskRunner {
         Ok(self.executor.change_files(&container_id(task.id), files).await?)
     }
 
-    /// The settings of registries, with the cluster's credentials for an image.
+    /// The registry settings, with the cluster's credentials for an image.
     pub(super) fn registries_for(&self, credential: Option<PayloadId>, image: &Reference) -> Arc<Registries> {
         let read = |payload| {
             let opened = self.payloads.open(std::iter::once((payload, "the credentials".to_owned())))?;
@@ -59,7 +59,7 @@ impl TaskRunner {
             Some(Ok(bytes)) => registry_credentials::with_bytes(&self.registries, image.registry(), &bytes),
             Some(Err(error)) => {
                 // The image may be public.
-                tracing::warn!(%image, error = format!("{error:#}"), "cannot log in as the cluster");
+                tracing::warn!(%image, error = format!("{error:#}"), "cannot read the cluster's registry credentials");
                 self.registries.clone()
             }
             None => self.registries.clone(),
@@ -67,21 +67,21 @@ impl TaskRunner {
     }
 }
 
-/// A file of a container with its content.
+/// Builds a secret or config file for a container, rendering it if it is a template.
 fn make(
     payloads: &OpenPayloads,
     spec: &ContainerSpec,
     (kind, file): (ContentKind, &ContentFile),
-    words: &Placeholders<'_>,
+    placeholders: &Placeholders<'_>,
 ) -> Result<MemoryFile> {
     let mut bytes = payloads.read(file.payload)?;
     if file.template {
-        let value = |expression: &str| value(payloads, spec, expression, words);
+        let value = |expression: &str| value(payloads, spec, expression, placeholders);
         bytes = template::fill(&text(bytes)?, value)?.into_bytes();
     }
     let signal = match &file.on_change {
         OnChange::Signal(name) => {
-            Some(signal_number(name).with_context(|| format!("`{name}` is not a signal"))?)
+            Some(signal_number(name).with_context(|| format!("invalid signal `{name}`"))?)
         }
         OnChange::Restart | OnChange::Nothing => None,
     };
@@ -89,14 +89,14 @@ fn make(
     Ok(MemoryFile { target, uid: file.uid, gid: file.gid, mode: file.mode, bytes, signal })
 }
 
-/// The value of an expression in a template: a placeholder, or something else that the same container has.
+/// Evaluates a template expression: a placeholder, or a variable, secret or config of the same container.
 fn value(
     payloads: &OpenPayloads,
     spec: &ContainerSpec,
     expression: &str,
-    words: &Placeholders<'_>,
+    placeholders: &Placeholders<'_>,
 ) -> Result<String> {
-    if let Some(word) = words.word(expression) {
+    if let Some(word) = placeholders.word(expression) {
         return Ok(word);
     }
     let (function, argument) = template::call(expression)?;
@@ -104,11 +104,11 @@ fn value(
         "env" => {
             let mut variables = spec.env.iter().rev();
             let variable = variables.find(|variable| variable.name == argument);
-            return Ok(variable.map_or_else(String::new, |variable| words.fill(&variable.value)));
+            return Ok(variable.map_or_else(String::new, |variable| placeholders.fill(&variable.value)));
         }
         "secret" => (ContentKind::Secret, &spec.profile.secrets),
         "config" => (ContentKind::Config, &spec.profile.configs),
-        _ => bail!("a template knows no function `{function}`"),
+        _ => bail!("unknown template function `{function}`"),
     };
     let is_meant = |file: &&ContentFile| file.shown_target() == argument || file.path(kind) == argument;
     let file = files.iter().find(is_meant);
@@ -116,7 +116,7 @@ fn value(
     text(payloads.read(file.payload)?)
 }
 
-/// The bytes as text. The error shows none of them.
+/// Decodes the bytes as UTF-8. The error does not reveal them.
 fn text(bytes: Vec<u8>) -> Result<String> {
-    String::from_utf8(bytes).ok().context("a template and its parts are text in UTF-8")
+    String::from_utf8(bytes).ok().context("a template and the files it includes must be valid UTF-8")
 }

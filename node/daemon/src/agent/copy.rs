@@ -1,6 +1,6 @@
 //! Copies files out of a task's container, and into it.
 
-use super::enter::{Sink, say};
+use super::enter::{Sink, send_output};
 use super::host_paths::{self, Mounted};
 use anyhow::{Context as _, Result};
 use rswarm_containers::executor::{Bound, Executor, State};
@@ -17,10 +17,10 @@ use std::time::Duration;
 use tokio::sync::{Mutex, Semaphore, mpsc};
 use tonic::{Status, Streaming};
 
-/// Pieces that may wait to be written to the disk.
-const AHEAD: usize = 16;
-/// The largest piece that is sent at once, in bytes.
-const CHUNK: usize = 32 * 1024;
+/// How many chunks may be queued for writing to disk.
+const QUEUE_CAPACITY: usize = 16;
+/// The maximum chunk size, in bytes.
+const CHUNK_BYTES: usize = 32 * 1024;
 /// Concurrent copies on a node. Each occupies a thread for as long as the client takes.
 const COPIES_MAX: usize = 32;
 /// How long the volumes of a container that has exited may take to be mounted again.
@@ -33,48 +33,48 @@ pub async fn serve(
     executor: Arc<Executor>,
     volumes: Arc<Volumes>,
     id: String,
-    door: pb::CopyDoor,
+    options: pb::CopyDoor,
     input: Streaming<pb::EnterInput>,
     sink: Sink,
 ) {
-    let path = PathBuf::from(&door.path);
-    if !path.is_absolute() || door.path.contains('\0') || door.path.len() >= 4096 {
-        let words = format!("`{}` is not an absolute path in the container", door.path.escape_debug());
-        let _ = sink.send(Err(Status::invalid_argument(words))).await;
+    let path = PathBuf::from(&options.path);
+    if !path.is_absolute() || options.path.contains('\0') || options.path.len() >= 4096 {
+        let reason = format!("`{}` is not an absolute path in the container", options.path.escape_debug());
+        let _ = sink.send(Err(Status::invalid_argument(reason))).await;
         return;
     }
     let Ok(_copy) = COPIES.try_acquire() else {
-        let words =
-            format!("{COPIES_MAX} copies go on on this node already: try again when one of them is done");
-        let _ = sink.send(Err(Status::resource_exhausted(words))).await;
+        let reason =
+            format!("too many concurrent copy operations on this node (maximum {COPIES_MAX}): try again later");
+        let _ = sink.send(Err(Status::resource_exhausted(reason))).await;
         return;
     };
-    let opened = tokio::time::timeout(OPEN_TIMEOUT, open(&executor, &volumes, &id, &path, door.into)).await;
-    let root = match opened.context("a file system of the container does not respond").flatten() {
+    let opened = tokio::time::timeout(OPEN_TIMEOUT, open(&executor, &volumes, &id, &path, options.into)).await;
+    let root = match opened.context("a file system of the container is not responding").flatten() {
         Ok(root) => root,
         Err(error) => {
             let _ = sink.send(Err(Status::failed_precondition(format!("{error:#}")))).await;
             return;
         }
     };
-    if !say(&sink, Output::Opened(true)).await {
+    if !send_output(&sink, Output::Opened(true)).await {
         return;
     }
-    let done = match door.into {
-        false => out(root, path, door, &sink).await,
-        true => into(root, path, door, input).await,
+    let done = match options.into {
+        false => out(root, path, options, &sink).await,
+        true => into(root, path, options, input).await,
     };
     let last = match done {
         Ok(()) => Output::ExitCode(0),
         Err(error) => {
-            let words = rswarm_containers::image::plain(&error);
-            Output::Failed(pb::EnterFailed { code: 1, words })
+            let reason = rswarm_containers::image::plain(&error);
+            Output::Failed(pb::EnterFailed { code: 1, words: reason })
         }
     };
-    say(&sink, last).await;
+    send_output(&sink, last).await;
 }
 
-/// Opens the root of a container. If the container has ended and the path leads to volumes on other file
+/// Opens the root of a container. If the container has exited and the path leads to volumes on other file
 /// systems, they are mounted again.
 async fn open(
     executor: &Executor,
@@ -108,13 +108,13 @@ fn remote(bound: Vec<Bound>, container: &str, path: &Path) -> BTreeSet<String> {
     bound.into_iter().filter(is_near).filter_map(name).collect()
 }
 
-async fn out(root: Root, path: PathBuf, door: pb::CopyDoor, sink: &Sink) -> io::Result<()> {
-    let writer = Outward(sink.clone());
+async fn out(root: Root, path: PathBuf, options: pb::CopyDoor, sink: &Sink) -> io::Result<()> {
+    let writer = ClientWriter(sink.clone());
     let work = move || {
-        let buffered = io::BufWriter::with_capacity(CHUNK, writer);
-        match door.contents {
-            true => files::pack_as(&root, &path, Path::new("."), door.follow, buffered),
-            false => files::pack(&root, &path, door.follow, buffered),
+        let buffered = io::BufWriter::with_capacity(CHUNK_BYTES, writer);
+        match options.contents {
+            true => files::pack_as(&root, &path, Path::new("."), options.follow, buffered),
+            false => files::pack(&root, &path, options.follow, buffered),
         }
     };
     crate::background::spawn_blocking(work).await.map_err(io::Error::other)?
@@ -123,26 +123,26 @@ async fn out(root: Root, path: PathBuf, door: pb::CopyDoor, sink: &Sink) -> io::
 async fn into(
     root: Root,
     path: PathBuf,
-    door: pb::CopyDoor,
+    options: pb::CopyDoor,
     mut input: Streaming<pb::EnterInput>,
 ) -> io::Result<()> {
-    let (sender, receiver) = mpsc::channel(AHEAD);
-    let name = Some(door.name).filter(|name| !name.is_empty()).map(Into::into);
-    let target = Target { name, contents: door.contents, archive: door.archive, replace: door.replace };
+    let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
+    let name = Some(options.name).filter(|name| !name.is_empty()).map(Into::into);
+    let target = Target { name, contents: options.contents, archive: options.archive, replace: options.replace };
     let work = crate::background::spawn_blocking(move || {
-        let reader = Inward { pieces: receiver, piece: bytes::Bytes::new(), ended: false };
+        let reader = ClientReader { chunks: receiver, chunk: bytes::Bytes::new(), ended: false };
         files::unpack(&root, &path, &target, reader)
     });
     // If the sender is dropped before the end of the input, the input counts as incomplete.
     let pass = async move {
         while let Ok(Some(message)) = input.message().await {
-            let piece = match message.what {
+            let chunk = match message.what {
                 Some(Input::Data(bytes)) => Some(bytes),
                 Some(Input::End(_)) => None,
                 _ => continue,
             };
-            let last = piece.is_none();
-            if sender.send(piece).await.is_err() || last {
+            let last = chunk.is_none();
+            if sender.send(chunk).await.is_err() || last {
                 return;
             }
         }
@@ -152,13 +152,13 @@ async fn into(
 }
 
 /// A writer that sends its bytes to the client.
-struct Outward(Sink);
+struct ClientWriter(Sink);
 
-impl Write for Outward {
+impl Write for ClientWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let count = bytes.len().min(CHUNK);
-        let piece = Output::Stdout(bytes::Bytes::copy_from_slice(&bytes[..count]));
-        let sent = self.0.blocking_send(Ok(pb::EnterOutput { what: Some(piece) }));
+        let count = bytes.len().min(CHUNK_BYTES);
+        let chunk = Output::Stdout(bytes::Bytes::copy_from_slice(&bytes[..count]));
+        let sent = self.0.blocking_send(Ok(pb::EnterOutput { what: Some(chunk) }));
         sent.map(|()| count).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 
@@ -168,23 +168,23 @@ impl Write for Outward {
 }
 
 /// A reader of the bytes received from the client.
-struct Inward {
-    pieces: mpsc::Receiver<Option<bytes::Bytes>>,
-    piece: bytes::Bytes,
+struct ClientReader {
+    chunks: mpsc::Receiver<Option<bytes::Bytes>>,
+    chunk: bytes::Bytes,
     ended: bool,
 }
 
-impl Read for Inward {
+impl Read for ClientReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.piece.is_empty() && !self.ended {
-            match self.pieces.blocking_recv() {
-                Some(Some(piece)) => self.piece = piece,
+        while self.chunk.is_empty() && !self.ended {
+            match self.chunks.blocking_recv() {
+                Some(Some(chunk)) => self.chunk = chunk,
                 Some(None) => self.ended = true,
                 None => return Err(io::ErrorKind::UnexpectedEof.into()),
             }
         }
-        let count = buffer.len().min(self.piece.len());
-        buffer[..count].copy_from_slice(&self.piece.split_to(count));
+        let count = buffer.len().min(self.chunk.len());
+        buffer[..count].copy_from_slice(&self.chunk.split_to(count));
         Ok(count)
     }
 }

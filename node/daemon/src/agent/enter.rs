@@ -1,7 +1,6 @@
-//! Streams between a client and a task: the task's own streams, another program in its container, or a
-//! connection to one of its ports.
+//! Streams between a client and a task: attach, exec and port forwarding.
 
-use super::stdin::{InputTarget, ROOM, Terminal, forward_input};
+use super::stdin::{InputTarget, WINDOW_BYTES, Terminal, forward_input};
 use rswarm_containers::executor::{AttachEnd, Error, Exec, Execution, Executor, WindowSize};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::enter_input::What as Input;
@@ -18,33 +17,33 @@ use tokio::task::JoinSet;
 use tonic::{Status, Streaming};
 
 /// How much is read at once, in bytes.
-const CHUNK: usize = 32 * 1024;
-/// How long output is read after the program has ended. Its descendants may keep its streams open for ever.
-const DRAIN: Duration = Duration::from_millis(500);
+const CHUNK_BYTES: usize = 32 * 1024;
+/// How long output is read after the process has exited. Its descendants may keep its streams open forever.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The stream of output to the client.
 pub type Sink = mpsc::Sender<Result<pb::EnterOutput, Status>>;
 
-pub async fn say(sink: &Sink, what: Output) -> bool {
+pub async fn send_output(sink: &Sink, what: Output) -> bool {
     sink.send(Ok(pb::EnterOutput { what: Some(what) })).await.is_ok()
 }
 
-/// Runs a program until it has ended or the client disconnects. In the latter case the program goes on, as in
+/// Runs an exec process until it exits or the client disconnects. On disconnect the process keeps running, as in
 /// Docker, unless it has a terminal, which hangs up.
 pub async fn exec(
     executor: Arc<Executor>,
     activity: Arc<crate::activity::Activity>,
     id: String,
-    door: pb::ExecDoor,
+    options: pb::ExecDoor,
     input: Streaming<pb::EnterInput>,
     sink: Sink,
 ) {
-    let (detach, command) = (door.detach, door.args.join(" "));
+    let (detach, command) = (options.detach, options.args.join(" "));
     activity.container(&executor, &id, &format!("exec_create: {command}"), &[]);
-    let (execution, streams) = match begin(&executor, &id, door).await {
+    let (execution, streams) = match begin(&executor, &id, options).await {
         Ok(begun) => begun,
         Err(Error::Start { code, message }) => {
-            say(&sink, Output::Failed(pb::EnterFailed { code, words: message })).await;
+            send_output(&sink, Output::Failed(pb::EnterFailed { code, words: message })).await;
             return;
         }
         Err(error) => {
@@ -53,40 +52,40 @@ pub async fn exec(
         }
     };
     activity.container(&executor, &id, &format!("exec_start: {command}"), &[]);
-    if !say(&sink, Output::Room(ROOM as u64)).await || !say(&sink, Output::Opened(true)).await || detach {
+    if !send_output(&sink, Output::Room(WINDOW_BYTES as u64)).await || !send_output(&sink, Output::Opened(true)).await || detach {
         return;
     }
     if let Some(code) = relay(executor.clone(), id.clone(), execution, streams, input, &sink).await {
         activity.container(&executor, &id, "exec_die", &[("exitCode", &code.to_string())]);
-        say(&sink, Output::ExitCode(code)).await;
+        send_output(&sink, Output::ExitCode(code)).await;
     }
 }
 
-/// The output message for one of a program's streams.
+/// Builds the output message for one of a process's streams.
 type Kind = fn(bytes::Bytes) -> Output;
 
-/// Our ends of a program's standard streams.
+/// Our ends of a process's standard streams.
 struct Streams {
     stdin: Option<pipe::Sender>,
     outputs: Vec<(pipe::Receiver, Kind)>,
     terminal: Option<Arc<Terminal>>,
 }
 
-async fn begin(executor: &Executor, id: &str, door: pb::ExecDoor) -> Result<(Execution, Streams), Error> {
-    let failed = |error| Error::Io { what: "cannot make the program's streams".into(), error };
+async fn begin(executor: &Executor, id: &str, options: pb::ExecDoor) -> Result<(Execution, Streams), Error> {
+    let failed = |error| Error::Io { what: "cannot create the standard streams for exec".into(), error };
     let side = |size: u32| u16::try_from(size).unwrap_or(u16::MAX);
-    let tty = door.tty.map(|size| WindowSize { rows: side(size.rows), columns: side(size.columns) });
-    let given = |text: String| Some(text).filter(|text| !text.is_empty());
-    let mut env = door.env;
+    let tty = options.tty.map(|size| WindowSize { rows: side(size.rows), columns: side(size.columns) });
+    let non_empty = |text: String| Some(text).filter(|text| !text.is_empty());
+    let mut env = options.env;
     if tty.is_some() && !env.iter().any(|entry| entry.starts_with("TERM=")) {
         env.push("TERM=xterm".into());
     }
-    let (user, workdir) = (given(door.user), given(door.workdir));
-    let exec = Exec { args: door.args, env, user, workdir, tty, ..Exec::default() };
+    let (user, workdir) = (non_empty(options.user), non_empty(options.workdir));
+    let exec = Exec { args: options.args, env, user, workdir, tty, ..Exec::default() };
     let mut streams = Streams { stdin: None, outputs: Vec::new(), terminal: None };
-    let stdio = match tty.is_some() || door.detach {
+    let stdio = match tty.is_some() || options.detach {
         true => Vec::new(),
-        false => pipes(door.stdin, &mut streams).map_err(failed)?,
+        false => pipes(options.stdin, &mut streams).map_err(failed)?,
     };
     let mut execution = executor.begin(id, exec, stdio).await?;
     if let Some(master) = execution.take_terminal() {
@@ -95,7 +94,7 @@ async fn begin(executor: &Executor, id: &str, door: pb::ExecDoor) -> Result<(Exe
     Ok((execution, streams))
 }
 
-/// Makes the program's ends of its standard streams: pipes, and the null device if it has no input.
+/// Creates the process's ends of its standard streams: pipes, or `/dev/null` if it has no input.
 fn pipes(stdin: bool, streams: &mut Streams) -> io::Result<Vec<OwnedFd>> {
     let mut stdio: Vec<OwnedFd> = Vec::new();
     if stdin {
@@ -114,40 +113,40 @@ fn pipes(stdin: bool, streams: &mut Streams) -> io::Result<Vec<OwnedFd>> {
     Ok(stdio)
 }
 
-/// How much output a client may leave unread, in bytes; at more it is disconnected.
-const BEHIND_MAX: usize = 1 << 20;
+/// How much output a client may leave unread before it is disconnected, in bytes.
+const UNREAD_BYTES_MAX: usize = 1 << 20;
 
-/// Connects a client to the streams of a container's first process, until the process has ended or the client
+/// Attaches a client to the streams of a container's main process, until the process exits or the client
 /// disconnects.
 pub async fn attach(
     executor: Arc<Executor>,
     id: String,
-    door: pb::AttachDoor,
+    options: pb::AttachDoor,
     input: Streaming<pb::EnterInput>,
     sink: Sink,
 ) {
     let mut streams = Streams { stdin: None, outputs: Vec::new(), terminal: None };
     let begun = async {
-        let failed = |error| Error::Io { what: "cannot make the listener's streams".into(), error };
+        let failed = |error| Error::Io { what: "cannot create the standard streams for attach".into(), error };
         let mut sinks = pipes(false, &mut streams).map_err(failed)?;
         sinks.remove(0);
         for sink in &sinks {
             // If the kernel refuses the size, a smaller pipe will do.
-            let _ = rustix::pipe::fcntl_setpipe_size(sink, BEHIND_MAX);
+            let _ = rustix::pipe::fcntl_setpipe_size(sink, UNREAD_BYTES_MAX);
         }
         let mut attached = executor.attach(&id, sinks).await?;
         match attached.take_input() {
             Some(fd) if rustix::termios::isatty(&fd) => {
                 let terminal = Terminal::new(fd).map_err(failed)?;
                 // Two sizes in succession, because a program redraws its screen only when the size changes.
-                if let Some(size) = &door.size {
+                if let Some(size) = &options.size {
                     terminal
                         .resize(&pb::WindowSize { rows: size.rows.saturating_add(1), columns: size.columns });
                     terminal.resize(size);
                 }
                 streams.terminal = Some(Arc::new(terminal));
             }
-            Some(fd) if door.stdin => {
+            Some(fd) if options.stdin => {
                 // Only this process writes to the pipe; the shim does not.
                 streams.stdin = Some(pipe::Sender::from_owned_fd(fd).map_err(failed)?);
             }
@@ -163,15 +162,15 @@ pub async fn attach(
         }
     };
     let (tty, stdin) = (streams.terminal.is_some(), streams.stdin.is_some());
-    let told = Output::Streams(pb::TaskStreams { tty, stdin: door.stdin && (tty || stdin) });
-    for told in [told, Output::Room(ROOM as u64), Output::Opened(true)] {
-        if !say(&sink, told).await {
+    let output = Output::Streams(pb::TaskStreams { tty, stdin: options.stdin && (tty || stdin) });
+    for output in [output, Output::Room(WINDOW_BYTES as u64), Output::Opened(true)] {
+        if !send_output(&sink, output).await {
             return;
         }
     }
-    let (mut readers, mut feeding) = (JoinSet::new(), JoinSet::new());
-    listen(std::mem::take(&mut streams.outputs), &sink, &mut readers);
-    feeding.spawn(forward_input(
+    let (mut readers, mut writers) = (JoinSet::new(), JoinSet::new());
+    forward_output(std::mem::take(&mut streams.outputs), &sink, &mut readers);
+    writers.spawn(forward_input(
         executor,
         id,
         InputTarget::First,
@@ -180,8 +179,8 @@ pub async fn attach(
         input,
         sink.clone(),
     ));
-    let ended = tokio::select! {
-        ended = attached.wait() => ended,
+    let exit_result = tokio::select! {
+        exit_result = attached.wait() => exit_result,
         () = sink.closed() => return,
     };
     drop(attached);
@@ -191,14 +190,14 @@ pub async fn attach(
         () = async { while readers.join_next().await.is_some() {} } => {}
         () = sink.closed() => return,
     }
-    match ended {
+    match exit_result {
         Ok(AttachEnd::Exited(exit)) => {
-            say(&sink, Output::ExitCode(exit.code)).await;
+            send_output(&sink, Output::ExitCode(exit.code)).await;
         }
         Ok(AttachEnd::Lagging) => {
-            let words = "detached: the task writes faster than this connection takes it, and is not held up for that; \
-                         `rswarm logs -f` shows all";
-            say(&sink, Output::Failed(pb::EnterFailed { code: 125, words: words.into() })).await;
+            let reason = "detached: the task produces output faster than this connection can receive it; \
+                         use `rswarm logs -f` to see all output";
+            send_output(&sink, Output::Failed(pb::EnterFailed { code: 125, words: reason.into() })).await;
         }
         Err(error) => {
             let _ = sink.send(Err(Status::unavailable(error.to_string()))).await;
@@ -207,13 +206,13 @@ pub async fn attach(
 }
 
 /// Sends the output of pipes to the client.
-fn listen(outputs: Vec<(pipe::Receiver, Kind)>, sink: &Sink, readers: &mut JoinSet<()>) {
+fn forward_output(outputs: Vec<(pipe::Receiver, Kind)>, sink: &Sink, readers: &mut JoinSet<()>) {
     for (mut output, kind) in outputs {
         let sink = sink.clone();
         readers.spawn(async move {
-            let mut buffer = vec![0; CHUNK];
+            let mut buffer = vec![0; CHUNK_BYTES];
             while let Ok(count @ 1..) = output.read(&mut buffer).await {
-                if !say(&sink, kind(bytes::Bytes::copy_from_slice(&buffer[..count]))).await {
+                if !send_output(&sink, kind(bytes::Bytes::copy_from_slice(&buffer[..count]))).await {
                     return;
                 }
             }
@@ -230,29 +229,29 @@ async fn relay(
     sink: &Sink,
 ) -> Option<i32> {
     // These tasks end when this function returns.
-    let (mut readers, mut feeding) = (JoinSet::new(), JoinSet::new());
-    listen(streams.outputs, sink, &mut readers);
+    let (mut readers, mut writers) = (JoinSet::new(), JoinSet::new());
+    forward_output(streams.outputs, sink, &mut readers);
     if let Some(terminal) = streams.terminal.clone() {
         let sink = sink.clone();
         readers.spawn(async move {
-            let mut buffer = vec![0; CHUNK];
-            // Reading fails once all programs have closed the terminal.
+            let mut buffer = vec![0; CHUNK_BYTES];
+            // Reading fails once all processes have closed the terminal.
             while let Ok(count @ 1..) = terminal.read(&mut buffer).await {
-                if !say(&sink, Output::Stdout(bytes::Bytes::copy_from_slice(&buffer[..count]))).await {
+                if !send_output(&sink, Output::Stdout(bytes::Bytes::copy_from_slice(&buffer[..count]))).await {
                     return;
                 }
             }
         });
     }
-    let target = InputTarget::Beside(execution.pid());
-    feeding.spawn(forward_input(executor, id, target, streams.stdin, streams.terminal, input, sink.clone()));
-    let ended = tokio::select! {
-        ended = execution.wait() => ended,
+    let target = InputTarget::Exec(execution.pid());
+    writers.spawn(forward_input(executor, id, target, streams.stdin, streams.terminal, input, sink.clone()));
+    let exit_result = tokio::select! {
+        exit_result = execution.wait() => exit_result,
         () = sink.closed() => return None,
     };
     let drained = async { while readers.join_next().await.is_some() {} };
-    let _ = tokio::time::timeout(DRAIN, drained).await;
-    match ended {
+    let _ = tokio::time::timeout(DRAIN_TIMEOUT, drained).await;
+    match exit_result {
         Ok(exit) => Some(exit.code),
         Err(error) => {
             let _ = sink.send(Err(Status::unavailable(error.to_string()))).await;
@@ -261,27 +260,27 @@ async fn relay(
     }
 }
 
-/// Passes bytes between the client and a port of the container, in each direction until its end.
+/// Forwards bytes between the client and a port of the container, until EOF in each direction.
 pub async fn forward(
     executor: Arc<Executor>,
     id: String,
-    door: pb::ForwardDoor,
+    options: pb::ForwardDoor,
     mut input: Streaming<pb::EnterInput>,
     sink: Sink,
 ) {
-    let Some(port) = u16::try_from(door.port).ok().filter(|port| *port > 0) else {
-        let _ = sink.send(Err(Status::invalid_argument(format!("there is no port {}", door.port)))).await;
+    let Some(port) = u16::try_from(options.port).ok().filter(|port| *port > 0) else {
+        let _ = sink.send(Err(Status::invalid_argument(format!("invalid port {}", options.port)))).await;
         return;
     };
     let stream = match executor.connect(&id, port).await {
         Ok(stream) => stream,
         Err(error) => {
-            let words = format!("cannot connect to port {port} of the task: {}", root(&error));
-            say(&sink, Output::Failed(pb::EnterFailed { code: 1, words })).await;
+            let reason = format!("cannot connect to port {port} of the task: {}", root(&error));
+            send_output(&sink, Output::Failed(pb::EnterFailed { code: 1, words: reason })).await;
             return;
         }
     };
-    if !say(&sink, Output::Opened(true)).await {
+    if !send_output(&sink, Output::Opened(true)).await {
         return;
     }
     let (mut reader, mut writer) = stream.into_split();
@@ -297,13 +296,13 @@ pub async fn forward(
         Ok(())
     };
     let outward = async {
-        let mut buffer = vec![0; CHUNK];
+        let mut buffer = vec![0; CHUNK_BYTES];
         while let Ok(count @ 1..) = reader.read(&mut buffer).await {
-            if !say(&sink, Output::Stdout(bytes::Bytes::copy_from_slice(&buffer[..count]))).await {
+            if !send_output(&sink, Output::Stdout(bytes::Bytes::copy_from_slice(&buffer[..count]))).await {
                 return Err(());
             }
         }
-        if say(&sink, Output::End(true)).await { Ok(()) } else { Err(()) }
+        if send_output(&sink, Output::End(true)).await { Ok(()) } else { Err(()) }
     };
     tokio::select! {
         // An error in one direction ends both.

@@ -23,16 +23,16 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 /// Probes that may start at the same time; more would delay each other.
-const BEGINNING_MAX: usize = 16;
-/// After this time, a probe that has no answer yet no longer counts as starting.
-const BEGINNING: Duration = Duration::from_secs(1);
+const STARTING_PROBES_MAX: usize = 16;
+/// After this time, a pending probe no longer counts as starting.
+const PROBE_START_WINDOW: Duration = Duration::from_secs(1);
 /// How much of a probe's output is reported to the managers, in characters.
-const WORDS_MAX: usize = 200;
+const MESSAGE_CHARS_MAX: usize = 200;
 /// Labels with a container's checks, so that a restarted daemon can continue them before it reaches the
 /// managers.
 const HEALTH_LABEL: &str = "rswarm.health";
 const READINESS_LABEL: &str = "rswarm.readiness";
-/// The shell for checks that are a command line, if the image names none.
+/// The shell for `CMD-SHELL` checks, if the image specifies none.
 const SHELL: [&str; 2] = ["/bin/sh", "-c"];
 
 /// The labels for a container's checks, from its spec and its image.
@@ -61,7 +61,7 @@ fn label<W: Message + Default, M: TryFrom<W>>(labels: &BTreeMap<String, String>,
     M::try_from(W::decode(bytes.as_slice()).ok()?).ok()
 }
 
-/// Turns a command line into a command with the image's shell, which is known when the container is made.
+/// Wraps a shell-form probe in the image's shell, which is known when the container is created.
 fn runnable(probe: Probe, config: &ImageConfig) -> Probe {
     let Probe::Shell(line) = probe else { return probe };
     let shell = match config.shell.as_slice() {
@@ -80,7 +80,7 @@ fn of_image(config: &ImageConfig) -> HealthSpec {
         }
         [kind, line] if kind == "CMD-SHELL" => HealthTest::Probe(Probe::Shell(line.clone())),
         other => {
-            tracing::warn!(test = ?other, "the image's health check is of an unknown kind, and is ignored");
+            tracing::warn!(test = ?other, "ignoring the image's health check: unknown test type");
             HealthTest::None
         }
     };
@@ -95,65 +95,65 @@ fn of_image(config: &ImageConfig) -> HealthSpec {
 }
 
 /// The checks of all running containers.
-pub struct Watches {
+pub struct HealthCheckers {
     executor: Arc<Executor>,
     found: mpsc::Sender<(TaskId, Observation)>,
-    beginning: Arc<Semaphore>,
+    start_permits: Arc<Semaphore>,
     logs: HealthLogs,
-    of_tasks: BTreeMap<TaskId, JoinSet<()>>,
+    by_task: BTreeMap<TaskId, JoinSet<()>>,
 }
 
-impl Watches {
+impl HealthCheckers {
     /// No checks yet. Their results are sent to `found`.
     pub fn new(
         executor: Arc<Executor>,
         found: mpsc::Sender<(TaskId, Observation)>,
         logs: HealthLogs,
     ) -> Self {
-        let beginning = Arc::new(Semaphore::new(BEGINNING_MAX));
-        Self { executor, found, beginning, logs, of_tasks: BTreeMap::new() }
+        let start_permits = Arc::new(Semaphore::new(STARTING_PROBES_MAX));
+        Self { executor, found, start_permits, logs, by_task: BTreeMap::new() }
     }
 
     /// Starts the checks of a running container by its labels, unless they run already.
     pub fn begin(&mut self, task: TaskId, labels: &BTreeMap<String, String>, running: &Running) {
-        if self.of_tasks.contains_key(&task) {
+        if self.by_task.contains_key(&task) {
             return;
         }
-        let watch = || Watch {
+        let watch = || Checker {
             task,
             container: super::task_runner::container_id(task),
             executor: self.executor.clone(),
             found: self.found.clone(),
-            beginning: self.beginning.clone(),
+            start_permits: self.start_permits.clone(),
             logs: self.logs.clone(),
             clock: Clock::start(),
         };
-        let mut watches = JoinSet::new();
+        let mut checkers = JoinSet::new();
         if let Some(check) = label::<pb::HealthCheck, HealthCheck>(labels, HEALTH_LABEL) {
             let started_at = Timestamp(running.started_unix_ns / 1_000_000);
             self.logs.retain(|container| self.executor.inspect(container).is_ok());
-            watches.spawn(watch().health(check, started_at));
+            checkers.spawn(watch().health(check, started_at));
         } else if is_checked(labels) {
             // A task without a check is better than one that never counts as healthy.
-            tracing::error!(%task, "the container's health check cannot be read; the task counts as healthy");
+            tracing::error!(%task, "cannot decode the container's health check; treating the task as healthy");
             let (found, healthy) = (self.found.clone(), Observation::Healthy);
-            watches.spawn(async move { drop(found.send((task, healthy)).await) });
+            checkers.spawn(async move { drop(found.send((task, healthy)).await) });
         }
         if let Some(readiness) = label::<pb::Readiness, Readiness>(labels, READINESS_LABEL) {
-            watches.spawn(watch().readiness(readiness));
+            checkers.spawn(watch().readiness(readiness));
         }
-        if !watches.is_empty() {
-            self.of_tasks.insert(task, watches);
+        if !checkers.is_empty() {
+            self.by_task.insert(task, checkers);
         }
     }
 
     /// Stops a container's checks. A probe that is still running is killed.
     pub fn end(&mut self, task: TaskId) {
-        self.of_tasks.remove(&task);
+        self.by_task.remove(&task);
     }
 }
 
-/// Timestamps from a clock that does not jump.
+/// Timestamps from a monotonic clock.
 #[derive(Clone, Copy)]
 struct Clock {
     began: Instant,
@@ -175,65 +175,65 @@ impl Clock {
     }
 }
 
-struct Watch {
+struct Checker {
     task: TaskId,
     container: String,
     executor: Arc<Executor>,
     found: mpsc::Sender<(TaskId, Observation)>,
-    beginning: Arc<Semaphore>,
+    start_permits: Arc<Semaphore>,
     logs: HealthLogs,
     clock: Clock,
 }
 
 /// The result of one probe.
-struct Answer {
-    well: bool,
-    words: String,
+struct ProbeResult {
+    passed: bool,
+    summary: String,
     output: String,
-    asked_at: Timestamp,
+    probed_at: Timestamp,
 }
 
-impl Watch {
+impl Checker {
     async fn health(self, check: HealthCheck, started_at: Timestamp) {
         let now = self.clock.now();
         // A start in the future was recorded before the machine's clock was corrected.
         let mut monitor = Monitor::new(check.clone(), started_at.min(now), now);
-        let mut ailing = false;
+        let mut has_startup_failure = false;
         loop {
             self.clock.reach(monitor.next_at()).await;
-            let Some(answer) = self.ask(&check.probe, check.timeout).await else {
+            let Some(probed) = self.run_probe(&check.probe, check.timeout).await else {
                 monitor.resumed(self.clock.now());
                 continue;
             };
             let before = monitor.status();
             let result = pb::health_log::Result {
-                started_at_ms: answer.asked_at.0,
+                started_at_ms: probed.probed_at.0,
                 finished_at_ms: self.clock.now().0,
-                healthy: answer.well,
-                output: answer.output,
+                healthy: probed.passed,
+                output: probed.output,
             };
             let is_starting =
-                before == Status::Starting && answer.asked_at < started_at.after(check.start_period);
+                before == Status::Starting && probed.probed_at < started_at.after(check.start_period);
             self.logs.record(&self.container, result, is_starting);
-            let after = monitor.answered(answer.well, answer.asked_at, self.clock.now());
+            let after = monitor.answered(probed.passed, probed.probed_at, self.clock.now());
             match after {
-                Status::Starting if !ailing => {
-                    ailing = true;
-                    self.tell(Observation::Ailing(answer.words)).await;
+                Status::Starting if !has_startup_failure => {
+                    has_startup_failure = true;
+                    self.notify(Observation::Ailing(probed.summary)).await;
                 }
                 Status::Healthy if after != before => {
                     tracing::info!(task = %self.task, "healthy");
-                    self.tell(Observation::Healthy).await;
+                    self.notify(Observation::Healthy).await;
                 }
                 Status::Unhealthy if check.recovers => {
                     if after != before {
-                        tracing::warn!(task = %self.task, said = answer.words, "unhealthy");
-                        self.tell(Observation::Degraded(answer.words)).await;
+                        tracing::warn!(task = %self.task, said = probed.summary, "unhealthy");
+                        self.notify(Observation::Degraded(probed.summary)).await;
                     }
                 }
                 Status::Unhealthy => {
-                    tracing::warn!(task = %self.task, said = answer.words, "unhealthy");
-                    return self.tell(Observation::Unhealthy(answer.words)).await;
+                    tracing::warn!(task = %self.task, said = probed.summary, "unhealthy");
+                    return self.notify(Observation::Unhealthy(probed.summary)).await;
                 }
                 Status::Starting | Status::Healthy => {}
             }
@@ -242,57 +242,57 @@ impl Watch {
 
     async fn readiness(self, readiness: Readiness) {
         let mut gate = ReadinessMonitor::new(readiness.clone(), self.clock.now());
-        let mut known = None;
+        let mut last_ready = None;
         loop {
             self.clock.reach(gate.next_at()).await;
-            let Some(answer) = self.ask(&readiness.probe, readiness.timeout).await else {
+            let Some(probed) = self.run_probe(&readiness.probe, readiness.timeout).await else {
                 gate.resumed(self.clock.now());
                 continue;
             };
-            let ready = gate.answered(answer.well, self.clock.now());
-            if ready != known {
-                known = ready;
-                tracing::info!(task = %self.task, ?ready, said = answer.words, "readiness");
-                self.tell(if answer.well { Observation::Ready } else { Observation::Unready(answer.words) })
+            let ready = gate.answered(probed.passed, self.clock.now());
+            if ready != last_ready {
+                last_ready = ready;
+                tracing::info!(task = %self.task, ?ready, said = probed.summary, "readiness");
+                self.notify(if probed.passed { Observation::Ready } else { Observation::Unready(probed.summary) })
                     .await;
             }
         }
     }
 
-    /// Runs the probe. None: the container is paused, and cannot answer.
-    async fn ask(&self, probe: &Probe, limit: Duration) -> Option<Answer> {
-        let mut turn = Some(self.beginning.acquire().await.ok()?);
+    /// Runs the probe. Returns `None` if the container is paused.
+    async fn run_probe(&self, probe: &Probe, limit: Duration) -> Option<ProbeResult> {
+        let mut permit = Some(self.start_permits.acquire().await.ok()?);
         if self.executor.is_paused(&self.container) {
             return None;
         }
-        let asked_at = self.clock.now();
-        let probe = asked(probe);
-        let mut answer = std::pin::pin!(self.executor.probe(&self.container, &probe, limit));
+        let probed_at = self.clock.now();
+        let probe = to_executor_probe(probe);
+        let mut probed = std::pin::pin!(self.executor.probe(&self.container, &probe, limit));
         let outcome = tokio::select! {
-            outcome = &mut answer => outcome,
-            () = tokio::time::sleep(BEGINNING) => {
-                turn.take();
-                answer.await
+            outcome = &mut probed => outcome,
+            () = tokio::time::sleep(PROBE_START_WINDOW) => {
+                permit.take();
+                probed.await
             }
         };
         if !outcome.healthy && self.executor.is_paused(&self.container) {
             return None;
         }
-        Some(Answer {
-            well: outcome.healthy,
-            words: words(&outcome.output),
+        Some(ProbeResult {
+            passed: outcome.healthy,
+            summary: summary(&outcome.output),
             output: outcome.output,
-            asked_at,
+            probed_at,
         })
     }
 
-    async fn tell(&self, seen: Observation) {
+    async fn notify(&self, observation: Observation) {
         // An error means that the agent has stopped.
-        let _ = self.found.send((self.task, seen)).await;
+        let _ = self.found.send((self.task, observation)).await;
     }
 }
 
-fn asked(probe: &Probe) -> Ask {
+fn to_executor_probe(probe: &Probe) -> Ask {
     match probe {
         Probe::Command(args) => Ask::Exec { args: args.clone() },
         Probe::Shell(line) => {
@@ -303,10 +303,10 @@ fn asked(probe: &Probe) -> Ask {
     }
 }
 
-/// The first line of the output with any text, since a status has room for one line.
-fn words(output: &str) -> String {
+/// The first non-empty line of the output, since a status message is a single line.
+fn summary(output: &str) -> String {
     let line = output.lines().map(str::trim).find(|line| !line.is_empty()).unwrap_or_default();
-    line.chars().filter(|c| !c.is_control()).take(WORDS_MAX).collect()
+    line.chars().filter(|c| !c.is_control()).take(MESSAGE_CHARS_MAX).collect()
 }
 
 #[cfg(test)]
@@ -334,7 +334,7 @@ mod tests {
     fn an_images_health_check_is_used_where_the_service_has_none() {
         let spec = ContainerSpec::new("x");
         let args =
-            |words: &[&str]| Some(Probe::Command(words.iter().map(|word| (*word).to_owned()).collect()));
+            |summary: &[&str]| Some(Probe::Command(summary.iter().map(|word| (*word).to_owned()).collect()));
         for (test, probe) in [
             (&["CMD", "/x", "a b"][..], args(&["/x", "a b"])),
             (&["CMD-SHELL", "x || exit 1"], args(&["/bin/sh", "-c", "x || exit 1"])),
@@ -358,8 +358,8 @@ mod tests {
 
     #[test]
     fn only_the_first_line_of_a_probes_output_is_reported() {
-        assert_eq!(words("\n  \x1b[31mHTTP 503\x1b[0m \nmore"), "[31mHTTP 503[0m");
-        assert_eq!(words(&"x".repeat(5000)).len(), WORDS_MAX);
-        assert_eq!(words(""), "");
+        assert_eq!(summary("\n  \x1b[31mHTTP 503\x1b[0m \nmore"), "[31mHTTP 503[0m");
+        assert_eq!(summary(&"x".repeat(5000)).len(), MESSAGE_CHARS_MAX);
+        assert_eq!(summary(""), "");
     }
 }

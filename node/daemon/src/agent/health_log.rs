@@ -4,10 +4,10 @@ use rswarm_proto::v1 as pb;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Docker keeps as many.
+/// The same limit as in Docker.
 const RESULTS_MAX: usize = 5;
 
-/// The health logs of this node, by container. They begin anew when the daemon restarts.
+/// The health logs of this node, by container. They are lost when the daemon restarts.
 #[derive(Clone, Default)]
 pub struct HealthLogs(Arc<Mutex<BTreeMap<String, pb::HealthLog>>>);
 

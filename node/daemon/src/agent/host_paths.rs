@@ -1,5 +1,5 @@
-//! The accesses of a task to paths and file servers that its user has named. A hung one delays only that task, whose
-//! status names it.
+//! A task's access to user-supplied paths and file servers. A hung file system delays only that task, and is named
+//! in its status.
 
 use anyhow::{Context as _, Result};
 use rswarm_containers::host_path;
@@ -30,7 +30,7 @@ async fn watch<T>(path: &str, access: impl Future<Output = T>, progress: Progres
     let mut has_stalled = false;
     let on_stall = || {
         has_stalled = true;
-        tracing::warn!(path, "a file system does not respond");
+        tracing::warn!(path, "file system is not responding");
         progress(format!("{WAITING_FOR}{path}, whose file system does not respond"));
     };
     let result = host_path::watch(path, access, on_stall).await;

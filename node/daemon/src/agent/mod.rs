@@ -1,5 +1,5 @@
-//! The agent of a node: holds the session with the leader, keeps containers as `control::worker` decides,
-//! passes the overlay its table, and reports.
+//! The node agent: maintains the session with the leader, manages containers as `control::worker` decides,
+//! passes tables to the overlay, and reports task status.
 
 mod accept_queue;
 mod confirmation;
@@ -47,7 +47,7 @@ use crate::uploads::Fetcher;
 use anyhow::{Context, Result};
 #[cfg(test)]
 pub(crate) use directory_replica::DirectoryReplica;
-use health::Watches;
+use health::HealthCheckers;
 use node_api::NodeApi;
 use payloads::Payloads;
 use rswarm_containers::executor::{self, Executor};
@@ -78,16 +78,16 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use usage::Measured;
+use usage::UsageCollector;
 use usage::history::History;
 use volumes::{NodeVolumes, Transfers};
 
-/// The pause before a failed step that must succeed is tried again.
-const AGAIN: Duration = Duration::from_secs(1);
-/// The most messages of the leader that may wait.
-const HEARD: usize = 64;
-/// How long a node that leaves the cluster waits for its containers to end.
-const CLEAR: Duration = Duration::from_secs(60);
+/// The delay before retrying a step that must succeed.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How many messages from the leader may be queued.
+const MESSAGE_QUEUE_CAPACITY: usize = 64;
+/// How long a node that leaves the cluster waits for its containers to exit.
+const CLEAR_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub use session::SeatStatus;
 
@@ -98,19 +98,19 @@ pub enum SessionMessage {
     Assignment(pb::Assignment),
     /// Changes to the assignment.
     Difference(pb::AssignmentDifference),
-    /// Some of the bytes that the next assignment needs.
+    /// A chunk of a payload that the next assignment needs.
     Payload(pb::PayloadPiece),
     /// The leader has confirmed a heartbeat that was sent at this time, by [`boot_ms`].
     Confirmed(Timestamp),
     /// The overlay's table.
     Table(pb::Table),
-    /// An edition: changes to the overlay's directory.
+    /// A delta for the overlay's directory.
     News(pb::TableNews),
     /// The list of managers, and this node's role.
     Managers(pb::ManagerList),
-    /// The cluster goes on in this incarnation, and this manager belongs to an earlier one.
+    /// The cluster has moved to this epoch, and this manager belongs to an earlier one.
     Outdated(Incarnation),
-    /// The cluster refuses this node for good: it was removed, or another daemon has its identity.
+    /// The cluster has permanently rejected this node: it was removed, or another daemon has its identity.
     Refused { removed: bool, words: String },
 }
 
@@ -121,9 +121,9 @@ pub enum AssignedRole {
     None,
     /// Worker or manager, according to this list.
     Be(pb::ManagerList),
-    /// None at present: the cluster goes on in this incarnation, and this manager belongs to an earlier one.
+    /// No role for now: the cluster has moved to this epoch, and this manager belongs to an earlier one.
     Outdated(Incarnation),
-    /// None any more, for this reason.
+    /// The node is no longer a member, for this reason.
     Gone(String),
 }
 
@@ -135,7 +135,7 @@ pub struct Settings {
     pub identity: Identity,
     pub credentials: Arc<Credentials>,
     pub dialer: Arc<Dialer>,
-    /// The state of this manager's seat, for the leader.
+    /// This manager's Raft membership status, which is reported to the leader.
     pub seat_status: watch::Receiver<SeatStatus>,
     pub stop: CancellationToken,
     pub tracker: TaskTracker,
@@ -146,7 +146,7 @@ pub struct Agent {
     activity: Arc<Activity>,
     health_logs: HealthLogs,
     managers: Arc<Mutex<Managers>>,
-    elsewhere: Arc<Notify>,
+    reconnect: Arc<Notify>,
     contact: watch::Receiver<Option<Instant>>,
     orders: watch::Receiver<AssignedRole>,
     roots: watch::Receiver<Option<pb::Roots>>,
@@ -175,7 +175,7 @@ impl Agent {
         let Settings { host_services, node, identity, credentials, dialer, seat_status, stop, tracker } =
             settings;
         let my_addr: SocketAddr =
-            identity.advertise_addr.parse().context("the identity on disk has a malformed address")?;
+            identity.advertise_addr.parse().context("invalid advertise address in the stored node identity")?;
         // Looked up once, so that the cluster and the overlay are given the same value.
         let underlay = Underlay::of(my_addr.ip()).await;
         let mut left = crate::handover::receive(&host_services.config.run_dir);
@@ -189,7 +189,7 @@ impl Agent {
         });
         let worker = Worker::new(node, found.collect());
 
-        let (heard_sender, heard) = mpsc::channel(HEARD);
+        let (incoming_sender, incoming) = mpsc::channel(MESSAGE_QUEUE_CAPACITY);
         let (contact_sender, contact) = watch::channel(None);
         let (order_sender, orders) = watch::channel(AssignedRole::None);
         let (roots_sender, roots) = watch::channel(None);
@@ -202,16 +202,16 @@ impl Agent {
         let (done_sender, done) = mpsc::channel(256);
         let (found_sender, found) = mpsc::channel(256);
         let health_logs = HealthLogs::default();
-        let watches = Watches::new(executor.clone(), found_sender.clone(), health_logs.clone());
+        let checkers = HealthCheckers::new(executor.clone(), found_sender.clone(), health_logs.clone());
         let managers =
             Arc::new(Mutex::new(Managers { known: identity.managers.clone(), ..Managers::default() }));
-        let (outbox, elsewhere) = (Outbox::default(), Arc::new(Notify::new()));
+        let (outbox, reconnect) = (Outbox::default(), Arc::new(Notify::new()));
         let described = host_services.clone();
         let copies = NodeVolumes::new(host_services.volumes.clone(), executor.clone(), assignment.clone());
         let session = Session {
             dialer: dialer.clone(),
             outbox: outbox.clone(),
-            heard: heard_sender,
+            incoming: incoming_sender,
             managers: managers.clone(),
             hello: Box::new(move || {
                 let (described, announced) = (described.clone(), announced.clone());
@@ -231,7 +231,7 @@ impl Agent {
             contact: contact_sender,
             seat_status,
             roots: roots_sender,
-            elsewhere: elsewhere.clone(),
+            reconnect: reconnect.clone(),
         };
         let listed = managers.clone();
         let leader_first = move || {
@@ -261,34 +261,34 @@ impl Agent {
             payloads: Arc::new(Payloads::new(&host_services.config.run_dir)),
             sockets: host_services.task_sockets.clone(),
         };
-        let (teller, listener) = gateway::channel();
-        let said = outbox.clone();
-        let mut agent = Loop {
+        let (gateway_sender, listener) = gateway::channel();
+        let agent_outbox = outbox.clone();
+        let mut agent = AgentLoop {
             worker,
             assignment: Assignment::default(),
             assignment_sender,
-            tables: Tables::new(node, my_addr, dir.join("table.pb"), outbox.clone(), teller),
+            tables: Tables::new(node, my_addr, dir.join("table.pb"), outbox.clone(), gateway_sender),
             runner,
             outbox,
             orders: order_sender,
             steps: BTreeMap::new(),
             done: done_sender,
             found: found_sender.clone(),
-            watches,
+            checkers,
             clearing: None,
             stop_plan,
             run_dir: host_services.config.run_dir.clone(),
             shutdown: None,
             node,
-            elsewhere: elsewhere.clone(),
+            reconnect: reconnect.clone(),
             is_behind: false,
         };
-        // Containers may have ended or started while no daemon was there to report it.
+        // Containers may have exited or started while no daemon was running to report it.
         for report in agent.worker.reports() {
             agent.report(report);
         }
         agent.tables.remember(&agent.runner.overlay).await;
-        agent.mend_networks().await;
+        agent.restore_networks().await;
         agent.watch_all();
         agent.finish_evictions();
         let runner = agent.runner.clone();
@@ -297,20 +297,20 @@ impl Agent {
             if let Err(error) = runner.remove_anonymous_volumes(None).await {
                 tracing::warn!(
                     error = format!("{error:#}"),
-                    "cannot remove the volumes of former containers"
+                    "cannot remove the anonymous volumes of deleted containers"
                 );
             }
         });
         let ports = agent.tables.ports();
-        let keeper = Keeper::new(&host_services.config.run_dir, &host_services.config.cgroup_parent);
-        let gateway_ports = keeper.port_status();
+        let gateway_supervisor = Keeper::new(&host_services.config.run_dir, &host_services.config.cgroup_parent);
+        let gateway_ports = gateway_supervisor.port_status();
         let payloads = agent.runner.payloads.clone();
-        let news = gateway::News {
+        let updates = gateway::News {
             table: listener,
             assignment: assignment.clone(),
             read: Box::new(move |id| payloads.gateway_file(id)),
         };
-        tracker.spawn(keeper.keep(overlay.clone(), news, stop.clone()));
+        tracker.spawn(gateway_supervisor.keep(overlay.clone(), updates, stop.clone()));
         let targets = agent.tables.target_ports();
         let port_checks =
             route_ports::watch(executor.clone(), assignment.clone(), targets, agent.outbox.clone());
@@ -318,21 +318,21 @@ impl Agent {
         let session_stop = stop.child_token();
         let (images, volumes) = (host_services.images.clone(), host_services.volumes.clone());
         tracker.spawn(session.keep(session_stop.clone()));
-        let maintained = copies.clone().maintain(agent.runner.clone(), dialer, said.clone());
+        let maintained = copies.clone().maintain(agent.runner.clone(), dialer, agent_outbox.clone());
         tracker.spawn(stop.clone().run_until_cancelled_owned(maintained));
         tracker
             .spawn(stop.clone().run_until_cancelled_owned(pid_limits::watch(executor.clone(), found_sender)));
         tracker.spawn(usage::history::keep(executor.clone(), history.clone(), stop.clone()));
-        tracker.spawn(agent.run(Inbox { heard, events, done, found, clears, shutdowns }, stop));
+        tracker.spawn(agent.run(Inbox { incoming, events, done, found, clears, shutdowns }, stop));
         Ok(Self {
             activity: host_services.activity.clone(),
             health_logs,
             managers,
-            elsewhere,
+            reconnect,
             contact,
             orders,
             roots,
-            outbox: said,
+            outbox: agent_outbox,
             node: node.to_string(),
             clear,
             announcements,
@@ -357,7 +357,7 @@ impl Agent {
         self.contact.clone()
     }
 
-    /// How long the leader has been silent; `None` before its first message.
+    /// The time since the last message from the leader; `None` before the first.
     pub fn silent_for(&self) -> Option<Duration> {
         self.contact.borrow().map(|at| at.elapsed())
     }
@@ -404,19 +404,19 @@ impl Agent {
         let mut managers = self.managers.lock().unwrap_or_else(PoisonError::into_inner);
         (managers.known, managers.leader, managers.rejection) = (known, None, None);
         drop(managers);
-        self.elsewhere.notify_one();
+        self.reconnect.notify_one();
         Ok(())
     }
 
-    /// How long a manager has left this node's attempts to connect unanswered; `None` if it answered the last
-    /// one, or there was none.
+    /// How long a manager has been unreachable from this node; `None` if the last connection attempt
+    /// succeeded, or there was none.
     pub fn missing_for(&self, node: &str) -> Option<Duration> {
         let managers = self.managers.lock().unwrap_or_else(PoisonError::into_inner);
         managers.missing.get(node).copied().flatten().map(|since| since.elapsed())
     }
 
     /// The time since which a manager has accepted no log entries, in milliseconds since the epoch, as the
-    /// leader last said.
+    /// leader last reported.
     pub fn behind_since(&self, node: &str) -> Option<u64> {
         self.managers.lock().unwrap_or_else(PoisonError::into_inner).behind.get(node).copied()
     }
@@ -427,12 +427,12 @@ impl Agent {
         managers.known.iter().find(|manager| Some(&manager.node) == managers.leader.as_ref()).cloned()
     }
 
-    /// The tasks and networks that this node should hold, as the managers last said.
+    /// The latest assignment: the tasks and networks that this node should have.
     pub fn assignment(&self) -> Arc<Assignment> {
         self.assignment.borrow().clone()
     }
 
-    /// The ports that this node answers on, with their services.
+    /// The ports published on this node, with their services.
     fn ports(&self) -> Ports {
         self.ports.borrow().clone()
     }
@@ -471,12 +471,12 @@ impl Agent {
     pub fn node_api(&self) -> NodeApi {
         let (executor, history) = (self.executor.clone(), self.history.clone());
         let (images, volumes) = (self.images.clone(), self.volumes.clone());
-        let things = Measured::new(executor, images, volumes, history, self.run_dir.clone());
+        let usage_collector = UsageCollector::new(executor, images, volumes, history, self.run_dir.clone());
         NodeApi::new(
             self.executor.clone(),
             self.images.clone(),
             self.overlay.clone(),
-            things,
+            usage_collector,
             self.copies.clone(),
             self.activity.clone(),
         )
@@ -492,21 +492,21 @@ impl Agent {
         Transfers(self.copies.clone())
     }
 
-    /// Shuts the overlay down. Returns its sockets for the next daemon, with the history of the use of resources.
+    /// Shuts the overlay down. Returns its sockets for the next daemon, along with the resource usage history.
     pub async fn hand_over(&self) -> Sockets {
         let mut sockets = self.overlay.shutdown().await;
         self.history.leave(&mut sockets, crate::clock::now());
         sockets
     }
 
-    /// Ends the session, stops and removes all containers, and takes the overlay down.
+    /// Closes the session, stops and removes all containers, and takes the overlay down.
     pub async fn clear(&self) -> Result<()> {
         self.session.cancel();
         let (sender, cleared) = oneshot::channel();
         self.clear.send(sender).await.context("the agent has stopped")?;
-        tokio::time::timeout(CLEAR, cleared)
+        tokio::time::timeout(CLEAR_TIMEOUT, cleared)
             .await
-            .with_context(|| format!("containers did not end within {} s", CLEAR.as_secs()))?
+            .with_context(|| format!("containers did not exit within {} s", CLEAR_TIMEOUT.as_secs()))?
             .context("the agent has stopped")?;
         self.overlay.purge().await.context("cannot remove the overlay's networks")
     }
@@ -523,7 +523,7 @@ pub fn manager_addr(text: &str) -> Result<SocketAddr> {
     let bare = |_| text.parse().map(|ip| SocketAddr::new(ip, crate::config::PORT));
     let parsed: std::result::Result<SocketAddr, _> =
         text.parse().or_else(|_| with_port.parse()).or_else(bare);
-    parsed.with_context(|| format!("`{text}` is not the address of a manager, for example 192.0.2.1:2377"))
+    parsed.with_context(|| format!("invalid manager address `{text}`: expected IP[:PORT], such as 192.0.2.1:2377"))
 }
 
 fn seen(executor: &Executor, container: &executor::Container) -> Observation {
@@ -545,17 +545,17 @@ fn started(container: &executor::Container, pid: i32) -> Observation {
 }
 
 fn ended(exit: &Exit, is_evicted: bool) -> Observation {
-    let words = executor::ending(exit);
+    let reason = executor::ending(exit);
     match exit.error.as_deref() {
-        Some(executor::LOST | LEASE_OVER) => Observation::Lost(words),
+        Some(executor::LOST | LEASE_OVER) => Observation::Lost(reason),
         error if is_evicted || error == Some(SHUT_DOWN) => Observation::Interrupted(Some(exit.code)),
-        _ => Observation::Ended { exit_code: Some(exit.code), error: words },
+        _ => Observation::Ended { exit_code: Some(exit.code), error: reason },
     }
 }
 
 /// All events that the agent waits for.
 struct Inbox {
-    heard: mpsc::Receiver<SessionMessage>,
+    incoming: mpsc::Receiver<SessionMessage>,
     events: executor::Events,
     done: mpsc::Receiver<(TaskId, u64, Observation)>,
     found: mpsc::Receiver<(TaskId, Observation)>,
@@ -563,10 +563,10 @@ struct Inbox {
     shutdowns: mpsc::Receiver<shutdown::Request>,
 }
 
-struct Loop {
+struct AgentLoop {
     worker: Worker,
     assignment: Assignment,
-    /// Tells the assignment to clients on this machine.
+    /// Publishes the assignment to local clients.
     assignment_sender: watch::Sender<Arc<Assignment>>,
     tables: Tables,
     runner: TaskRunner,
@@ -577,23 +577,23 @@ struct Loop {
     done: mpsc::Sender<(TaskId, u64, Observation)>,
     /// Observations that are not the result of a step.
     found: mpsc::Sender<(TaskId, Observation)>,
-    watches: Watches,
+    checkers: HealthCheckers,
     clearing: Option<oneshot::Sender<()>>,
     /// How to stop the tasks at shutdown, as last saved in `run_dir`.
     stop_plan: StopPlan,
     run_dir: PathBuf,
     shutdown: Option<shutdown::Request>,
     node: NodeId,
-    elsewhere: Arc<Notify>,
-    /// The agent has lost the assignment, so differences are ignored until the leader sends the whole again.
+    reconnect: Arc<Notify>,
+    /// The agent has lost the assignment, so diffs are ignored until the leader resends it in full.
     is_behind: bool,
 }
 
-impl Loop {
+impl AgentLoop {
     async fn run(mut self, mut inbox: Inbox, stop: CancellationToken) {
         let mut part = Supervised::new("agent", &stop);
         while part.panics(self.listen(&mut inbox, &stop)).await {
-            self.begin_anew(&mut inbox);
+            self.restart_after_panic(&mut inbox);
         }
     }
 
@@ -608,10 +608,10 @@ impl Loop {
                     if !effects.is_empty() {
                         tracing::warn!(tasks = effects.len(), "the managers cannot be reached: stopping fenced tasks");
                     }
-                    self.carry_out(effects);
+                    self.execute_effects(effects);
                 }
-                Some(heard) = inbox.heard.recv() => self.handle_queued(heard, &mut inbox.heard).await,
-                Some(event) = inbox.events.next() => self.happened(event),
+                Some(incoming) = inbox.incoming.recv() => self.handle_queued(incoming, &mut inbox.incoming).await,
+                Some(event) = inbox.events.next() => self.handle_event(event),
                 Some((task, generation, seen)) = inbox.done.recv() => {
                     if self.steps.get(&task).is_some_and(|(current, _)| *current == generation) {
                         self.steps.remove(&task);
@@ -640,7 +640,7 @@ impl Loop {
         }
     }
 
-    fn happened(&mut self, event: executor::Event) {
+    fn handle_event(&mut self, event: executor::Event) {
         let (container, seen) = match event {
             executor::Event::Started { id, pid } => {
                 let Ok(container) = self.runner.executor.inspect(&id) else { return };
@@ -672,9 +672,9 @@ impl Loop {
     fn watch(&mut self, task: TaskId) {
         match self.runner.executor.inspect(&task_runner::container_id(task)) {
             Ok(executor::Container { labels, state: executor::State::Running(running), .. }) => {
-                self.watches.begin(task, &labels, &running);
+                self.checkers.begin(task, &labels, &running);
             }
-            Ok(_) | Err(_) => self.watches.end(task),
+            Ok(_) | Err(_) => self.checkers.end(task),
         }
     }
 
@@ -684,29 +684,29 @@ impl Loop {
         }
     }
 
-    /// Tells all nodes at once that a container has ended, so that their overlays send it no more
+    /// Immediately notifies all nodes that a container has exited, so that their overlays send it no more
     /// connections. The leader does the same later, when it has the report.
     fn unroute(&self, container: &str) {
         let Ok(ended) = self.runner.executor.inspect(container) else { return };
         self.retire(&ended);
-        let (overlay, places) = (self.runner.overlay.clone(), task_runner::places(&ended.labels));
+        let (overlay, attachments) = (self.runner.overlay.clone(), task_runner::places(&ended.labels));
         crate::background::spawn(async move {
-            if let Err(error) = overlay.ended(places).await {
-                tracing::debug!(%error, "cannot tell other nodes that a task has ended");
+            if let Err(error) = overlay.ended(attachments).await {
+                tracing::debug!(%error, "cannot notify other nodes that a task has exited");
             }
         });
     }
 
-    /// Removes the network and the socket of a container that has ended. The container itself stays for inspection.
+    /// Removes the network and the socket of an exited container. The container itself stays for inspection.
     fn retire(&self, container: &executor::Container) {
         if !matches!(container.state, executor::State::Exited(_)) {
             return;
         }
         self.runner.sockets.close(&container.id);
-        let (overlay, places) = (self.runner.overlay.clone(), task_runner::places(&container.labels));
+        let (overlay, attachments) = (self.runner.overlay.clone(), task_runner::places(&container.labels));
         let id = container.id.clone();
         crate::background::spawn(async move {
-            if let Err(error) = overlay.retire(&id, places).await {
+            if let Err(error) = overlay.retire(&id, attachments).await {
                 tracing::debug!(container = id, %error, "cannot remove the container's network");
             }
         });
@@ -714,28 +714,28 @@ impl Loop {
 
     /// Handles this message and those queued behind it. Of several tables only the last is applied.
     async fn handle_queued(&mut self, first: SessionMessage, waiting: &mut mpsc::Receiver<SessionMessage>) {
-        let behind = std::iter::from_fn(|| waiting.try_recv().ok()).take(HEARD);
-        for heard in std::iter::once(first).chain(behind) {
+        let behind = std::iter::from_fn(|| waiting.try_recv().ok()).take(MESSAGE_QUEUE_CAPACITY);
+        for incoming in std::iter::once(first).chain(behind) {
             // An assignment may need the networks of an earlier table.
-            if matches!(heard, SessionMessage::Assignment(_) | SessionMessage::Difference(_)) {
-                self.tables.put_in_force(&self.runner.overlay).await;
+            if matches!(incoming, SessionMessage::Assignment(_) | SessionMessage::Difference(_)) {
+                self.tables.apply_pending(&self.runner.overlay).await;
             }
-            self.handle(heard);
+            self.handle(incoming);
         }
-        self.tables.put_in_force(&self.runner.overlay).await;
+        self.tables.apply_pending(&self.runner.overlay).await;
     }
 
-    fn handle(&mut self, heard: SessionMessage) {
+    fn handle(&mut self, incoming: SessionMessage) {
         if self.clearing.is_some() {
             return;
         }
-        match heard {
+        match incoming {
             SessionMessage::Assignment(message) => match Assignment::try_from(message) {
                 Ok(assignment) => {
                     self.is_behind = false;
                     self.assign(assignment);
                 }
-                Err(error) => tracing::error!(%error, "the leader's assignment cannot be read"),
+                Err(error) => tracing::error!(%error, "cannot decode the assignment from the leader"),
             },
             SessionMessage::Difference(_) if self.is_behind => {}
             SessionMessage::Difference(message) => match Difference::try_from(message) {
@@ -744,50 +744,50 @@ impl Loop {
                     assignment.follow(difference);
                     self.assign(assignment);
                 }
-                Err(error) => tracing::error!(%error, "the leader's assignment cannot be read"),
+                Err(error) => tracing::error!(%error, "cannot decode the assignment from the leader"),
             },
-            SessionMessage::Payload(piece) => {
-                if let Err(error) = self.runner.payloads.put(&piece) {
+            SessionMessage::Payload(chunk) => {
+                if let Err(error) = self.runner.payloads.put(&chunk) {
                     let error = format!("{error:#}");
                     tracing::error!(
-                        payload = piece.payload,
+                        payload = chunk.payload,
                         error,
-                        "the bytes of a secret or config are lost"
+                        "cannot store a secret or config"
                     );
                 }
             }
-            SessionMessage::Confirmed(said) => self.confirmed(said),
+            SessionMessage::Confirmed(sent_at) => self.confirmed(sent_at),
             SessionMessage::Table(message) => self.tables.table(message),
             SessionMessage::News(message) => self.tables.news(&message),
             SessionMessage::Managers(list) => {
                 self.orders.send_replace(AssignedRole::Be(list));
             }
             SessionMessage::Outdated(by) => {
-                // Tasks on this node go on until an operator has decided.
+                // Tasks on this node keep running until an operator intervenes.
                 self.orders.send_replace(AssignedRole::Outdated(by));
             }
-            SessionMessage::Refused { removed, words } => {
+            SessionMessage::Refused { removed, words: reason } => {
                 if removed {
                     // The node's tasks have been replaced elsewhere.
                     self.assign(Assignment::default());
                 }
-                self.orders.send_replace(AssignedRole::Gone(words));
+                self.orders.send_replace(AssignedRole::Gone(reason));
             }
         }
     }
 
     /// Extends the leases of fenced tasks, both in this daemon and in their shims.
-    fn confirmed(&mut self, said: Timestamp) {
-        let effects = self.worker.renew(said, Timestamp(boot_ms()));
-        self.carry_out(effects);
+    fn confirmed(&mut self, sent_at: Timestamp) {
+        let effects = self.worker.renew(sent_at, Timestamp(boot_ms()));
+        self.execute_effects(effects);
         let Some(until) = self.worker.leased_until() else { return };
         let until = until.after(LEASE_GRACE).0;
         for task in self.worker.leased() {
             let executor = self.runner.executor.clone();
             crate::background::spawn(async move {
-                // A task that does not run yet, or has ended, needs no lease.
+                // A task that has not started yet, or has exited, needs no lease.
                 if let Err(error) = executor.lease(&task_runner::container_id(task), until).await {
-                    tracing::trace!(%task, %error, "no lease");
+                    tracing::trace!(%task, %error, "lease not renewed");
                 }
             });
         }
@@ -800,31 +800,31 @@ impl Loop {
         self.update_stop_plan(&assignment);
         self.assignment_sender.send_replace(Arc::new(assignment.clone()));
         self.assignment = assignment;
-        self.carry_out(effects);
+        self.execute_effects(effects);
     }
 
     fn observe(&mut self, task: TaskId, seen: Observation) {
         let effects = self.worker.observe(task, seen);
-        self.carry_out(effects);
+        self.execute_effects(effects);
     }
 
     fn report(&self, report: rswarm_control::Report) {
         self.outbox.put(report.task, (&route_ports::complete(&self.runner, report)).into());
     }
 
-    fn carry_out(&mut self, effects: Vec<Effect>) {
+    fn execute_effects(&mut self, effects: Vec<Effect>) {
         for effect in effects {
             tracing::debug!(%effect, "effect");
             let (runner, generation) = (self.runner.clone(), effect.generation);
             match effect.action {
                 Action::Report(report) => self.report(report),
                 Action::Prepare(task) => {
-                    let (places, progress) = (self.places(&task), self.progress(task.id));
+                    let (attachments, progress) = (self.places(&task), self.progress(task.id));
                     self.step(task.id, generation, async move {
-                    Some(match runner.prepare(&task, places, &progress).await {
+                    Some(match runner.prepare(&task, attachments, &progress).await {
                         Ok(()) => Observation::Prepared,
                         Err(error) => {
-                            tracing::warn!(task = %task.id, error = format!("{error:#}"), "cannot prepare");
+                            tracing::warn!(task = %task.id, error = format!("{error:#}"), "cannot prepare the task");
                             Observation::Unpreparable(format!("{error:#}"))
                         }
                     })
@@ -833,9 +833,9 @@ impl Loop {
                 Action::Start(task) => {
                     let (assigned, progress) = (self.worker.assigned(task).cloned(), self.progress(task));
                     self.step(task, generation, async move {
-                        // An event will report that the container runs, or how it has ended.
+                        // An event will report that the container is running or has exited.
                         let error = runner.start(task, assigned.as_ref(), &progress).await.err()?;
-                        tracing::warn!(%task, error = format!("{error:#}"), "cannot start");
+                        tracing::warn!(%task, error = format!("{error:#}"), "cannot start the task");
                         Some(Observation::Ended { exit_code: error_code(&error), error: format!("{error:#}") })
                     })
                 }
@@ -854,14 +854,14 @@ impl Loop {
                     })
                 }),
                 Action::Stop { task, grace, delay } => {
-                    self.watches.end(task);
+                    self.checkers.end(task);
                     self.step(task, generation, async move {
                         tokio::time::sleep(delay).await;
                         runner.stop(task, grace).await
                     })
                 }
                 Action::Evict { task, grace, delay } => {
-                    self.watches.end(task);
+                    self.checkers.end(task);
                     self.step(task, generation, async move {
                         shutdown::mark_evicted(&runner.executor, task).await;
                         tokio::time::sleep(delay).await;
@@ -870,8 +870,8 @@ impl Loop {
                 }
                 Action::Remove(task) => self.step(task, generation, async move {
                     while let Err(error) = runner.remove(task).await {
-                        tracing::warn!(%task, error = format!("{error:#}"), "cannot remove, trying again");
-                        tokio::time::sleep(AGAIN).await;
+                        tracing::warn!(%task, error = format!("{error:#}"), "cannot remove the task; retrying");
+                        tokio::time::sleep(RETRY_INTERVAL).await;
                     }
                     Some(Observation::Gone)
                 }),
@@ -900,7 +900,7 @@ impl Loop {
     }
 }
 
-impl Loop {
+impl AgentLoop {
     /// A function that shows in a task's status what a step is waiting for.
     fn progress(&self, task: TaskId) -> impl Fn(String) + Send + Sync + use<> {
         let found = self.found.clone();
@@ -912,17 +912,17 @@ impl Loop {
         }
     }
 
-    /// A task's addresses with the numbers of their networks.
+    /// A task's addresses, with the VNIs of their networks.
     fn places(&self, task: &AssignedTask) -> NetworkAddresses {
-        let place = |(network, address): &(_, _)| {
+        let attachment = |(network, address): &(_, _)| {
             Some((NetworkId::new(self.assignment.networks.get(network)?.vni)?, *address))
         };
-        task.addresses.iter().filter_map(place).collect()
+        task.addresses.iter().filter_map(attachment).collect()
     }
 
-    /// Restores the name server and the socket of containers that an earlier daemon started, and repairs their
+    /// Restores the DNS server and the socket of containers that an earlier daemon started, and repairs their
     /// networks.
-    async fn mend_networks(&self) {
+    async fn restore_networks(&self) {
         for container in self.runner.executor.list() {
             self.retire(&container);
             if matches!(container.state, executor::State::Exited(_)) {
@@ -932,7 +932,7 @@ impl Loop {
                 tracing::warn!(
                     container = container.id,
                     error = format!("{error:#}"),
-                    "cannot mend the network"
+                    "cannot restore the container's network"
                 );
             }
             // Others get theirs when they start.
@@ -946,7 +946,7 @@ impl Loop {
     }
 }
 
-/// Waits until a time by [`boot_ms`], or for ever.
+/// Waits until a [`boot_ms`] timestamp, or forever if there is none.
 async fn until(moment: Option<Timestamp>) {
     match moment {
         None => std::future::pending().await,

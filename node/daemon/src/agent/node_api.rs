@@ -1,7 +1,7 @@
 //! The service that this node offers to managers: its tasks' logs, exec, attach, copy and port forwarding,
 //! and measurements.
 
-use super::usage::Measured;
+use super::usage::UsageCollector;
 use super::volumes::{self, NodeVolumes};
 use super::{copy, enter, set_volumes, task_runner};
 use crate::activity::Activity;
@@ -28,34 +28,34 @@ pub struct NodeApi {
     executor: Arc<Executor>,
     images: Arc<Store>,
     overlay: Overlay,
-    things: Measured,
+    usage_collector: UsageCollector,
     copies: NodeVolumes,
     activity: Arc<Activity>,
 }
 
-/// Probes of each overlay peer: how many in a round, how many rounds, and how long to wait for an answer. One
-/// answer counts for all probes that are waiting. QUIC counts the packets lost meanwhile.
-const ASKED: u32 = 5;
+/// Probes of each overlay peer: how many per round, how many rounds, and how long to wait for a reply. One
+/// reply satisfies all pending probes. QUIC counts the packets lost meanwhile.
+const PROBES_PER_ROUND: u32 = 5;
 const ROUNDS: u32 = 10;
-const ANSWER_WITHIN: Duration = Duration::from_millis(300);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// How long a task may take to stop. A leader of an earlier version passes the request on without a time.
-const GRACE: Duration = Duration::from_secs(10);
+/// The default stop grace period. A leader of an earlier version forwards the request without one.
+const DEFAULT_STOP_GRACE: Duration = Duration::from_secs(10);
 
-/// Pieces of output that may wait for a slow network; each is at most 32 KiB.
-const AHEAD: usize = 16;
+/// How many output chunks may be queued for a slow network; each is at most 32 KiB.
+const QUEUE_CAPACITY: usize = 16;
 
 impl NodeApi {
-    /// Serves the containers of this executor, this overlay and these images, and measures `things`.
+    /// Serves the containers of this executor, this overlay and these images, and reports their resource usage.
     pub fn new(
         executor: Arc<Executor>,
         images: Arc<Store>,
         overlay: Overlay,
-        things: Measured,
+        usage_collector: UsageCollector,
         copies: NodeVolumes,
         activity: Arc<Activity>,
     ) -> Self {
-        Self { executor, images, overlay, things, copies, activity }
+        Self { executor, images, overlay, usage_collector, copies, activity }
     }
 }
 
@@ -112,26 +112,26 @@ impl pb::agent_server::Agent for NodeApi {
     async fn enter(&self, request: Request<Streaming<pb::EnterInput>>) -> Reply<Self::EnterStream> {
         let mut input = request.into_inner();
         let Some(pb::EnterInput { what: Some(Input::Open(open)) }) = input.message().await? else {
-            return Err(Status::invalid_argument("the first message opens a door"));
+            return Err(Status::invalid_argument("the first message must open the stream"));
         };
         let id = container(&open.task)?;
-        let (sink, receiver) = mpsc::channel(AHEAD);
+        let (sink, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let executor = self.executor.clone();
         match open.door {
-            Some(Door::Exec(door)) => {
-                crate::background::spawn(enter::exec(executor, self.activity.clone(), id, door, input, sink))
+            Some(Door::Exec(options)) => {
+                crate::background::spawn(enter::exec(executor, self.activity.clone(), id, options, input, sink))
             }
-            Some(Door::Forward(door)) => {
-                crate::background::spawn(enter::forward(executor, id, door, input, sink))
+            Some(Door::Forward(options)) => {
+                crate::background::spawn(enter::forward(executor, id, options, input, sink))
             }
-            Some(Door::Attach(door)) => {
-                crate::background::spawn(enter::attach(executor, id, door, input, sink))
+            Some(Door::Attach(options)) => {
+                crate::background::spawn(enter::attach(executor, id, options, input, sink))
             }
-            Some(Door::Copy(door)) => {
-                crate::background::spawn(copy::serve(executor, self.things.volumes(), id, door, input, sink))
+            Some(Door::Copy(options)) => {
+                crate::background::spawn(copy::serve(executor, self.usage_collector.volumes(), id, options, input, sink))
             }
             None => {
-                return Err(Status::unimplemented("this node is of another version and has no such door"));
+                return Err(Status::unimplemented("this node runs a different version that does not support this stream type"));
             }
         };
         Ok(Response::new(streamed(receiver)))
@@ -141,25 +141,25 @@ impl pb::agent_server::Agent for NodeApi {
         let ask = request.into_inner();
         let id = container(&ask.task)?;
         let what = ask.what();
-        let mut answer = pb::TaskAnswer { task_id: ask.task, ..Default::default() };
-        let refused = |error: ExecutorError| Status::failed_precondition(error.to_string());
+        let mut response = pb::TaskAnswer { task_id: ask.task, ..Default::default() };
+        let to_status = |error: ExecutorError| Status::failed_precondition(error.to_string());
         match what {
             What::Unspecified if ask.what != 0 => {
-                return Err(Status::unimplemented("this node is of another version and cannot do that"));
+                return Err(Status::unimplemented("this node runs a different version that does not support this operation"));
             }
-            What::Unspecified => return Err(Status::invalid_argument("nothing was asked")),
-            What::Pause => self.executor.pause(&id).await.map_err(refused)?,
-            What::Unpause => self.executor.unpause(&id).await.map_err(refused)?,
+            What::Unspecified => return Err(Status::invalid_argument("no operation specified")),
+            What::Pause => self.executor.pause(&id).await.map_err(to_status)?,
+            What::Unpause => self.executor.unpause(&id).await.map_err(to_status)?,
             What::Top => {
-                let processes = self.executor.processes(&id).await.map_err(refused)?;
-                answer.processes = processes.into_iter().map(process).collect();
+                let processes = self.executor.processes(&id).await.map_err(to_status)?;
+                response.processes = processes.into_iter().map(process).collect();
             }
             What::Kill => kill(&self.executor, &id, ask.signal).await?,
             What::Stop => {
-                let grace = ask.grace_ns.map_or(GRACE, Duration::from_nanos);
-                self.executor.stop(&id, grace).await.map_err(refused)?;
+                let grace = ask.grace_ns.map_or(DEFAULT_STOP_GRACE, Duration::from_nanos);
+                self.executor.stop(&id, grace).await.map_err(to_status)?;
             }
-            What::Stats => answer.usage = Some(usage(&self.executor, &id).await.map_err(refused)?),
+            What::Stats => response.usage = Some(usage(&self.executor, &id).await.map_err(to_status)?),
         }
         let record = |action, attributes: &[(&str, &str)]| {
             self.activity.container(&self.executor, &id, action, attributes)
@@ -171,7 +171,7 @@ impl pb::agent_server::Agent for NodeApi {
             What::Kill => record("kill", &[("signal", &ask.signal.to_string())]),
             What::Unspecified | What::Top | What::Stats => {}
         }
-        Ok(Response::new(answer))
+        Ok(Response::new(response))
     }
 
     async fn peers(&self, _: Request<pb::PeersRequest>) -> Reply<pb::PeersAnswer> {
@@ -179,33 +179,33 @@ impl pb::agent_server::Agent for NodeApi {
         let connected = status.peers.iter().filter(|peer| peer.connected);
         let asked = connected.map(|peer| async move {
             let (sent, lost) = (peer.packets_sent, peer.packets_lost);
-            let mut questions = Questions { sent, lost, ..Questions::default() };
+            let mut counts = ProbeCounts { sent, lost, ..ProbeCounts::default() };
             for _ in 0..ROUNDS {
-                let ask = || tokio::time::timeout(ANSWER_WITHIN, self.overlay.probe(peer.node.clone()));
-                let answers = futures_util::future::join_all((0..ASKED).map(|_| ask())).await;
-                questions.asked += ASKED;
-                questions.answered +=
-                    answers.iter().map(|answer| u32::from(*answer == Ok(true))).sum::<u32>();
+                let ask = || tokio::time::timeout(PROBE_TIMEOUT, self.overlay.probe(peer.node.clone()));
+                let replies = futures_util::future::join_all((0..PROBES_PER_ROUND).map(|_| ask())).await;
+                counts.asked += PROBES_PER_ROUND;
+                counts.answered +=
+                    replies.iter().map(|response| u32::from(*response == Ok(true))).sum::<u32>();
                 // A peer that answers none of the first probes gets no more.
-                if questions.answered == 0 {
+                if counts.answered == 0 {
                     break;
                 }
             }
-            (peer.node.clone(), questions)
+            (peer.node.clone(), counts)
         });
         let asked: BTreeMap<_, _> = futures_util::future::join_all(asked).await.into_iter().collect();
         // QUIC notices the loss of the last packets when later ones are acknowledged.
-        tokio::time::sleep(ANSWER_WITHIN).await;
+        tokio::time::sleep(PROBE_TIMEOUT).await;
         // Read again, because the status now includes this measurement.
         let status = self.overlay.status().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let peers = status.peers.into_iter().map(|status| {
-            let questions = asked.get(&status.node).copied().unwrap_or_default();
-            peer(status, questions)
+            let counts = asked.get(&status.node).copied().unwrap_or_default();
+            peer(status, counts)
         });
         let at = wall_clock::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let (at_ms, restarts) = (at.as_millis() as u64, status.restarts);
         let peers = peers.collect();
-        // The leader judges the paths and the restarts from the figures.
+        // The leader derives path and restart problems from the metrics itself.
         let is_local =
             |kind: &ProblemKind| kind.peer().is_none() && *kind != ProblemKind::DataThreadRestarted;
         let problems = self.overlay.problems().await.into_iter().filter(|problem| is_local(&problem.kind));
@@ -216,31 +216,31 @@ impl pb::agent_server::Agent for NodeApi {
 
     async fn throughput(&self, request: Request<pb::ThroughputRequest>) -> Reply<pb::ThroughputAnswer> {
         let peer = rswarm_netoverlay::table::NodeId::new(request.into_inner().node);
-        let answer = match self.overlay.throughput(peer).await {
+        let response = match self.overlay.throughput(peer).await {
             Ok(measured) => {
                 let bits_per_second = measured.bits_per_second();
                 pb::ThroughputAnswer { bits_per_second, ..Default::default() }
             }
             Err(error) => pb::ThroughputAnswer { error: error.to_string(), ..Default::default() },
         };
-        Ok(Response::new(answer))
+        Ok(Response::new(response))
     }
 
     async fn r#use(&self, request: Request<pb::UseRequest>) -> Reply<pb::NodeUse> {
-        Ok(Response::new(self.things.measure(request.into_inner()).await))
+        Ok(Response::new(self.usage_collector.measure(request.into_inner()).await))
     }
 
     async fn find_image(&self, request: Request<pb::FindImageRequest>) -> Reply<pb::FindImageAnswer> {
         let (images, name) = (self.images.clone(), request.into_inner().name);
         let found = crate::background::spawn_blocking(move || images.known_as(&name)).await;
         let found = found.map_err(|_| Status::internal("the image store has panicked"))?;
-        let answer = found.map(|known| pb::FindImageAnswer {
+        let response = found.map(|known| pb::FindImageAnswer {
             digest: known.digest.to_string(),
             os: known.os,
             architecture: known.architecture,
             by_service: known.by_service,
         });
-        Ok(Response::new(answer.unwrap_or_default()))
+        Ok(Response::new(response.unwrap_or_default()))
     }
 
     async fn measure_volumes(
@@ -264,7 +264,7 @@ impl pb::agent_server::Agent for NodeApi {
         &self,
         request: Request<pb::RemoveVolumesRequest>,
     ) -> Reply<pb::RemoveVolumesAnswer> {
-        let (executor, volumes) = (self.executor.clone(), self.things.volumes());
+        let (executor, volumes) = (self.executor.clone(), self.usage_collector.volumes());
         let request = request.into_inner();
         let removed =
             crate::background::spawn_blocking(move || set_volumes::remove(&executor, &volumes, &request))
@@ -274,9 +274,9 @@ impl pb::agent_server::Agent for NodeApi {
     }
 }
 
-/// The probes of a peer, and their answers.
+/// Probe counts for a peer.
 #[derive(Clone, Copy, Default)]
-struct Questions {
+struct ProbeCounts {
     /// Packets sent to the peer before the measurement, and how many of them were lost: perhaps long ago,
     /// during an outage.
     sent: u64,
@@ -285,7 +285,7 @@ struct Questions {
     answered: u32,
 }
 
-fn peer(status: PeerStatus, questions: Questions) -> pb::OverlayPeer {
+fn peer(status: PeerStatus, counts: ProbeCounts) -> pb::OverlayPeer {
     pb::OverlayPeer {
         node: status.node.to_string(),
         addr: status.underlay.to_string(),
@@ -295,24 +295,24 @@ fn peer(status: PeerStatus, questions: Questions) -> pb::OverlayPeer {
         rtt_us: status.rtt.map_or(0, |rtt| rtt.as_micros() as u64),
         packet_max: status.packet_max.map_or(0, u32::from),
         // The counters restart from 0 if a new connection was made meanwhile.
-        packets_sent: status.packets_sent.saturating_sub(questions.sent),
-        packets_lost: status.packets_lost.saturating_sub(questions.lost),
-        asked: questions.asked,
-        answered: questions.answered,
+        packets_sent: status.packets_sent.saturating_sub(counts.sent),
+        packets_lost: status.packets_lost.saturating_sub(counts.lost),
+        asked: counts.asked,
+        answered: counts.answered,
         error: status.error.map(|fault| fault.to_string()).unwrap_or_default(),
     }
 }
 
-/// Ends a moment after `until_ms`, or never if that is 0. The moment is for output written by then that has
-/// yet to arrive.
+/// Resolves shortly after `until_ms`, or never if that is 0. The delay lets output that was written by then
+/// arrive.
 async fn past(until_ms: u64) {
-    const MOMENT: Duration = Duration::from_millis(200);
+    const FLUSH_DELAY: Duration = Duration::from_millis(200);
     if until_ms == 0 {
         return std::future::pending().await;
     }
     let until = UNIX_EPOCH + Duration::from_millis(until_ms);
     let left = until.duration_since(SystemTime::now()).unwrap_or_default();
-    tokio::time::sleep(left + MOMENT).await;
+    tokio::time::sleep(left + FLUSH_DELAY).await;
 }
 
 fn process(process: rswarm_containers::executor::Process) -> pb::TaskProcess {
@@ -330,11 +330,11 @@ fn process(process: rswarm_containers::executor::Process) -> pb::TaskProcess {
 async fn kill(executor: &Executor, id: &str, signal: i32) -> Result<(), Status> {
     // A leader of an earlier version passes the request on without its signal.
     if signal == 0 {
-        return Err(Status::unimplemented("the leader is of another version and cannot pass on signals"));
+        return Err(Status::unimplemented("the leader runs a different version that cannot forward signals"));
     }
-    let refused = |error: ExecutorError| Status::failed_precondition(error.to_string());
-    executor.kill(id, signal).await.map_err(refused)?;
-    // A frozen process may not notice even that it was killed. Only an ended one cannot be thawed.
+    let to_status = |error: ExecutorError| Status::failed_precondition(error.to_string());
+    executor.kill(id, signal).await.map_err(to_status)?;
+    // A frozen process may not react even to SIGKILL. Unpausing fails only if it has already exited.
     if signal == nix::libc::SIGKILL && executor.is_paused(id) {
         let _ = executor.unpause(id).await;
     }
@@ -346,7 +346,7 @@ async fn usage(executor: &Executor, id: &str) -> Result<pb::TaskUsage, ExecutorE
     Ok(measured(executor.stats(id).await?, traffic, crate::machine::memory_bytes()))
 }
 
-/// A container's use of resources, as it is now, on a machine with this much memory.
+/// A container's current resource usage, on a host with `machine_bytes` of memory.
 pub(super) fn measured(usage: Usage, traffic: Traffic, machine_bytes: u64) -> pb::TaskUsage {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
     pb::TaskUsage {
@@ -399,7 +399,7 @@ mod tests {
             error: None,
         };
         let told = |sent, lost| {
-            let told = peer(status.clone(), Questions { sent, lost, ..Questions::default() });
+            let told = peer(status.clone(), ProbeCounts { sent, lost, ..ProbeCounts::default() });
             (told.packets_sent, told.packets_lost)
         };
         assert_eq!(told(1000, 200), (110, 12));

@@ -1,5 +1,5 @@
-//! The bytes that the leader has sent for this node's tasks: secrets, configs and credentials. They are only in
-//! memory, and only as long as the assignment names them.
+//! The payloads that the leader has sent for this node's tasks: secrets, configs and credentials. They are stored
+//! only in memory, and only as long as the assignment references them.
 
 use anyhow::{Context, Result};
 use rswarm_containers::memory::{Access, MemoryDirectory};
@@ -34,19 +34,19 @@ impl Payloads {
         Self { directory, held: Mutex::new(held) }
     }
 
-    /// Stores the next piece of a payload. A cluster that was restored may give an id again, so the latest bytes count.
-    pub fn put(&self, piece: &pb::PayloadPiece) -> Result<()> {
-        let id: PayloadId = piece.payload.parse()?;
+    /// Stores the next chunk of a payload. A restored cluster may reuse an ID, so the latest data wins.
+    pub fn put(&self, chunk: &pb::PayloadPiece) -> Result<()> {
+        let id: PayloadId = chunk.payload.parse()?;
         let new = arriving(id);
         let mut held = self.held();
-        let written = match piece.continued {
-            true => self.directory.append(&new, &piece.bytes),
-            false => self.directory.write(&new, &piece.bytes, Access::ROOT),
+        let written = match chunk.continued {
+            true => self.directory.append(&new, &chunk.bytes),
+            false => self.directory.write(&new, &chunk.bytes, Access::ROOT),
         };
-        written.context("cannot keep a payload in memory")?;
+        written.context("cannot store a payload in memory")?;
         // From now on, it is removed with the others.
         held.insert(id);
-        if !piece.more {
+        if !chunk.more {
             std::fs::rename(self.directory.path(new), self.directory.path(id.to_string()))?;
         }
         Ok(())
@@ -70,7 +70,7 @@ impl Payloads {
         for (id, what) in all {
             let file = File::open(self.directory.path(id.to_string()));
             opened
-                .insert(id, file.with_context(|| format!("the bytes of {what} have not reached this node"))?);
+                .insert(id, file.with_context(|| format!("this node has not received {what}"))?);
         }
         Ok(OpenPayloads(opened))
     }
@@ -78,11 +78,11 @@ impl Payloads {
     /// A certificate or another text for this node's gateway.
     pub fn gateway_file(&self, id: PayloadId) -> Option<String> {
         let read = self
-            .open(std::iter::once((id, "a file of the gateway".to_owned())))
+            .open(std::iter::once((id, "a gateway file".to_owned())))
             .and_then(|open| open.read(id));
-        let text = read.and_then(|bytes| String::from_utf8(bytes).ok().context("it is not text"));
+        let text = read.and_then(|bytes| String::from_utf8(bytes).ok().context("not valid UTF-8"));
         text.inspect_err(
-            |error| tracing::warn!(payload = %id, "a file of the gateway cannot be read: {error:#}"),
+            |error| tracing::warn!(payload = %id, "cannot read a gateway file: {error:#}"),
         )
         .ok()
     }
@@ -92,13 +92,13 @@ impl Payloads {
     }
 }
 
-/// The name of a payload's file until all pieces are there.
+/// The name of a payload's file until all chunks have arrived.
 fn arriving(id: PayloadId) -> String {
     format!("{id}.new")
 }
 
-/// Payloads that can be read although the assignment may not name them any more. Their bytes stay where they are, since
-/// this process's own memory may be swapped.
+/// Open payload files, which stay readable even if the assignment drops them. They are not read into memory in
+/// advance, since this process's own memory may be swapped out.
 pub struct OpenPayloads(BTreeMap<PayloadId, File>);
 
 impl OpenPayloads {
@@ -152,7 +152,7 @@ mod tests {
         assert_eq!(first.read(PayloadId(1)).unwrap(), b"one", "a task that is being made needs it");
         assert_eq!(open(&payloads, 2).unwrap().read(PayloadId(2)).unwrap(), b"another two");
         let error = open(&payloads, 1).err().map(|error| format!("{error:#}")).unwrap();
-        assert!(error.contains("the bytes of secret 1 have not reached this node"), "{error}");
+        assert!(error.contains("this node has not received secret 1"), "{error}");
         payloads.keep(&BTreeSet::new());
         assert!(!directory.path().join("payloads").exists(), "the mount is left");
     }

@@ -1,4 +1,4 @@
-//! Applies a spec's container options, other than its program, to the request for the executor.
+//! Applies a spec's container options, other than its command, to the request for the executor.
 
 use anyhow::{Context, Result};
 use rswarm_containers::executor::{self, ContainerRequest, IoLimit, Limits, LogOptions, device_numbers};
@@ -12,10 +12,10 @@ use std::path::Path;
 
 /// The limit of processes and threads for a task whose spec sets none, on a machine that allows twice as many.
 const PIDS_DEFAULT: u64 = 32_768;
-/// The address of the name server inside containers.
+/// The address of the embedded DNS server inside containers.
 const RESOLVER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
 
-/// Applies a profile to a container request. `node` is this node's address, and `resolv_conf` the text of its
+/// Applies container options to a request. `node` is this node's address, and `resolv_conf` the text of its
 /// `/etc/resolv.conf`.
 pub fn apply(profile: &Profile, node: IpAddr, resolv_conf: &str, request: &mut ContainerRequest) {
     request.profile = profile.clone();
@@ -25,7 +25,7 @@ pub fn apply(profile: &Profile, node: IpAddr, resolv_conf: &str, request: &mut C
     // CDI devices are added from the node's CDI files elsewhere.
     request.profile.devices.retain(|device| !device.is_cdi());
     if !profile.host_network {
-        // The node's name server asks the servers that the user names.
+        // The embedded DNS server forwards to the servers that the user specified.
         request.profile.dns.servers = vec![RESOLVER];
         inherit_dns(&mut request.profile.dns, resolv_conf);
     }
@@ -44,12 +44,12 @@ pub fn apply(profile: &Profile, node: IpAddr, resolv_conf: &str, request: &mut C
 fn inherit_dns(dns: &mut DnsConfig, resolv_conf: &str) {
     let mut node = DnsConfig::default();
     for line in resolv_conf.lines() {
-        let mut words =
+        let mut tokens =
             line.split_whitespace().take_while(|word| !word.starts_with(['#', ';'])).map(str::to_owned);
-        match words.next().as_deref() {
+        match tokens.next().as_deref() {
             // The last of these lines applies (`resolv.conf(5)`).
-            Some("search" | "domain") => node.search = words.collect(),
-            Some("options") => node.options.extend(words),
+            Some("search" | "domain") => node.search = tokens.collect(),
+            Some("options") => node.options.extend(tokens),
             _ => {}
         }
     }
@@ -68,18 +68,18 @@ fn inherit_dns(dns: &mut DnsConfig, resolv_conf: &str) {
 }
 
 /// The settings of a container's log. The managers have checked the options, perhaps in another version, so
-/// values are only brought into range here.
+/// values are only clamped here.
 fn log(spec: &LogDriver) -> LogOptions {
     let option = |name: &str| spec.options.get(name);
-    let usual = LogOptions::default();
+    let defaults = LogOptions::default();
     LogOptions {
         file_bytes_max: option("max-size")
             .and_then(|text| log_bytes(text))
-            .unwrap_or(usual.file_bytes_max)
+            .unwrap_or(defaults.file_bytes_max)
             .max(LOG_BYTES_MIN),
         files_max: option("max-file")
             .and_then(|text| text.parse().ok())
-            .unwrap_or(usual.files_max)
+            .unwrap_or(defaults.files_max)
             .clamp(1, LOG_FILES_MAX),
         compress: option("compress").is_none_or(|text| text != "false"),
         driver: match spec.name.as_deref() {
@@ -120,7 +120,7 @@ pub fn limits(resources: &TaskResources) -> Result<Limits> {
     let some = |amount: u64| Some(amount).filter(|amount| *amount > 0);
     let io = bounds.io.iter().map(|bound| {
         let (_, major, minor) = device_numbers(Path::new(&bound.device))
-            .with_context(|| format!("cannot limit how fast {} is used on this node", bound.device))?;
+            .with_context(|| format!("cannot apply the I/O limit for device {} on this node", bound.device))?;
         Ok(IoLimit { major, minor, read_bps: some(bound.read_bps), write_bps: some(bound.write_bps) })
     });
     Ok(Limits {
@@ -158,9 +158,9 @@ mod tests {
             ("", "", "search .\noptions ndots:3", ["", "ndots:3"]),
             ("", "", "", ["", "ndots:0"]),
         ] {
-            let words = |text: &str| text.split_whitespace().map(str::to_owned).collect();
+            let tokens = |text: &str| text.split_whitespace().map(str::to_owned).collect();
             let mut dns =
-                DnsConfig { search: words(search), options: words(options), ..DnsConfig::default() };
+                DnsConfig { search: tokens(search), options: tokens(options), ..DnsConfig::default() };
             inherit_dns(&mut dns, resolv_conf);
             assert_eq!([dns.search.join(" "), dns.options.join(" ")], expected);
         }

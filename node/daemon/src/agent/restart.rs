@@ -1,12 +1,12 @@
 //! The agent's restart after a panic: like a new daemon, it starts from the containers that run here, and has
 //! the leader send the whole assignment again. Containers are not touched meanwhile.
 
-use super::{Inbox, Loop, seen, task_runner};
+use super::{Inbox, AgentLoop, seen, task_runner};
 use rswarm_control::assignment::Assignment;
 use rswarm_control::worker::Worker;
 
-impl Loop {
-    pub(super) fn begin_anew(&mut self, inbox: &mut Inbox) {
+impl AgentLoop {
+    pub(super) fn restart_after_panic(&mut self, inbox: &mut Inbox) {
         // The container's state shows the result of an aborted step.
         std::mem::take(&mut self.steps).into_values().for_each(|(_, step)| step.abort());
         while inbox.done.try_recv().is_ok() {}
@@ -22,10 +22,10 @@ impl Loop {
         self.evict_tasks();
         match self.clearing {
             Some(_) => self.assign(Assignment::default()),
-            // Only a new session begins with the whole assignment.
+            // Only a new session starts with a full assignment.
             None => {
                 self.is_behind = true;
-                self.elsewhere.notify_one();
+                self.reconnect.notify_one();
             }
         }
     }

@@ -1,5 +1,5 @@
-//! The node's end of its session with the leader: sends heartbeats and reports, and receives assignments and
-//! tables. Looks for the leader again whenever the session ends.
+//! The node's side of its session with the leader: sends heartbeats and reports, and receives assignments and
+//! tables. Rediscovers the leader whenever the session closes.
 
 use super::SessionMessage;
 use crate::identity::ManagerAddr;
@@ -24,23 +24,23 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
 /// The interval of heartbeats, unless the leader of a large cluster asks for a longer one.
-const HEARTBEAT: Duration = Duration::from_millis(250);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest interval that a leader asks for.
-const HEARTBEAT_MAX: Duration = Duration::from_secs(1);
-/// A node that sends other messages still requests an answer after this time.
-const UNANSWERED: Duration = Duration::from_millis(500);
+const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// A node that sends other messages still sends a heartbeat after this time, to get a response.
+const HEARTBEAT_DELAY_MAX: Duration = Duration::from_millis(500);
 /// Heartbeats that are remembered until a leader confirms them: enough for some seconds.
 const UNCONFIRMED_MAX: usize = 64;
-/// A leader that has been silent for this long, or for four heartbeats if that is longer, is given up, and
-/// the search begins again.
-const SILENCE: Duration = Duration::from_millis(1500);
-/// How long opening a session may take: at first, and after several managers have not answered.
-const OPEN: std::ops::Range<Duration> = Duration::from_millis(500)..Duration::from_millis(2000);
+/// If the leader sends nothing for this long, or for four heartbeats if that is longer, the session is closed
+/// and leader discovery starts again.
+const LEADER_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The timeout for opening a session: initially, and after several managers have failed to respond.
+const CONNECT_TIMEOUT: std::ops::Range<Duration> = Duration::from_millis(500)..Duration::from_millis(2000);
 /// How long a manager that has failed is avoided if there are others. They may name it as the leader for that
 /// long.
-const AVOID: Duration = Duration::from_millis(1500);
+const FAILED_MANAGER_COOLDOWN: Duration = Duration::from_millis(1500);
 /// If sessions are superseded this often within this time, another daemon has this node's identity.
-const OVERTAKEN: (usize, Duration) = (5, Duration::from_secs(60));
+const SUPERSEDED_LIMIT: (usize, Duration) = (5, Duration::from_secs(60));
 /// The pause between two attempts, which doubles.
 const BACKOFF: std::ops::Range<Duration> = Duration::from_millis(50)..Duration::from_millis(500);
 
@@ -60,9 +60,9 @@ struct Reports {
     /// The closed ports that each report gets.
     closed_ports: BTreeMap<TaskId, Vec<u32>>,
     unsent: BTreeSet<TaskId>,
-    /// The generation of the table that is now in force, until it is sent.
+    /// The generation of the applied table, until it is sent.
     taken: Option<u64>,
-    /// The generation that an edition did not fit, until it is sent.
+    /// The generation to which a delta could not be applied, until it is sent.
     missed: Option<u64>,
     /// The node's certificate and trusted roots, until they are sent.
     papers: Option<pb::Papers>,
@@ -118,7 +118,7 @@ impl Outbox {
         self.news.notify_one();
     }
 
-    /// Requests the whole directory, because an edition did not fit this generation.
+    /// Requests the full directory, because a delta could not be applied to this generation.
     pub fn missed(&self, generation: u64) {
         self.reports.lock().unwrap_or_else(PoisonError::into_inner).missed = Some(generation);
         self.news.notify_one();
@@ -150,9 +150,9 @@ impl Outbox {
         self.reports.lock().unwrap_or_else(PoisonError::into_inner).latest.values().cloned().collect()
     }
 
-    fn everything_is_news(&self) {
+    fn mark_all_unsent(&self) {
         let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
-        reports.volumes.iter_mut().for_each(|(_, is_said)| *is_said = false);
+        reports.volumes.iter_mut().for_each(|(_, was_sent)| *was_sent = false);
         reports.host.iter_mut().for_each(|(_, is_sent)| *is_sent = false);
         reports.unsent = reports.latest.keys().copied().collect();
         drop(reports);
@@ -162,20 +162,20 @@ impl Outbox {
     pub(super) fn take(&self) -> Vec<Up> {
         let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
         let unsent = std::mem::take(&mut reports.unsent);
-        let said: Vec<_> = unsent.iter().filter_map(|task| reports.latest.get(task).cloned()).collect();
-        let said = (!said.is_empty()).then_some(Up::Reports(pb::TaskReports { reports: said }));
+        let task_reports: Vec<_> = unsent.iter().filter_map(|task| reports.latest.get(task).cloned()).collect();
+        let task_reports = (!task_reports.is_empty()).then_some(Up::Reports(pb::TaskReports { reports: task_reports }));
         let taken = reports.taken.take().map(Up::Taken);
         let missed = reports.missed.take().map(Up::Missed);
         let papers = reports.papers.take().map(Up::Papers);
         // Volumes first: a client that learns that a task runs may look for its files.
-        let volumes = reports.volumes.as_mut().and_then(|(names, is_said)| {
-            let unsaid = !std::mem::replace(is_said, true);
-            unsaid.then(|| Up::Volumes(names.clone()))
+        let volumes = reports.volumes.as_mut().and_then(|(names, was_sent)| {
+            let is_unsent = !std::mem::replace(was_sent, true);
+            is_unsent.then(|| Up::Volumes(names.clone()))
         });
         let host = reports.host.as_mut().and_then(|(report, is_sent)| {
             (!std::mem::replace(is_sent, true)).then(|| Up::Host(report.clone()))
         });
-        volumes.into_iter().chain(host).chain(said).chain(taken).chain(missed).chain(papers).collect()
+        volumes.into_iter().chain(host).chain(task_reports).chain(taken).chain(missed).chain(papers).collect()
     }
 }
 
@@ -187,36 +187,36 @@ pub struct Managers {
     /// The leader's node id, if it is known.
     pub leader: Option<String>,
     /// The time since which a manager has accepted no log entries, in milliseconds since the epoch, as the
-    /// leader says.
+    /// leader reports.
     pub behind: BTreeMap<String, u64>,
-    /// The time since which a manager has not answered this node; `None` if it answered the last time.
+    /// Since when each manager has been unreachable; `None` if it responded to the last attempt.
     pub missing: BTreeMap<String, Option<Instant>>,
-    /// Managers whose certificate was of no trusted root when this node last connected to them.
-    pub strange: BTreeSet<String>,
+    /// Managers whose certificate was not signed by a trusted root CA when this node last connected to them.
+    pub untrusted: BTreeSet<String>,
     /// Why a manager has rejected this node's last session, until one accepts it.
     pub rejection: Option<String>,
 }
 
 impl Managers {
-    /// Whether all managers but this node are in `strange`.
+    /// Whether all managers other than this node have untrusted certificates.
     pub fn all_untrusted(&self, this: &str) -> bool {
         let mut others = self.known.iter().filter(|manager| manager.node != this).peekable();
-        others.peek().is_some() && others.all(|manager| self.strange.contains(&manager.node))
+        others.peek().is_some() && others.all(|manager| self.untrusted.contains(&manager.node))
     }
 
     /// The manager to connect to: the leader if it is known, otherwise each in turn. A manager that has just
     /// `failed` comes last, even if others call it the leader, because they may not have noticed yet.
-    fn choose(&self, turn: usize, failed: Option<&str>) -> Option<&ManagerAddr> {
+    fn choose(&self, attempt: usize, failed: Option<&str>) -> Option<&ManagerAddr> {
         let has_failed = |manager: &&ManagerAddr| Some(manager.node.as_str()) == failed;
-        let leader_lease = |manager: &&ManagerAddr| Some(&manager.node) == self.leader.as_ref();
-        if let Some(leader) = self.known.iter().find(|manager| leader_lease(manager) && !has_failed(manager))
+        let is_leader = |manager: &&ManagerAddr| Some(&manager.node) == self.leader.as_ref();
+        if let Some(leader) = self.known.iter().find(|manager| is_leader(manager) && !has_failed(manager))
         {
             return Some(leader);
         }
-        // The turn counts all managers, including the one that is skipped, so that each has its turn whatever
+        // The round robin covers all managers, including the skipped one, so that each is tried regardless of
         // the order of failures.
         let count = self.known.len();
-        let in_turn = || (0..count).filter_map(|next| self.known.get(turn.wrapping_add(next) % count));
+        let in_turn = || (0..count).filter_map(|next| self.known.get(attempt.wrapping_add(next) % count));
         in_turn().find(|manager| !has_failed(manager)).or_else(|| in_turn().next())
     }
 }
@@ -227,7 +227,7 @@ pub struct Session {
     pub dialer: Arc<Dialer>,
     pub outbox: Outbox,
     /// The agent's queue for messages from the leader.
-    pub heard: mpsc::Sender<SessionMessage>,
+    pub incoming: mpsc::Sender<SessionMessage>,
     pub managers: Arc<Mutex<Managers>>,
     pub hello: Box<dyn Fn() -> BoxFuture<'static, pb::Hello> + Send + Sync>,
     /// The time of the leader's last message.
@@ -235,40 +235,40 @@ pub struct Session {
     pub seat_status: watch::Receiver<SeatStatus>,
     /// The trusted root certificates, as the leader last sent them.
     pub roots: watch::Sender<Option<pb::Roots>>,
-    /// Notified when the leader is to be looked for again.
-    pub elsewhere: Arc<Notify>,
+    /// Notified to reconnect and rediscover the leader.
+    pub reconnect: Arc<Notify>,
 }
 
-/// The state of a node's seat, which it sends so that the leader does not rely on an outdated one.
+/// A node's Raft membership status, which it sends so that the leader does not rely on an outdated one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SeatStatus {
-    /// The last incarnation of the cluster in which the node took part.
+    /// The last cluster epoch in which the node took part.
     pub incarnation: Incarnation,
-    /// The node's seat in the Raft group; 0 for none.
+    /// The node's Raft member ID; 0 for none.
     pub seat: u64,
-    /// The log of that seat is lost or damaged.
+    /// That member's log is lost or corrupt.
     pub lost: bool,
 }
 
 impl Session {
-    /// Holds sessions with one leader after the other, until `stop`.
+    /// Maintains a session with the current leader until `stop` is canceled.
     pub async fn keep(mut self, stop: CancellationToken) {
         let mut part = Supervised::new("session", &stop);
-        while part.panics(self.go_on(&stop)).await {}
+        while part.panics(self.reconnect_loop(&stop)).await {}
     }
 
-    async fn go_on(&mut self, stop: &CancellationToken) {
-        let mut overtaken = Overtaken::default();
-        let mut turn = 0usize;
+    async fn reconnect_loop(&mut self, stop: &CancellationToken) {
+        let mut superseded = Superseded::default();
+        let mut attempt = 0usize;
         let mut failed: Option<(String, Instant)> = None;
-        let mut patience = OPEN.start;
+        let mut connect_timeout = CONNECT_TIMEOUT.start;
         let mut backoff = BACKOFF.start;
         while !stop.is_cancelled() {
-            turn = turn.wrapping_add(1);
-            failed = failed.filter(|(_, at)| at.elapsed() < AVOID);
+            attempt = attempt.wrapping_add(1);
+            failed = failed.filter(|(_, at)| at.elapsed() < FAILED_MANAGER_COOLDOWN);
             let avoided = failed.as_ref().map(|(node, _)| node.as_str());
-            let Some(manager) = self.managers().choose(turn, avoided).cloned() else {
-                tracing::error!("no manager is known: this node needs to leave and join again");
+            let Some(manager) = self.managers().choose(attempt, avoided).cloned() else {
+                tracing::error!("no known managers: this node must leave the cluster and rejoin");
                 tokio::select! {
                     () = stop.cancelled() => return,
                     () = tokio::time::sleep(BACKOFF.end) => continue,
@@ -277,43 +277,43 @@ impl Session {
             let began = Instant::now();
             let ended = tokio::select! {
                 () = stop.cancelled() => return,
-                () = self.elsewhere.notified() => {
-                    (patience, backoff) = (OPEN.start, BACKOFF.start);
+                () = self.reconnect.notified() => {
+                    (connect_timeout, backoff) = (CONNECT_TIMEOUT.start, BACKOFF.start);
                     continue;
                 }
-                ended = self.hold(&manager, patience) => ended,
+                ended = self.run_session(&manager, connect_timeout) => ended,
             };
-            self.note_answer(&manager.node, &ended);
-            let held = began.elapsed() > SILENCE;
+            self.record_attempt(&manager.node, &ended);
+            let held = began.elapsed() > LEADER_TIMEOUT;
             match ended {
-                Ok(Ended::Final) => return,
-                Ok(Ended::UntilNews) => tokio::select! {
+                Ok(SessionOutcome::Final) => return,
+                Ok(SessionOutcome::Outdated) => tokio::select! {
                     () = stop.cancelled() => return,
-                    () = self.elsewhere.notified() => {}
+                    () = self.reconnect.notified() => {}
                     changed = self.seat_status.changed() => if changed.is_err() { return },
                 },
-                Ok(Ended::AskAnother) => {
-                    tracing::debug!(manager = %manager.addr, "does not lead");
-                    // This manager answered in time, so a short wait is enough for managers that can be
+                Ok(SessionOutcome::NotLeader) => {
+                    tracing::debug!(manager = %manager.addr, "manager is not the leader");
+                    // This manager responded in time, so a short timeout is enough for managers that can be
                     // reached. A new leader should not be kept waiting by the others.
                     if self.managers().leader.is_none() {
-                        patience = OPEN.start;
+                        connect_timeout = CONNECT_TIMEOUT.start;
                     }
                 }
-                Ok(Ended::Overtaken(words)) if overtaken.by_another(Instant::now()) => {
-                    self.give_up(false, words).await;
+                Ok(SessionOutcome::Superseded(reason)) if superseded.indicates_duplicate(Instant::now()) => {
+                    self.give_up(false, reason).await;
                     return;
                 }
-                Ok(Ended::Overtaken(_)) => tracing::info!("session replaced by a newer one"),
+                Ok(SessionOutcome::Superseded(_)) => tracing::info!("session replaced by a newer one"),
                 Err(error) => {
                     tracing::info!(manager = %manager.addr, error = format!("{error:#}"), "session ended");
                     self.forget_leader(&manager.node);
                     failed = Some((manager.node, Instant::now()));
-                    patience = (patience * 2).min(OPEN.end);
+                    connect_timeout = (connect_timeout * 2).min(CONNECT_TIMEOUT.end);
                 }
             }
             if held {
-                (patience, backoff) = (OPEN.start, BACKOFF.start);
+                (connect_timeout, backoff) = (CONNECT_TIMEOUT.start, BACKOFF.start);
             }
             tokio::select! {
                 () = stop.cancelled() => return,
@@ -337,12 +337,12 @@ impl Session {
         }
     }
 
-    fn note_answer(&self, node: &str, ended: &Result<Ended>) {
+    fn record_attempt(&self, node: &str, ended: &Result<SessionOutcome>) {
         let mut managers = self.managers();
-        let (answered, strange) = (ended.is_ok(), ended.as_ref().is_err_and(is_untrusted));
-        match strange {
-            true => managers.strange.insert(node.to_owned()),
-            false => managers.strange.remove(node),
+        let (answered, untrusted) = (ended.is_ok(), ended.as_ref().is_err_and(is_untrusted));
+        match untrusted {
+            true => managers.untrusted.insert(node.to_owned()),
+            false => managers.untrusted.remove(node),
         };
         let status = ended.as_ref().err().and_then(|error| error.downcast_ref::<tonic::Status>());
         if let Some(status) = status.filter(|status| REJECTIONS.contains(&status.code())) {
@@ -352,69 +352,69 @@ impl Session {
         *missing = if answered { None } else { missing.or_else(|| Some(Instant::now())) };
     }
 
-    async fn hold(&self, manager: &ManagerAddr, patience: Duration) -> Result<Ended> {
+    async fn run_session(&self, manager: &ManagerAddr, connect_timeout: Duration) -> Result<SessionOutcome> {
         let channel = self.dialer.channel(&manager.node, &manager.addr, Purpose::Calls)?;
         let (up, messages) = mpsc::channel(64);
         let mut seat_status = self.seat_status.clone();
         let seat = *seat_status.borrow_and_update();
-        let hello = self.introduction(seat).await;
-        up.send(pb::FromNode { what: Some(hello) }).await.context("a new channel is open")?;
+        let hello = self.hello_message(seat).await;
+        up.send(pb::FromNode { what: Some(hello) }).await.context("cannot queue the hello message")?;
         let mut client = DispatcherClient::new(channel).max_decoding_message_size(64 << 20);
-        let opened = tokio::time::timeout(patience, client.session(ReceiverStream::new(messages)));
-        let mut down = opened.await.context("the manager does not answer")??.into_inner();
+        let opened = tokio::time::timeout(connect_timeout, client.session(ReceiverStream::new(messages)));
+        let mut down = opened.await.context("the manager is not responding")??.into_inner();
 
-        self.outbox.everything_is_news();
-        let mut pause = HEARTBEAT;
-        let mut beat = beats(pause, Instant::now());
+        self.outbox.mark_all_unsent();
+        let mut pause = HEARTBEAT_INTERVAL;
+        let mut beat = heartbeat_timer(pause, Instant::now());
         let mut sequence = 0;
         // The sequence numbers and times of heartbeats that no leader has confirmed yet.
         let mut unconfirmed: VecDeque<(u64, Timestamp)> = VecDeque::new();
-        let (mut last, mut beaten) = (Instant::now(), Instant::now());
+        let (mut last, mut last_heartbeat) = (Instant::now(), Instant::now());
         loop {
             // Incoming messages first, so that the replies to several of them are sent together.
             tokio::select! {
                 biased;
                 _ = beat.tick() => {
-                    if last.elapsed() > SILENCE.max(pause * 4) {
-                        bail!("the leader has not answered for {} ms", last.elapsed().as_millis());
+                    if last.elapsed() > LEADER_TIMEOUT.max(pause * 4) {
+                        bail!("no response from the leader for {} ms", last.elapsed().as_millis());
                     }
                     sequence += 1;
                     unconfirmed.push_back((sequence, Timestamp(boot_ms())));
                     if unconfirmed.len() > UNCONFIRMED_MAX {
                         unconfirmed.pop_front();
                     }
-                    beaten = Instant::now();
+                    last_heartbeat = Instant::now();
                     let heartbeat = Up::Heartbeat(pb::Heartbeat { sequence });
-                    up.try_send(pb::FromNode { what: Some(heartbeat) }).context("the connection is stuck")?;
+                    up.try_send(pb::FromNode { what: Some(heartbeat) }).context("the connection is stalled")?;
                 }
                 Ok(()) = seat_status.changed() => {
                     let seat = *seat_status.borrow_and_update();
-                    let hello = self.introduction(seat).await;
-                    up.send(pb::FromNode { what: Some(hello) }).await.context("the leader hung up")?;
+                    let hello = self.hello_message(seat).await;
+                    up.send(pb::FromNode { what: Some(hello) }).await.context("the leader closed the connection")?;
                 }
                 message = down.message() => {
                     last = Instant::now();
-                    let Some(message) = message.context("the connection broke")? else {
-                        bail!("the leader hung up");
+                    let Some(message) = message.context("connection lost")? else {
+                        bail!("the leader closed the connection");
                     };
                     match message.what {
                         Some(Down::Refusal(refusal)) => return self.refused(refusal).await,
                         Some(Down::Heartbeat(reply)) => {
                             self.contact.send_replace(Some(last));
                             crate::clock::note_cluster_time(reply.now_ms);
-                            let asked = Duration::from_millis(reply.pause_ms.into()).clamp(HEARTBEAT, HEARTBEAT_MAX);
-                            if asked != pause {
-                                pause = asked;
-                                beat = beats(pause, last + pause);
+                            let requested = Duration::from_millis(reply.pause_ms.into()).clamp(HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL_MAX);
+                            if requested != pause {
+                                pause = requested;
+                                beat = heartbeat_timer(pause, last + pause);
                             }
                             let sent = unconfirmed.iter().take_while(|(number, _)| *number <= reply.confirmed);
-                            if let Some((_, said)) = sent.last().copied() {
+                            if let Some((_, sent_at)) = sent.last().copied() {
                                 unconfirmed.retain(|(number, _)| *number > reply.confirmed);
-                                self.heard.send(SessionMessage::Confirmed(said)).await.context("the agent has stopped")?;
+                                self.incoming.send(SessionMessage::Confirmed(sent_at)).await.context("the agent has stopped")?;
                             }
                         }
                         Some(what) => {
-                            // Managers that do not lead also send the list of managers, and nothing else.
+                            // Followers also send the list of managers, and nothing else.
                             if !matches!(what, Down::Managers(_)) {
                                 self.contact.send_replace(Some(last));
                             }
@@ -425,8 +425,8 @@ impl Session {
                 }
                 () = self.outbox.news.notified() => {
                     for what in self.outbox.take() {
-                        up.send(pb::FromNode { what: Some(what) }).await.context("the leader hung up")?;
-                        if beaten.elapsed() < UNANSWERED {
+                        up.send(pb::FromNode { what: Some(what) }).await.context("the leader closed the connection")?;
+                        if last_heartbeat.elapsed() < HEARTBEAT_DELAY_MAX {
                             beat.reset();
                         }
                     }
@@ -435,7 +435,7 @@ impl Session {
         }
     }
 
-    async fn introduction(&self, seat_status: SeatStatus) -> Up {
+    async fn hello_message(&self, seat_status: SeatStatus) -> Up {
         let SeatStatus { incarnation, seat, lost } = seat_status;
         let hello = (self.hello)().await;
         Up::Hello(pb::Hello {
@@ -449,7 +449,7 @@ impl Session {
     }
 
     async fn take(&self, what: Down) -> Result<()> {
-        let heard = match what {
+        let incoming = match what {
             Down::Assignment(assignment) => SessionMessage::Assignment(assignment),
             Down::Difference(difference) => SessionMessage::Difference(difference),
             Down::Table(table) => SessionMessage::Table(table),
@@ -460,12 +460,12 @@ impl Session {
                 return Ok(());
             }
             Down::Managers(list) => {
-                let (its, ours) = (Incarnation(list.incarnation), self.seat_status.borrow().incarnation);
-                if its.precedes(ours) {
-                    bail!("the manager is of incarnation {its} of the cluster, which goes on as {ours}");
+                let (theirs, ours) = (Incarnation(list.incarnation), self.seat_status.borrow().incarnation);
+                if theirs.precedes(ours) {
+                    bail!("the manager belongs to cluster epoch {theirs}, but the current epoch is {ours}");
                 }
                 let known: Vec<ManagerAddr> = list.managers.iter().map(Into::into).collect();
-                // Only the leader gives a role, and knows what was written down last.
+                // Only the leader assigns a role, and knows the most recently committed addresses.
                 if list.role() != pb::Role::Unspecified {
                     let addresses = self.dialer.addresses();
                     known.iter().for_each(|manager| addresses.written(&manager.node, &manager.addr));
@@ -484,53 +484,53 @@ impl Session {
             }
             Down::Heartbeat(_) | Down::Refusal(_) => return Ok(()),
         };
-        self.heard.send(heard).await.context("the agent has stopped")
+        self.incoming.send(incoming).await.context("the agent has stopped")
     }
 
-    async fn refused(&self, refusal: pb::Refusal) -> Result<Ended> {
+    async fn refused(&self, refusal: pb::Refusal) -> Result<SessionOutcome> {
         use pb::refusal::Reason;
         match refusal.reason() {
-            Reason::NotLeader | Reason::Unspecified => Ok(Ended::AskAnother),
+            Reason::NotLeader | Reason::Unspecified => Ok(SessionOutcome::NotLeader),
             Reason::Outdated => {
                 let by = Incarnation(refusal.incarnation);
-                tracing::error!(incarnation = %by, "the cluster was started anew without this manager");
-                let _ = self.heard.send(SessionMessage::Outdated(by)).await;
-                Ok(Ended::UntilNews)
+                tracing::error!(incarnation = %by, "the cluster was re-created without this manager");
+                let _ = self.incoming.send(SessionMessage::Outdated(by)).await;
+                Ok(SessionOutcome::Outdated)
             }
-            Reason::Superseded => Ok(Ended::Overtaken(refusal.words)),
+            Reason::Superseded => Ok(SessionOutcome::Superseded(refusal.words)),
             Reason::Removed => {
                 self.give_up(true, refusal.words).await;
-                Ok(Ended::Final)
+                Ok(SessionOutcome::Final)
             }
         }
     }
 
-    async fn give_up(&self, removed: bool, words: String) {
-        tracing::error!(why = %words, "the cluster has refused this node");
+    async fn give_up(&self, removed: bool, reason: String) {
+        tracing::error!(why = %reason, "the cluster has rejected this node");
         // An error means that the agent has stopped, and needs no message.
-        let _ = self.heard.send(SessionMessage::Refused { removed, words }).await;
+        let _ = self.incoming.send(SessionMessage::Refused { removed, words: reason }).await;
     }
 }
 
-/// The times at which newer sessions of this node replaced its present one.
+/// The times at which this node's session was superseded by a newer one.
 ///
-/// The newer one may be an attempt of this daemon, given up long ago, whose first message was delayed by a
+/// The newer one may be an attempt that this daemon abandoned long ago, whose first message was delayed by a
 /// broken link. Then it is enough to open another session. Two daemons with the same identity replace each
-/// other's sessions again and again; the one that started first notices first, and gives up.
+/// other's sessions repeatedly; the one that started first notices first, and gives up.
 #[derive(Default)]
-struct Overtaken(VecDeque<Instant>);
+struct Superseded(VecDeque<Instant>);
 
-impl Overtaken {
+impl Superseded {
     /// Records a replaced session. Returns whether another daemon must be the cause.
-    fn by_another(&mut self, now: Instant) -> bool {
-        let (most, within) = OVERTAKEN;
-        self.0.retain(|at| now.saturating_duration_since(*at) < within);
+    fn indicates_duplicate(&mut self, now: Instant) -> bool {
+        let (max_count, window) = SUPERSEDED_LIMIT;
+        self.0.retain(|at| now.saturating_duration_since(*at) < window);
         self.0.push_back(now);
-        self.0.len() >= most
+        self.0.len() >= max_count
     }
 }
 
-/// Whether the connection failed because the manager's certificate is of no trusted root.
+/// Whether the connection failed because the manager's certificate is not signed by a trusted root CA.
 fn is_untrusted(error: &anyhow::Error) -> bool {
     use rustls::{CertificateError, Error::InvalidCertificate};
     let tls = |cause: &(dyn std::error::Error + 'static)| {
@@ -540,19 +540,19 @@ fn is_untrusted(error: &anyhow::Error) -> bool {
     error.chain().filter_map(tls).any(|error| error == InvalidCertificate(CertificateError::UnknownIssuer))
 }
 
-enum Ended {
-    AskAnother,
+enum SessionOutcome {
+    NotLeader,
     /// A newer session of this node has replaced this one.
-    Overtaken(String),
-    /// The cluster refuses this node in its present role.
-    UntilNews,
+    Superseded(String),
+    /// The cluster rejects this node in its current role.
+    Outdated,
     Final,
 }
 
-fn beats(pause: Duration, first: Instant) -> tokio::time::Interval {
-    let mut beats = tokio::time::interval_at(first.into(), pause);
-    beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    beats
+fn heartbeat_timer(pause: Duration, first: Instant) -> tokio::time::Interval {
+    let mut heartbeat_timer = tokio::time::interval_at(first.into(), pause);
+    heartbeat_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    heartbeat_timer
 }
 
 #[cfg(test)]
@@ -561,11 +561,11 @@ mod tests {
 
     #[test]
     fn a_delayed_attempt_is_distinguished_from_another_daemon() {
-        let (mut overtaken, began) = (Overtaken::default(), Instant::now());
+        let (mut superseded, began) = (Superseded::default(), Instant::now());
         let at = |seconds| began + Duration::from_secs(seconds);
-        let late = [0, 1, 2, 3, 61, 62, 63, 64, 150].map(|second| overtaken.by_another(at(second)));
+        let late = [0, 1, 2, 3, 61, 62, 63, 64, 150].map(|second| superseded.indicates_duplicate(at(second)));
         assert_eq!(late, [false; 9], "a few after each time that a link was cut");
-        let rival = [151, 152, 153, 154].map(|second| overtaken.by_another(at(second)));
+        let rival = [151, 152, 153, 154].map(|second| superseded.indicates_duplicate(at(second)));
         assert_eq!(rival, [false, false, false, true]);
     }
 
@@ -579,7 +579,7 @@ mod tests {
     }
 
     fn chosen(managers: &Managers, failed: Option<&str>) -> Vec<String> {
-        (0..4).filter_map(|turn| managers.choose(turn, failed)).map(|manager| manager.node.clone()).collect()
+        (0..4).filter_map(|attempt| managers.choose(attempt, failed)).map(|manager| manager.node.clone()).collect()
     }
 
     #[test]
@@ -606,11 +606,11 @@ mod tests {
         let managers = managers(None);
         for (begin, alive) in (0..3).flat_map(|begin| ["a", "b", "c"].map(|alive| (begin, alive))) {
             let mut failed = None;
-            let asked = (begin..begin + 3).map(|turn| {
-                failed = managers.choose(turn, failed.as_deref()).map(|manager| manager.node.clone());
+            let requested = (begin..begin + 3).map(|attempt| {
+                failed = managers.choose(attempt, failed.as_deref()).map(|manager| manager.node.clone());
                 failed.clone().unwrap_or_default()
             });
-            assert!(asked.collect::<Vec<_>>().contains(&alive.to_owned()), "{alive} from turn {begin}");
+            assert!(requested.collect::<Vec<_>>().contains(&alive.to_owned()), "{alive} from turn {begin}");
         }
     }
 }

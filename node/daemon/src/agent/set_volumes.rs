@@ -1,4 +1,4 @@
-//! Removes the volumes of a set, such as a stack, from this node.
+//! Removes the volumes of an apply set, such as a stack, from this node.
 
 use super::volume_reports;
 use rswarm_containers::executor::Executor;
@@ -7,28 +7,28 @@ use rswarm_control::model::CopyLocation;
 use rswarm_control::volume_copies::CopyStep;
 use rswarm_proto::v1 as pb;
 
-/// The label with the owner's name that the volumes of a set have.
+/// The volume label that holds the name of the owning apply set.
 const OWNER: &str = "com.docker.stack.namespace";
 
-/// Removes the volumes of an owner with their stale copies, as far as no container has them.
+/// Removes an owner's volumes and their stale copies, unless a container uses them.
 pub(super) fn remove(
     executor: &Executor,
     volumes: &Volumes,
     pb::RemoveVolumesRequest { owner, needed, external }: &pb::RemoveVolumesRequest,
 ) -> Result<pb::RemoveVolumesAnswer, Error> {
-    let mut answer = pb::RemoveVolumesAnswer::default();
+    let mut response = pb::RemoveVolumesAnswer::default();
     for volume in volumes.list()? {
         if volume.spec.labels.get(OWNER).is_none_or(|of| of != owner) || external.contains(&volume.name) {
             continue;
         }
         if needed.contains(&volume.name) {
-            answer.kept.push(format!("a service of another stack names volume {}", volume.name));
+            response.kept.push(format!("volume {} is used by a service of another stack", volume.name));
             continue;
         }
         match volumes.remove(&volume.name, || users(executor, &volume.name)) {
-            Ok(()) => answer.removed.push(volume.name),
+            Ok(()) => response.removed.push(volume.name),
             Err(Error::NotFound(_)) => {}
-            Err(error) => answer.kept.push(error.to_string()),
+            Err(error) => response.kept.push(error.to_string()),
         }
     }
     for copy in volumes.copies(&Default::default())?.into_values().flatten() {
@@ -40,15 +40,15 @@ pub(super) fn remove(
             && is_own()
         {
             volumes.apply(&copy.name, CopyStep::Delete(copy.location, copy.generation), 0, Vec::new)?;
-            answer.removed.push(copy.name);
+            response.removed.push(copy.name);
         }
     }
-    answer.removed.sort();
-    answer.removed.dedup();
-    Ok(answer)
+    response.removed.sort();
+    response.removed.dedup();
+    Ok(response)
 }
 
-/// The names of tasks whose containers have the volume.
+/// The names of the tasks whose containers use the volume.
 fn users(executor: &Executor, volume: &str) -> Vec<String> {
     let containers = executor.list().into_iter();
     let containers = containers.filter(|container| volume_reports::of(container).contains(volume));

@@ -1,7 +1,7 @@
 //! Carries out a [graceful shutdown](rswarm_control::shutdown) on this node: with the agent, or from the stop plan in
 //! the run directory if there is no agent.
 
-use super::{Agent, Loop, task_runner};
+use super::{Agent, AgentLoop, task_runner};
 use anyhow::{Result, ensure};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
@@ -51,7 +51,7 @@ impl Agent {
     pub async fn shut_down(&self) {
         let has_leader = self.announce(&self.announcements.shutdown, LEADER_TIMEOUT).await;
         if !has_leader {
-            tracing::warn!("no leader responds: stopping tasks without draining their connections");
+            tracing::warn!("no response from a leader: stopping tasks without draining their connections");
         }
         let drain_timeout = if has_leader { DRAIN_TIMEOUT } else { Duration::ZERO };
         let plan = load_plan(&self.run_dir).await;
@@ -86,17 +86,17 @@ impl Agent {
         // Every session begins with an assignment.
         let mut assignment = self.assignment.clone();
         assignment.mark_unchanged();
-        self.elsewhere.notify_one();
+        self.reconnect.notify_one();
         matches!(timeout(limit, assignment.changed()).await, Ok(Ok(())))
     }
 }
 
-impl Loop {
+impl AgentLoop {
     /// Begins to evict the tasks, if a shutdown was requested.
     pub(super) fn evict_tasks(&mut self) {
         let Some(request) = &self.shutdown else { return };
         let effects = self.worker.shut_down(self.stop_plan.clone(), request.drain_timeout);
-        self.carry_out(effects);
+        self.execute_effects(effects);
     }
 
     pub(super) fn report_shutdown(&mut self) {
@@ -165,7 +165,7 @@ pub fn running(executor: &Executor) -> BTreeSet<TaskId> {
 pub(super) async fn mark_evicted(executor: &Executor, task: TaskId) {
     match executor.mark_evicted(&task_runner::container_id(task)).await {
         Ok(()) | Err(executor::Error::Unknown(_)) => {}
-        Err(error) => tracing::warn!(%task, %error, "the restart policy may count this stop"),
+        Err(error) => tracing::warn!(%task, %error, "cannot mark the task as evicted; the restart policy may count this stop"),
     }
 }
 

@@ -1,6 +1,6 @@
-//! A client's input for a program. Bytes wait until the program reads them; signals and window sizes do not.
+//! Forwards a client's input to a process. Data is queued until it is read; signals and window sizes are not.
 
-use super::enter::{Sink, say};
+use super::enter::{Sink, send_output};
 use rswarm_containers::executor::Executor;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::enter_input::What as Input;
@@ -15,19 +15,19 @@ use tokio::net::unix::pipe;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tonic::Streaming;
 
-/// How many bytes a client may send before the program reads them.
-pub const ROOM: usize = 256 * 1024;
+/// The flow-control window: how many bytes a client may send before the process reads them.
+pub const WINDOW_BYTES: usize = 256 * 1024;
 
 /// The process that receives the input.
 #[derive(Clone, Copy)]
 pub enum InputTarget {
-    /// The container's first process.
+    /// The container's main process.
     First,
-    /// Another program, by its pid.
-    Beside(i32),
+    /// An exec process, by its PID.
+    Exec(i32),
 }
 
-/// Passes a client's input on to a program. Bytes that the program does not read delay neither signals nor
+/// Forwards a client's input to a process. Data that the process does not read delays neither signals nor
 /// window sizes.
 pub async fn forward_input(
     executor: Arc<Executor>,
@@ -38,22 +38,22 @@ pub async fn forward_input(
     mut input: Streaming<pb::EnterInput>,
     sink: Sink,
 ) {
-    let (queue, pieces) = mpsc::unbounded_channel();
-    let room = Arc::new(Semaphore::new(ROOM));
-    let writing = write(&executor, &id, target, stdin, terminal.clone(), pieces, sink);
-    let hearing = async {
-        // When this future ends, the queue closes, and the writer ends after the remaining pieces.
+    let (queue, chunks) = mpsc::unbounded_channel();
+    let credit = Arc::new(Semaphore::new(WINDOW_BYTES));
+    let writing = write(&executor, &id, target, stdin, terminal.clone(), chunks, sink);
+    let receiving = async {
+        // When this future completes, the queue closes, and the writer finishes after the remaining chunks.
         let queue = queue;
         while let Ok(Some(message)) = input.message().await {
             match message.what {
                 Some(Input::Data(bytes)) => {
                     // A client that respects its credit never waits here.
-                    let size = u32::try_from(bytes.len().clamp(1, ROOM)).unwrap_or(u32::MAX);
-                    let Ok(taken) = room.clone().acquire_many_owned(size).await else { return };
-                    let _ = queue.send(Piece::Data(bytes, taken));
+                    let size = u32::try_from(bytes.len().clamp(1, WINDOW_BYTES)).unwrap_or(u32::MAX);
+                    let Ok(consumed) = credit.clone().acquire_many_owned(size).await else { return };
+                    let _ = queue.send(InputChunk::Data(bytes, consumed));
                 }
                 Some(Input::End(_)) => {
-                    let _ = queue.send(Piece::End);
+                    let _ = queue.send(InputChunk::End);
                 }
                 Some(Input::Resize(size)) => {
                     if let Some(terminal) = &terminal {
@@ -63,43 +63,43 @@ pub async fn forward_input(
                 Some(Input::Signal(signal)) => {
                     let sent = match target {
                         InputTarget::First => executor.kill(&id, signal).await,
-                        InputTarget::Beside(pid) => executor.signal(&id, pid, signal).await,
+                        InputTarget::Exec(pid) => executor.signal(&id, pid, signal).await,
                     };
                     if let Err(error) = sent {
-                        tracing::debug!(%error, "a signal did not arrive");
+                        tracing::debug!(%error, "cannot deliver a signal");
                     }
                 }
                 Some(Input::Open(_)) | None => {}
             }
         }
     };
-    tokio::join!(hearing, writing);
+    tokio::join!(receiving, writing);
 }
 
-/// A piece of input, with the credit that it occupies.
-enum Piece {
+/// A chunk of input, with the flow-control credit that it uses.
+enum InputChunk {
     Data(bytes::Bytes, OwnedSemaphorePermit),
     End,
 }
 
-/// Writes queued input to a program, and grants the client more credit as the program reads.
+/// Writes queued input to a process, and grants the client more credit as the process reads.
 async fn write(
     executor: &Executor,
     id: &str,
     target: InputTarget,
     mut stdin: Option<pipe::Sender>,
     terminal: Option<Arc<Terminal>>,
-    mut pieces: mpsc::UnboundedReceiver<Piece>,
+    mut chunks: mpsc::UnboundedReceiver<InputChunk>,
     sink: Sink,
 ) {
-    let (mut taken, mut told) = (0, 0);
-    while let Some(piece) = pieces.recv().await {
-        let Piece::Data(bytes, room) = piece else {
+    let (mut consumed, mut acknowledged) = (0, 0);
+    while let Some(chunk) = chunks.recv().await {
+        let InputChunk::Data(bytes, credit) = chunk else {
             let fed = stdin.take().is_some();
             if let (InputTarget::First, true) = (target, fed)
                 && let Err(error) = executor.close_stdin(id).await
             {
-                tracing::debug!(%error, "the end of the input did not arrive");
+                tracing::debug!(%error, "cannot close the container's stdin");
             }
             if let Some(terminal) = &terminal {
                 // Has the same effect as typing Ctrl-D.
@@ -112,14 +112,14 @@ async fn write(
         } else if let Some(pipe) = &mut stdin
             && pipe.write_all(&bytes).await.is_err()
         {
-            // The program has closed its input; its output is still read.
+            // The process has closed its stdin; its output is still read.
             stdin = None;
         }
-        drop(room);
-        taken += bytes.len() as u64;
-        if taken - told >= ROOM as u64 / 4 {
-            told = taken;
-            say(&sink, Output::Room(taken + ROOM as u64)).await;
+        drop(credit);
+        consumed += bytes.len() as u64;
+        if consumed - acknowledged >= WINDOW_BYTES as u64 / 4 {
+            acknowledged = consumed;
+            send_output(&sink, Output::Room(consumed + WINDOW_BYTES as u64)).await;
         }
     }
 }

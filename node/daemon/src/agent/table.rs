@@ -23,10 +23,10 @@ pub fn translate(
     for (id, addr) in &table.peers {
         match addr.parse() {
             Ok(underlay) => nodes.push(overlay::Node { id: node(*id), underlay }),
-            Err(_) => tracing::warn!(node = %id, addr, "a node's address cannot be used"),
+            Err(_) => tracing::warn!(node = %id, addr, "invalid node address"),
         }
     }
-    let known =
+    let is_routable =
         |id: &NodeId| *id == me || table.peers.get(id).is_some_and(|addr| addr.parse::<SocketAddr>().is_ok());
     let numbers: BTreeMap<NetworkId, overlay::NetworkId> = table
         .networks
@@ -50,7 +50,7 @@ pub fn translate(
             isolated: entry.network.isolated,
         });
         let mut names: BTreeMap<Ipv4Addr, Vec<String>> = BTreeMap::new();
-        let mut called: BTreeMap<ServiceId, Arc<str>> = BTreeMap::new();
+        let mut service_names: BTreeMap<ServiceId, Arc<str>> = BTreeMap::new();
         for service in &entry.services {
             // A table that an earlier version has made has no names.
             let is_unnamed =
@@ -59,7 +59,7 @@ pub fn translate(
                 let name = &service.name;
                 names.insert(*address, vec![format!("{name}.{slot}"), format!("{slot}.{name}")]);
             }
-            called.insert(service.service, service.name.as_str().into());
+            service_names.insert(service.service, service.name.as_str().into());
             services.push(overlay::Service {
                 network: number,
                 name: service.name.clone(),
@@ -72,11 +72,11 @@ pub fn translate(
                 access: access(entry.network.isolated, service, targets),
             });
         }
-        for (address, route) in entry.routes.iter().filter(|(_, route)| known(&route.node)) {
+        for (address, route) in entry.routes.iter().filter(|(_, route)| is_routable(&route.node)) {
             let owner = |id| match id {
                 told::GATEWAYS => overlay::GATEWAYS.into(),
                 // A service that no longer exists gets a name that no service can have.
-                _ => called.entry(id).or_insert_with(|| format!("gone.{id}").into()).clone(),
+                _ => service_names.entry(id).or_insert_with(|| format!("gone.{id}").into()).clone(),
             };
             endpoints.push(overlay::Endpoint {
                 network: number,
@@ -93,7 +93,7 @@ pub fn translate(
         let backends = port
             .backends
             .iter()
-            .filter(|backend| known(&backend.node))
+            .filter(|backend| is_routable(&backend.node))
             .map(|backend| overlay::Backend { node: node(backend.node), address: backend.address })
             .collect();
         ports.push(overlay::PublishedPort {
@@ -108,7 +108,7 @@ pub fn translate(
             backends,
         });
     }
-    let routed = table.routed.iter().flat_map(|service| routed(service, targets, &known)).collect();
+    let routed = table.routed.iter().flat_map(|service| routed(service, targets, &is_routable)).collect();
     overlay::Table { generation, nodes, networks, endpoints, services, ports, routed }
 }
 
@@ -116,10 +116,10 @@ pub fn translate(
 fn routed(
     service: &told::RoutedService,
     targets: &TargetPorts,
-    known: &impl Fn(&NodeId) -> bool,
+    is_routable: &impl Fn(&NodeId) -> bool,
 ) -> Vec<overlay::RoutedPort> {
     let Some(network) = overlay::NetworkId::new(service.vni) else { return Vec::new() };
-    let backends = service.backends.iter().filter(|backend| known(&backend.node));
+    let backends = service.backends.iter().filter(|backend| is_routable(&backend.node));
     let backend =
         |backend: &told::Backend| overlay::Backend { node: node(backend.node), address: backend.address };
     let backends: Vec<overlay::Backend> = backends.map(backend).collect();

@@ -15,13 +15,13 @@ use tokio::time::Instant;
 /// The longest pause between two writes.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The pause as a multiple of the time that the last write took.
-const PAUSE_FOR_EACH: u32 = 10;
+const PAUSE_FACTOR: u32 = 10;
 
 /// The current table, and its file.
 pub(super) struct TableCache {
     path: PathBuf,
     /// A table that is not in the file yet, with its generation.
-    news: Option<(Table, u64)>,
+    unsaved: Option<(Table, u64)>,
     /// A write in the background; it returns the time it took.
     writing: Option<JoinHandle<Duration>>,
     /// The earliest time for the next write.
@@ -31,7 +31,7 @@ pub(super) struct TableCache {
 impl TableCache {
     /// No table yet.
     pub(super) fn new(path: PathBuf) -> Self {
-        Self { path, news: None, writing: None, from: Instant::now() }
+        Self { path, unsaved: None, writing: None, from: Instant::now() }
     }
 
     /// The table in the file.
@@ -39,17 +39,17 @@ impl TableCache {
         let bytes = tokio::fs::read(&self.path).await.ok()?;
         let read = || -> Result<Table> { Ok(pb::Table::decode(bytes.as_slice())?.try_into()?) };
         let table = read();
-        table.inspect_err(|error| tracing::warn!(%error, "the table of the last session cannot be read")).ok()
+        table.inspect_err(|error| tracing::warn!(%error, "cannot read the cached overlay table")).ok()
     }
 
     /// Takes a new table that is to be written.
     pub(super) fn note(&mut self, table: Table, generation: u64) {
-        self.news = Some((table, generation));
+        self.unsaved = Some((table, generation));
     }
 
     /// Waits until there is a table to write and the pause is over.
     pub(super) async fn due(&mut self) {
-        if self.news.is_none() {
+        if self.unsaved.is_none() {
             std::future::pending().await
         }
         self.written().await;
@@ -58,13 +58,13 @@ impl TableCache {
 
     /// Starts writing the new table. Call it when that is [due](Self::due).
     pub(super) fn write(&mut self) {
-        let Some((table, generation)) = self.news.take() else { return };
+        let Some((table, generation)) = self.unsaved.take() else { return };
         let path = self.path.clone();
         self.writing = Some(crate::background::spawn_blocking(move || {
             let began = Instant::now();
             let message = pb::Table { generation, ..(&table).into() };
             if let Err(error) = write_in_memory(&path, &message.encode_to_vec()) {
-                tracing::warn!(error = format!("{error:#}"), "cannot keep the table");
+                tracing::warn!(error = format!("{error:#}"), "cannot cache the overlay table");
             }
             began.elapsed()
         }));
@@ -85,9 +85,9 @@ impl TableCache {
     }
 }
 
-/// The pause after a write that took so long.
+/// The delay after a write of duration `took`.
 fn pause(took: Duration) -> Duration {
-    (took * PAUSE_FOR_EACH).min(PAUSE_MAX)
+    (took * PAUSE_FACTOR).min(PAUSE_MAX)
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
-//! This node's overlay tables: received from the leader, put in force, confirmed, and kept in a file. Of
-//! several tables that are waiting, only the last is put in force.
+//! This node's overlay tables: received from the leader, applied, confirmed, and cached in a file. If
+//! several tables are pending, only the last is applied.
 
 use super::confirmation::Confirmation;
-use super::directory_replica::{DirectoryReplica, EditionError};
+use super::directory_replica::{DirectoryReplica, DeltaError};
 use super::route_ports::TargetPorts;
 use super::session::Outbox;
 use super::table;
@@ -17,23 +17,23 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use tokio::sync::watch;
 
-/// The ports that this node answers on, with their services.
+/// The ports published on this node, with their services.
 pub(super) type Ports = Vec<(ServiceId, PublishedPort)>;
 
 /// A receiver of tables: the overlay, or a fake one in tests.
-pub(super) trait Takes {
-    /// Puts a table in force, or refuses it.
+pub(super) trait TableSink {
+    /// Applies a table, or rejects it.
     async fn take(&self, table: overlay::Table) -> Result<(), Error>;
 }
 
-impl Takes for Overlay {
+impl TableSink for Overlay {
     async fn take(&self, table: overlay::Table) -> Result<(), Error> {
         self.apply(table).await
     }
 }
 
-/// A table that is to be put in force.
-struct Due {
+/// A table that is waiting to be applied.
+struct PendingTable {
     generation: u64,
     /// The whole table as received; none for the table derived from the directory.
     whole: Option<Table>,
@@ -42,21 +42,21 @@ struct Due {
 pub(super) struct Tables {
     node: NodeId,
     my_addr: SocketAddr,
-    told: DirectoryReplica,
-    /// Received, and not yet in force.
-    due: Option<Due>,
-    kept: TableCache,
+    replica: DirectoryReplica,
+    /// Received, but not yet applied.
+    due: Option<PendingTable>,
+    cache: TableCache,
     outbox: Outbox,
     confirmation: Confirmation,
-    /// Tells the ports of the table in force to clients on this machine.
+    /// Publishes the applied table's ports to local clients.
     ports: watch::Sender<Ports>,
-    /// Tells the routes of the table in force to the gateway.
+    /// Sends the applied table's routes to the gateway.
     gateway: Teller,
     target_ports: watch::Sender<TargetPorts>,
 }
 
 impl Tables {
-    /// No table yet. The table in force is kept in the file `path`.
+    /// Starts without a table. The applied table is cached in the file `path`.
     pub(super) fn new(
         node: NodeId,
         my_addr: SocketAddr,
@@ -67,9 +67,9 @@ impl Tables {
         Self {
             node,
             my_addr,
-            told: DirectoryReplica::default(),
+            replica: DirectoryReplica::default(),
             due: None,
-            kept: TableCache::new(path),
+            cache: TableCache::new(path),
             confirmation: Confirmation::new(outbox.clone()),
             outbox,
             ports: watch::Sender::default(),
@@ -78,7 +78,7 @@ impl Tables {
         }
     }
 
-    /// The ports to which the routes of the table in force lead.
+    /// The target ports of the applied table's routes.
     pub(super) fn target_ports(&self) -> watch::Receiver<TargetPorts> {
         self.target_ports.subscribe()
     }
@@ -90,28 +90,28 @@ impl Tables {
     pub(super) fn table(&mut self, message: pb::Table) {
         let generation = message.generation;
         match Table::try_from(message) {
-            Ok(table) => self.due = Some(Due { generation, whole: Some(table) }),
-            Err(error) => tracing::error!(%error, "the leader's table cannot be read"),
+            Ok(table) => self.due = Some(PendingTable { generation, whole: Some(table) }),
+            Err(error) => tracing::error!(%error, "cannot decode the table from the leader"),
         }
     }
 
-    /// Applies an edition of the directory, or requests the whole.
+    /// Applies a directory delta, or requests a full resync.
     pub(super) fn news(&mut self, message: &pb::TableNews) {
-        let followed = self.told.follow(message);
-        if !self.told.is_sound() {
+        let followed = self.replica.follow(message);
+        if !self.replica.is_consistent() {
             self.due.take_if(|due| due.whole.is_none());
         }
         match followed {
-            Ok(()) => self.due = Some(Due { generation: message.generation, whole: None }),
-            Err(EditionError::Missed { had }) => {
+            Ok(()) => self.due = Some(PendingTable { generation: message.generation, whole: None }),
+            Err(DeltaError::Missed { had }) => {
                 let follows = message.follows;
-                tracing::warn!(had, follows, "an edition does not fit the directory: asking for the whole");
+                tracing::warn!(had, follows, "directory delta does not match the local generation; requesting a full resync");
                 self.outbox.missed(had);
             }
-            Err(EditionError::Unreadable { had, error }) => {
-                tracing::error!(%error, "the leader's table cannot be read");
-                // If a whole directory cannot be decoded, another would be no better. It is requested when
-                // the next edition does not fit.
+            Err(DeltaError::Unreadable { had, error }) => {
+                tracing::error!(%error, "cannot decode the table from the leader");
+                // If a full directory cannot be decoded, another would be no better. It is requested when
+                // the next delta does not apply.
                 if message.follows != 0 {
                     self.outbox.missed(had);
                 }
@@ -119,33 +119,33 @@ impl Tables {
         }
     }
 
-    /// Passes the last table received to the overlay, if that has not happened yet. Only a table that is in
-    /// force is confirmed and kept.
-    pub(super) async fn put_in_force(&mut self, overlay: &impl Takes) {
-        let Some(Due { generation, whole }) = self.due.take() else { return };
-        let table = whole.unwrap_or_else(|| self.told.table(self.node));
+    /// Applies the last received table to the overlay, if that has not happened yet. Only an applied table is
+    /// confirmed and cached.
+    pub(super) async fn apply_pending(&mut self, overlay: &impl TableSink) {
+        let Some(PendingTable { generation, whole }) = self.due.take() else { return };
+        let table = whole.unwrap_or_else(|| self.replica.table(self.node));
         if self.apply(&table, generation, overlay).await {
             self.confirmation.begin(generation, &self.gateway);
-            self.kept.note(table, generation);
+            self.cache.note(table, generation);
         }
     }
 
-    /// Returns when the table in force is to be [confirmed](Self::confirm), if that waits for the gateway.
+    /// Resolves when the applied table should be [confirmed](Self::confirm), if that waits for the gateway.
     pub(super) fn confirmable(&self) -> impl Future<Output = ()> + use<> {
         self.confirmation.due(&self.gateway)
     }
 
-    /// Confirms the table in force.
+    /// Confirms the applied table.
     pub(super) fn confirm(&mut self) {
         self.confirmation.finish(&self.gateway);
     }
 
-    async fn apply(&self, table: &Table, generation: u64, overlay: &impl Takes) -> bool {
+    async fn apply(&self, table: &Table, generation: u64, overlay: &impl TableSink) -> bool {
         let routes = Routes::new(table, self.node);
         let targets = routes.target_ports(table);
         let translated = table::translate(table, &targets, generation, self.node, self.my_addr);
         if let Err(error) = overlay.take(translated).await {
-            tracing::warn!(%error, "the overlay refuses the table");
+            tracing::warn!(%error, "the overlay rejected the table");
             return false;
         }
         self.ports.send_replace(ports(table));
@@ -154,27 +154,27 @@ impl Tables {
         true
     }
 
-    /// Puts the table from the file in force until the leader sends one, so that networks work without
+    /// Applies the cached table until the leader sends one, so that networks work without
     /// managers.
-    pub(super) async fn remember(&self, overlay: &impl Takes) {
-        if let Some(table) = self.kept.last().await {
+    pub(super) async fn remember(&self, overlay: &impl TableSink) {
+        if let Some(table) = self.cache.last().await {
             self.apply(&table, overlay::REMEMBERED, overlay).await;
         }
     }
 
     /// Waits until the table is to be written to the file.
     pub(super) async fn due(&mut self) {
-        self.kept.due().await;
+        self.cache.due().await;
     }
 
-    /// Starts writing the table in force to the file.
+    /// Starts writing the applied table to the file.
     pub(super) fn write(&mut self) {
-        self.kept.write();
+        self.cache.write();
     }
 
-    /// Writes the table in force to the file, and waits until that is done.
+    /// Writes the applied table to the file, and waits until that is done.
     pub(super) async fn finish(&mut self) {
-        self.kept.finish().await;
+        self.cache.finish().await;
     }
 }
 
@@ -200,7 +200,7 @@ mod tests {
     /// An overlay that accepts tables or refuses them, and the generations that it was given.
     struct Fake(Cell<bool>, RefCell<Vec<u64>>);
 
-    impl Takes for Fake {
+    impl TableSink for Fake {
         async fn take(&self, table: overlay::Table) -> Result<(), Error> {
             self.1.borrow_mut().push(table.generation);
             if self.0.get() { Ok(()) } else { Err(Error::Stopped) }
@@ -235,14 +235,14 @@ mod tests {
             host_ip: None,
         };
         let table = pb::Table::from(&Table { ports: vec![port], ..Table::default() });
-        let told = tables.ports();
+        let replica = tables.ports();
         for (is_taken, ports) in [(false, 0), (true, 1)] {
             overlay.0.set(is_taken);
             tables.table(pb::Table { generation: 3, ..table.clone() });
-            tables.put_in_force(&overlay).await;
-            assert_eq!(told.borrow().len(), ports);
+            tables.apply_pending(&overlay).await;
+            assert_eq!(replica.borrow().len(), ports);
         }
-        let (service, port) = told.borrow()[0];
+        let (service, port) = replica.borrow()[0];
         assert_eq!((service, port.published, port.target), (ServiceId(7), 8080, 80));
     }
 
@@ -255,19 +255,19 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let (mut tables, outbox, overlay) = tables(&dir);
         tables.news(&news(0, 3));
-        tables.put_in_force(&overlay).await;
+        tables.apply_pending(&overlay).await;
         assert_eq!(outbox.take(), [Up::Taken(3)]);
         overlay.0.set(false);
         tables.finish().await;
         tables.news(&news(3, 4));
-        tables.put_in_force(&overlay).await;
+        tables.apply_pending(&overlay).await;
         tables.table(pb::Table { generation: 5, ..pb::Table::default() });
-        tables.put_in_force(&overlay).await;
+        tables.apply_pending(&overlay).await;
         assert_eq!(outbox.take(), []);
         assert!(futures_util::FutureExt::now_or_never(tables.due()).is_none(), "nothing is to be written");
         overlay.0.set(true);
         tables.news(&news(4, 6));
-        tables.put_in_force(&overlay).await;
+        tables.apply_pending(&overlay).await;
         assert_eq!(outbox.take(), [Up::Taken(6)], "it has followed all the same");
     }
 
@@ -277,19 +277,19 @@ mod tests {
         let (mut tables, outbox, overlay) = tables(&dir);
         let noise = |news| pb::TableNews { parts: vec![vec![0xff; 9].into()], ..news };
         tables.news(&news(0, 3));
-        tables.put_in_force(&overlay).await;
+        tables.apply_pending(&overlay).await;
         outbox.take();
         tables.news(&noise(news(3, 4)));
-        tables.put_in_force(&overlay).await;
+        tables.apply_pending(&overlay).await;
         assert_eq!(outbox.take(), [Up::Missed(3)]);
         tables.news(&noise(news(0, 5)));
-        tables.put_in_force(&overlay).await;
+        tables.apply_pending(&overlay).await;
         assert_eq!(outbox.take(), [], "or the two would go on for ever");
         tables.news(&news(5, 6));
-        tables.put_in_force(&overlay).await;
+        tables.apply_pending(&overlay).await;
         assert_eq!(outbox.take(), [Up::Missed(3)], "but when something has changed");
         tables.news(&news(0, 7));
-        tables.put_in_force(&overlay).await;
+        tables.apply_pending(&overlay).await;
         assert_eq!(outbox.take(), [Up::Taken(7)]);
     }
 
@@ -303,15 +303,15 @@ mod tests {
         }
         // An edition that does not fit does not discard the tables before it.
         tables.news(&news(7, 500));
-        tables.put_in_force(&overlay).await;
+        tables.apply_pending(&overlay).await;
         assert_eq!(*overlay.1.borrow(), [100]);
         assert_eq!(outbox.take(), [Up::Taken(100), Up::Missed(100)]);
-        tables.put_in_force(&overlay).await;
+        tables.apply_pending(&overlay).await;
         assert_eq!(*overlay.1.borrow(), [100], "once");
         // Leaders of earlier versions send whole tables.
         tables.news(&news(0, 101));
         tables.table(pb::Table { generation: 102, ..pb::Table::default() });
-        tables.put_in_force(&overlay).await;
+        tables.apply_pending(&overlay).await;
         assert_eq!(*overlay.1.borrow(), [100, 102]);
     }
 }

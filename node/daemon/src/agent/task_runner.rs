@@ -1,5 +1,5 @@
-//! Carries out single steps for a task: makes its sandbox and its container, and removes them. Every step can
-//! be repeated.
+//! Executes single steps for a task: creates and removes its sandbox and its container. Every step is
+//! idempotent.
 
 use super::host_paths::{self, Mounted, Progress, await_paths};
 use super::payloads::Payloads;
@@ -80,11 +80,11 @@ impl TaskRunner {
     /// Gets the image, joins the networks, and creates the container. If the container exists already,
     /// nothing is done.
     ///
-    /// `places` are the task's networks, with its address in each.
+    /// `attachments` are the task's networks, with its address in each.
     pub async fn prepare(
         &self,
         task: &AssignedTask,
-        places: NetworkAddresses,
+        attachments: NetworkAddresses,
         progress: Progress<'_>,
     ) -> Result<()> {
         let id = container_id(task.id);
@@ -92,9 +92,9 @@ impl TaskRunner {
             return Ok(());
         }
         let [spec] = task.spec.containers.as_slice() else {
-            bail!("the task has {} containers; this version runs tasks of one", task.spec.containers.len());
+            bail!("the task has {} containers, but this version supports only one per task", task.spec.containers.len());
         };
-        // An update may take them from the assignment while the image is fetched.
+        // An update may remove them from the assignment while the image is being pulled.
         let payloads = self.payloads_of(task)?;
         let image = self.pull(&spec.image, spec.image_digest.as_deref(), task.credential).await?;
         let (store, holder, held) = (self.images.clone(), image_lease(&id), image.clone());
@@ -103,7 +103,7 @@ impl TaskRunner {
             Ok((store.config(&held)?, store.layers(&held)?))
         })
         .await?;
-        let mut labels = labels(task, &places);
+        let mut labels = labels(task, &attachments);
         labels.extend(super::health::labels(spec, &config));
         labels.extend([super::route_ports::label(&config.exposed_ports)]);
         labels.insert(CREATED_LABEL.to_owned(), crate::clock::now().0.to_string());
@@ -124,11 +124,11 @@ impl TaskRunner {
         let joined = match spec.profile.host_network {
             true => None,
             false => {
-                let joined = self.overlay.join(attach(&id, places, &spec.profile.dns.servers)).await;
+                let joined = self.overlay.join(attach(&id, attachments, &spec.profile.dns.servers)).await;
                 Some(joined.context("cannot join the task's networks")?)
             }
         };
-        // The first lease. The node extends it for as long as it hears the managers.
+        // The initial lease. The node renews it for as long as it is in contact with the managers.
         request.lease = task.spec.is_fenced().then_some(LEASE_GRACE);
         request.netns = joined.as_ref().map(|joined| joined.netns.clone());
         request.labels = labels;
@@ -141,7 +141,7 @@ impl TaskRunner {
             }
         };
         let (created, served) = tokio::join!(self.executor.create(request), served);
-        let made = created.map_err(Into::into).and(served.context("cannot serve names to the task"));
+        let made = created.map_err(Into::into).and(served.context("cannot start the DNS server for the task"));
         drop(held);
         if made.is_err() {
             let _ = self.remove(task.id).await;
@@ -194,7 +194,7 @@ impl TaskRunner {
             volume_reports::begun(&volumes, volume_reports::written(&container)).await;
             anyhow::Ok(())
         });
-        started.await.context("the start has panicked")?
+        started.await.context("panic while starting the container")?
     }
 
     /// Changes the resource limits, secrets and configs of a running container.
@@ -206,15 +206,15 @@ impl TaskRunner {
         changed
     }
 
-    /// Asks the container to stop, and kills it after `grace`. Its end is reported as an event; if there is
-    /// no container that could end, the return value reports it instead.
+    /// Signals the container to stop, and kills it after `grace`. Its exit is reported as an event; if there is
+    /// no running container, the return value reports it instead.
     pub async fn stop(&self, task: TaskId, grace: Duration) -> Option<Observation> {
         let nothing = Some(Observation::Ended { exit_code: None, error: String::new() });
         let container = self.executor.inspect(&container_id(task));
         if let Ok(executor::Container { state: executor::State::Running(running), .. }) = container
             && !grace.is_zero()
         {
-            accept_queue::accepted(running.pid, self.overlay.settle(accept_queue::PATIENCE)).await;
+            accept_queue::accepted(running.pid, self.overlay.settle(accept_queue::DRAIN_TIMEOUT)).await;
         }
         match self.executor.stop(&container_id(task), grace).await {
             Ok(Some(_)) => {
@@ -225,12 +225,12 @@ impl TaskRunner {
             Err(executor::Error::Unknown(_)) => {
                 // An aborted preparation may have left a sandbox.
                 if let Err(error) = self.remove(task).await {
-                    tracing::warn!(%task, error = format!("{error:#}"), "cannot clean up");
+                    tracing::warn!(%task, error = format!("{error:#}"), "cannot clean up the task");
                 }
                 nothing
             }
             Err(error) => {
-                tracing::warn!(%task, %error, "cannot stop, killing");
+                tracing::warn!(%task, %error, "cannot stop the task; killing it");
                 match self.executor.kill(&container_id(task), nix::libc::SIGKILL).await {
                     Ok(()) => None,
                     Err(_) => nothing,
@@ -253,7 +253,7 @@ impl TaskRunner {
         blocking(move || store.release(&holder)).await
     }
 
-    /// Removes the volumes that belonged to one container, or to any, and that no container has now.
+    /// Removes the unused anonymous volumes of one container, or of all containers.
     pub async fn remove_anonymous_volumes(&self, of: Option<String>) -> Result<()> {
         let (volumes, executor) = (self.volumes.clone(), self.executor.clone());
         let in_use = move || executor.list().iter().flat_map(volume_reports::of).collect();
@@ -282,7 +282,7 @@ impl TaskRunner {
         Ok(self.images.pull(&reference, &registries, |_| {}).await?)
     }
 
-    /// Reconnects a container that an earlier daemon started to its networks and its name server.
+    /// Reconnects a container that an earlier daemon started to its networks and its DNS server.
     pub async fn resume(&self, container: &executor::Container) -> Result<()> {
         let places = places(&container.labels);
         if places.is_empty() {
@@ -299,20 +299,20 @@ impl TaskRunner {
         lower: Vec<PathBuf>,
     ) -> Result<ContainerRequest> {
         let machine = crate::machine::hostname();
-        let words = Placeholders::new(task, &self.node, &machine);
+        let placeholders = Placeholders::new(task, &self.node, &machine);
         let mut request = ContainerRequest::new(container_id(task.id), lower, command(spec, config)?);
-        request.env = self.env(task, spec, config, &words);
+        request.env = self.env(task, spec, config, &placeholders);
         request.user = spec.user.clone().unwrap_or_else(|| config.user.clone());
         request.workdir = spec.workdir.clone().unwrap_or_else(|| config.working_dir.clone());
         request.hostname = match &spec.hostname {
-            Some(name) => words.fill(name),
-            // As with Docker, a program that reports about its node reports the node's name.
+            Some(name) => placeholders.fill(name),
+            // As in Docker, a container on the host network gets the node's hostname.
             None if spec.profile.host_network => machine.clone(),
             None => String::new(),
         };
         request.addresses = task.addresses.iter().map(|(_, address)| IpAddr::V4(*address)).collect();
-        let kept = spec.mounts.iter().filter(|mount| !task_sockets::is_replaced(spec, mount));
-        request.mounts = kept.filter_map(|spec| mount(spec, &words)).collect();
+        let retained = spec.mounts.iter().filter(|mount| !task_sockets::is_replaced(spec, mount));
+        request.mounts = retained.filter_map(|spec| mount(spec, &placeholders)).collect();
         request.sockets = task_sockets::paths(spec);
         request.propagation = spec.mounts.iter().filter_map(propagation).collect();
         request.privileges.read_only_root = spec.read_only;
@@ -325,7 +325,7 @@ impl TaskRunner {
         let signal = spec.stop_signal.clone().unwrap_or_else(|| config.stop_signal.clone());
         if !signal.is_empty() {
             request.stop_signal =
-                signal_number(&signal).with_context(|| format!("`{signal}` is not a signal"))?;
+                signal_number(&signal).with_context(|| format!("invalid signal `{signal}`"))?;
         }
         Ok(request)
     }
@@ -347,7 +347,7 @@ impl TaskRunner {
         devices.give(task, spec, self.executor.runtime().is_some(), request)
     }
 
-    /// Makes the volumes that the task and its image ask for, and adds their mounts to the request. The volumes
+    /// Creates the volumes that the task and its image need, and adds their mounts to the request. The volumes
     /// cannot be removed until the result is dropped; by then the container uses them.
     async fn volumes(
         &self,
@@ -358,7 +358,7 @@ impl TaskRunner {
         progress: Progress<'_>,
     ) -> Result<Vec<Hold>> {
         let machine = crate::machine::hostname();
-        let words = Placeholders::new(task, &self.node, &machine);
+        let placeholders = Placeholders::new(task, &self.node, &machine);
         let declared = declared_volumes(config, spec, request)?;
         let mut holds = Vec::new();
         for mount in spec.mounts.iter().chain(&declared) {
@@ -373,9 +373,9 @@ impl TaskRunner {
             }
             let (volumes, at) = (self.volumes.clone(), target.clone());
             let prefix = &task.storage.anonymous_prefix;
-            let is_kept = source.is_empty() && !prefix.is_empty() && spec.options.is_empty() && !read_only;
-            let name = (!source.is_empty()).then(|| words.fill(source));
-            let name = name.or_else(|| is_kept.then(|| volume::slot_name(prefix, target)));
+            let is_persistent = source.is_empty() && !prefix.is_empty() && spec.options.is_empty() && !read_only;
+            let name = (!source.is_empty()).then(|| placeholders.fill(source));
+            let name = name.or_else(|| is_persistent.then(|| volume::slot_name(prefix, target)));
             let mut permit = None;
             if let Some(name) = &name {
                 // An administrator may have mounted something there, and the store's lock must not wait for it.
@@ -389,9 +389,9 @@ impl TaskRunner {
             }
             let (layers, no_copy, mut spec) = (request.lower.clone(), *no_copy, spec.clone());
             for value in spec.labels.values_mut().chain(spec.options.values_mut()) {
-                *value = words.fill(value);
+                *value = placeholders.fill(value);
             }
-            if let Some(stack) = request.annotations.get(STACK_LABEL).filter(|_| is_kept) {
+            if let Some(stack) = request.annotations.get(STACK_LABEL).filter(|_| is_persistent) {
                 spec.labels.insert(STACK_LABEL.to_owned(), stack.clone());
             }
             let container = request.id.clone();
@@ -427,20 +427,20 @@ impl TaskRunner {
         task: &AssignedTask,
         spec: &ContainerSpec,
         config: &ImageConfig,
-        words: &Placeholders<'_>,
+        placeholders: &Placeholders<'_>,
     ) -> Vec<String> {
-        let who = [
+        let identity = [
             ("RSWARM_SERVICE", task.service_name.clone()),
             ("RSWARM_SLOT", task.slot.to_string()),
             ("RSWARM_TASK", task.id.to_string()),
             ("RSWARM_NODE", crate::machine::hostname()),
             ("RSWARM_NODE_ID", self.node.clone()),
         ];
-        let given = who.map(|(name, value)| (name.to_owned(), value)).into_iter().chain(task.generic_env());
-        let said = spec.env.iter().map(|var| format!("{}={}", var.name, words.fill(&var.value)));
+        let given = identity.map(|(name, value)| (name.to_owned(), value)).into_iter().chain(task.generic_env());
+        let from_spec = spec.env.iter().map(|var| format!("{}={}", var.name, placeholders.fill(&var.value)));
         let mut env: Vec<String> = Vec::new();
         for line in
-            config.env.iter().cloned().chain(given.map(|(name, value)| format!("{name}={value}"))).chain(said)
+            config.env.iter().cloned().chain(given.map(|(name, value)| format!("{name}={value}"))).chain(from_spec)
         {
             let name = line.split('=').next().unwrap_or_default();
             env.retain(|known| known.split('=').next() != Some(name));
@@ -455,13 +455,13 @@ async fn limits(task: &AssignedTask, progress: Progress<'_>) -> Result<executor:
     let resources = task.spec.resources.clone();
     await_paths(resources.bounds.io.iter().map(|bound| (&bound.device).into()).collect(), progress).await;
     let limits = crate::background::spawn_blocking(move || super::profile::limits(&resources));
-    limits.await.context("reading the limits has panicked")?
+    limits.await.context("panic while reading the resource limits")?
 }
 
 /// A container's labels: its service, and its addresses in the overlay, so that a restarted daemon knows them
 /// without the managers.
-fn labels(task: &AssignedTask, places: &NetworkAddresses) -> BTreeMap<String, String> {
-    let networks = places.iter().enumerate();
+fn labels(task: &AssignedTask, attachments: &NetworkAddresses) -> BTreeMap<String, String> {
+    let networks = attachments.iter().enumerate();
     networks
         .map(|(order, (network, address))| {
             (format!("{NETWORK_LABEL}{order:03}"), format!("{} {address}", network.number()))
@@ -475,18 +475,18 @@ fn labels(task: &AssignedTask, places: &NetworkAddresses) -> BTreeMap<String, St
 
 /// A container's networks and addresses, from its labels.
 pub fn places(labels: &BTreeMap<String, String>) -> NetworkAddresses {
-    let place = |text: &String| {
+    let attachment = |text: &String| {
         let (number, address) = text.split_once(' ')?;
         Some((NetworkId::new(number.parse().ok()?)?, address.parse().ok()?))
     };
     labels
         .iter()
         .filter(|(name, _)| name.starts_with(NETWORK_LABEL))
-        .filter_map(|(_, text)| place(text))
+        .filter_map(|(_, text)| attachment(text))
         .collect()
 }
 
-/// The DNS servers that the container's name server asks instead of the node's own, from the container's
+/// The upstream DNS servers that the container uses instead of the node's own, from the container's
 /// labels.
 fn servers(labels: &BTreeMap<String, String>) -> Vec<IpAddr> {
     let ours = labels.iter().filter(|(name, _)| name.starts_with(DNS_LABEL));
@@ -507,12 +507,12 @@ fn command(spec: &ContainerSpec, config: &ImageConfig) -> Result<Vec<String>> {
         (false, _) => [&spec.command[..], &spec.args].concat(),
     };
     if args.is_empty() {
-        bail!("the image {} says no command to run: give one after the image's name", spec.image);
+        bail!("no command specified: image {} has no default command, so add one after the image name", spec.image);
     }
     Ok(args)
 }
 
-/// The target of a bind mount, and how far mounts beneath it spread.
+/// The target and propagation mode of a bind mount.
 fn propagation(mount: &Mount) -> Option<(String, Propagation)> {
     match mount {
         Mount::Bind { target, propagation, .. } => Some((target.clone(), *propagation)),
@@ -533,11 +533,11 @@ fn declared_volumes(
 }
 
 /// The mount for the executor. None for a volume, which is made and mounted elsewhere.
-fn mount(mount: &Mount, words: &Placeholders<'_>) -> Option<executor::Mount> {
+fn mount(mount: &Mount, placeholders: &Placeholders<'_>) -> Option<executor::Mount> {
     Some(match mount {
         Mount::Volume { .. } => return None,
         Mount::Bind { source, target, read_only, propagation: _, .. } => executor::Mount::Bind {
-            source: words.fill(source).into(),
+            source: placeholders.fill(source).into(),
             target: target.clone(),
             readonly: *read_only,
         },
@@ -560,7 +560,7 @@ mod tests {
     use super::*;
 
     fn joined(command: &[&str], args: &[&str]) -> String {
-        let own = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
+        let own = |placeholders: &[&str]| placeholders.iter().map(|word| (*word).to_owned()).collect();
         let spec = ContainerSpec { command: own(command), args: own(args), ..ContainerSpec::new("x") };
         let config = ImageConfig { entrypoint: own(&["/run"]), cmd: own(&["serve"]), ..Default::default() };
         super::command(&spec, &config).unwrap().join(" ")

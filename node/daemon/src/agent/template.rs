@@ -7,17 +7,17 @@ use rswarm_control::model::ContentKind;
 /// Replaces each expression by its value.
 ///
 /// # Errors
-/// If an expression has no end or no value, or if the result is larger than a config may be.
+/// If an expression is unterminated or cannot be evaluated, or if the result exceeds the config size limit.
 pub fn fill(text: &str, value: impl Fn(&str) -> Result<String>) -> Result<String> {
-    let most = ContentKind::Config.bytes_max();
+    let max_bytes = ContentKind::Config.bytes_max();
     let mut filled = String::with_capacity(text.len());
     let mut rest = text;
     while let Some((before, after)) = rest.split_once("{{") {
-        let (expression, after) = after.split_once("}}").context("a `{{` has no `}}`")?;
+        let (expression, after) = after.split_once("}}").context("unclosed `{{`: expected `}}`")?;
         filled.push_str(before);
         filled.push_str(&value(expression.trim())?);
-        if filled.len() > most {
-            bail!("with everything filled in, it has more than {most} bytes");
+        if filled.len() > max_bytes {
+            bail!("the rendered template exceeds {max_bytes} bytes");
         }
         rest = after;
     }
@@ -33,7 +33,7 @@ pub fn call(expression: &str) -> Result<(&str, String)> {
     let quoted = || serde_json::from_str(argument).ok();
     match raw.map(str::to_owned).or_else(quoted) {
         Some(argument) => Ok((function, argument)),
-        None => bail!("a template has no placeholder `{{{{{function}}}}}`"),
+        None => bail!("unknown template placeholder `{{{{{function}}}}}`"),
     }
 }
 
@@ -56,10 +56,10 @@ mod tests {
             ("plain { } }}", "plain { } }}"),
             ("a {{.Node.Hostname}}-{{ .Node.Hostname }}", "a n1-n1"),
             (r#"{{env "A B"}}{{ secret `c"d` }}"#, r#"<env of A B><secret of c"d>"#),
-            ("{{.Node.Colour}}", "a template has no placeholder `{{.Node.Colour}}`"),
-            ("{{env HOME}}", "a template has no placeholder `{{env}}`"),
-            ("hunter2 {{ hunter2", "a `{{` has no `}}`"),
-            ("{{large}}{{large}}", "with everything filled in, it has more than 1023999 bytes"),
+            ("{{.Node.Colour}}", "unknown template placeholder `{{.Node.Colour}}`"),
+            ("{{env HOME}}", "unknown template placeholder `{{env}}`"),
+            ("hunter2 {{ hunter2", "unclosed `{{`: expected `}}`"),
+            ("{{large}}{{large}}", "the rendered template exceeds 1023999 bytes"),
         ] {
             assert_eq!(filled(text), expected, "{text}");
         }

@@ -71,7 +71,7 @@ impl TaskRunner {
     async fn merge(&self, volume: &str, upload: &Upload, progress: Progress<'_>) -> Result<()> {
         self.fetch(upload, progress).await?;
         let (volumes, store) = (self.volumes.clone(), self.uploads.store().clone());
-        // The merge goes on if the task is removed, and the volume must not move meanwhile.
+        // The merge continues if the task is removed, and the volume must not move meanwhile.
         let (hold, name, upload) = (volumes.hold(volume), volume.to_owned(), upload.clone());
         let merged = spawn_blocking(move || {
             let _hold = hold;

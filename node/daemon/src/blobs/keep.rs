@@ -17,17 +17,17 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// The pause after a change, so that several changes are handled together.
-const SETTLE: Duration = Duration::from_millis(300);
+const DEBOUNCE: Duration = Duration::from_millis(300);
 /// How often a node without a manager checks whether it has become one.
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause after an image could not be copied: the first, and the longest.
-const AGAIN: Duration = Duration::from_secs(15);
-const AGAIN_MAX: Duration = Duration::from_secs(600);
+const RETRY_INTERVAL: Duration = Duration::from_secs(15);
+const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(600);
 /// The disk space that an image needs, as a multiple of its transferred bytes: these, and the unpacked
 /// layers.
-const UNPACKED: u64 = 4;
-/// The free disk space to leave: one part in so many of the disk, or so many bytes if that is less.
-const FREE_PART: u64 = 10;
+const DISK_SPACE_FACTOR: u64 = 4;
+/// The free disk space to leave: the disk size divided by this, or `FREE_BYTES` if that is less.
+const FREE_DIVISOR: u64 = 10;
 const FREE_BYTES: u64 = 2 << 30;
 
 /// Keeps images on this machine while it is a manager.
@@ -77,22 +77,22 @@ impl Keeper {
         let mut complete = None;
         loop {
             let Some(view) = (self.manager)().map(|manager| manager.cluster().view().clone()) else {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             };
             let mut changes = view.watch();
             changes.borrow_and_update();
             let state = view.state();
-            let services = edition(&state);
-            let looked = match complete == Some(services) {
+            let services = services_version(&state);
+            let checked = match complete == Some(services) {
                 true => Ok(Vec::new()),
                 false => self.missing(state).await,
             };
-            let missing = match looked {
+            let missing = match checked {
                 Ok(missing) => missing,
                 Err(error) => {
-                    tracing::warn!(%error, "cannot see which images are here");
-                    tokio::time::sleep(AGAIN).await;
+                    tracing::warn!(%error, "cannot list local images");
+                    tokio::time::sleep(RETRY_INTERVAL).await;
                     continue;
                 }
             };
@@ -101,26 +101,26 @@ impl Keeper {
             let now = Instant::now();
             let is_due = |wanted: &&Wanted| failed.get(&wanted.reference).is_none_or(|(due, _)| *due <= now);
             if let Some(wanted) = missing.iter().find(is_due) {
-                match self.bring(wanted).await {
+                match self.fetch_image(wanted).await {
                     Ok(_) => {
-                        tracing::info!(image = wanted.reference.familiar(), "kept, as services name it");
+                        tracing::info!(image = wanted.reference.familiar(), "replicated an image that services use");
                         failed.remove(&wanted.reference);
                     }
                     Err(error) => {
-                        tracing::info!(image = wanted.reference.familiar(), %error, "cannot keep an image yet");
-                        let (due, pause) = failed.entry(wanted.reference.clone()).or_insert((now, AGAIN));
+                        tracing::info!(image = wanted.reference.familiar(), %error, "cannot replicate an image yet");
+                        let (due, pause) = failed.entry(wanted.reference.clone()).or_insert((now, RETRY_INTERVAL));
                         *due = Instant::now() + *pause;
-                        *pause = (*pause * 2).min(AGAIN_MAX);
+                        *pause = (*pause * 2).min(RETRY_INTERVAL_MAX);
                     }
                 }
                 continue;
             }
             let next = failed.values().map(|(due, _)| *due).min();
-            let next = next.unwrap_or_else(|| now + AGAIN_MAX);
+            let next = next.unwrap_or_else(|| now + RETRY_INTERVAL_MAX);
             tokio::select! {
                 changed = changes.changed() => {
                     // The channel closes when the manager stops.
-                    tokio::time::sleep(if changed.is_ok() { SETTLE } else { LOOK }).await;
+                    tokio::time::sleep(if changed.is_ok() { DEBOUNCE } else { POLL_INTERVAL }).await;
                 }
                 () = tokio::time::sleep_until(next) => complete = None,
             }
@@ -129,22 +129,22 @@ impl Keeper {
 
     async fn missing(&self, state: Arc<State>) -> Result<Vec<Wanted>, Error> {
         let images = self.images.clone();
-        let look = move || {
+        let check = move || {
             let wanted: Vec<Wanted> = retained(&state).iter().filter_map(wanted).collect();
             let all: Vec<_> =
                 wanted.iter().map(|wanted| (wanted.reference.clone(), wanted.has_name)).collect();
             let missing = images.missing(&all)?;
             Ok(wanted.into_iter().filter(|wanted| missing.contains(&wanted.reference)).collect())
         };
-        let looked = crate::background::spawn_blocking(look).await;
-        looked.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
+        let checked = crate::background::spawn_blocking(check).await;
+        checked.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
     }
 
-    async fn bring(&self, wanted: &Wanted) -> Result<Image, Error> {
+    async fn fetch_image(&self, wanted: &Wanted) -> Result<Image, Error> {
         let too_large = Notify::new();
         let report = |progress| {
             if let Progress::Resolved { layers, .. } = progress
-                && !self.has_room(layers.iter().map(|(_, bytes)| bytes).sum())
+                && !self.has_disk_space(layers.iter().map(|(_, bytes)| bytes).sum())
             {
                 too_large.notify_one();
             }
@@ -164,7 +164,7 @@ impl Keeper {
             ),
             None => self.registries.clone(),
         };
-        let brought = async {
+        let fetched = async {
             match wanted.is_current {
                 true => images.pull_for(platform, &reference, &registries, report).await,
                 false => images.copy(platform, &reference, &registries, report).await,
@@ -173,24 +173,24 @@ impl Keeper {
         tokio::select! {
             biased;
             () = too_large.notified() => {
-                let (what, why) = (format!("image `{}`", reference.familiar()), "there is no room for it".into());
+                let (what, why) = (format!("image `{}`", reference.familiar()), "not enough disk space".into());
                 Err(Error::Refused { what, why })
             }
-            brought = brought => brought,
+            fetched = fetched => fetched,
         }
     }
 
-    /// Whether enough of the disk stays free after adding an image of so many bytes.
-    fn has_room(&self, bytes: u64) -> bool {
+    /// Whether enough of the disk stays free after adding an image of this size.
+    fn has_disk_space(&self, bytes: u64) -> bool {
         let Ok(disk) = rustix::fs::statvfs(self.images.directory()) else { return true };
         let (free, all) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
-        free.saturating_sub(bytes.saturating_mul(UNPACKED)) > (all / FREE_PART).min(FREE_BYTES)
+        free.saturating_sub(bytes.saturating_mul(DISK_SPACE_FACTOR)) > (all / FREE_DIVISOR).min(FREE_BYTES)
     }
 }
 
 /// A value that changes when any service is changed, added or removed: the number of services, and their
 /// newest version.
-fn edition(state: &State) -> (usize, u64) {
+fn services_version(state: &State) -> (usize, u64) {
     let versions = state.services().map(|service| service.meta.version);
     versions.fold((0, 0), |(count, newest), version| (count + 1, newest.max(version)))
 }
@@ -198,30 +198,30 @@ fn edition(state: &State) -> (usize, u64) {
 /// The images that services name, for the image store.
 fn named(state: &State) -> Vec<Named> {
     let images = retained(state).into_iter();
-    images.filter_map(|kept| Some(Named { reference: reference(&kept)?, services: kept.services })).collect()
+    images.filter_map(|image| Some(Named { reference: reference(&image)?, services: image.services })).collect()
 }
 
-fn reference(kept: &RetainedImage) -> Option<Reference> {
-    let reference: Reference = kept.name.parse().ok().filter(|reference| !is_builtin(reference))?;
-    match &kept.digest {
+fn reference(image: &RetainedImage) -> Option<Reference> {
+    let reference: Reference = image.name.parse().ok().filter(|reference| !is_builtin(reference))?;
+    match &image.digest {
         Some(digest) => Some(reference.pinned(digest.parse().ok()?)),
         None => Some(reference),
     }
 }
 
 /// The image to copy, if it has a digest, with a platform on which it can run.
-fn wanted(kept: &RetainedImage) -> Option<Wanted> {
-    let reference = reference(kept).filter(|reference| reference.digest().is_some())?;
+fn wanted(image: &RetainedImage) -> Option<Wanted> {
+    let reference = reference(image).filter(|reference| reference.digest().is_some())?;
     let ours = Platform::ours();
     let runs_here = |platform: &&rswarm_control::model::Platform| {
         platform.os == ours.os && platform.arch == ours.architecture
     };
-    let platform = match kept.platforms.first() {
-        Some(first) if !kept.platforms.iter().any(|platform| runs_here(&platform)) => {
+    let platform = match image.platforms.first() {
+        Some(first) if !image.platforms.iter().any(|platform| runs_here(&platform)) => {
             format!("{}/{}", first.os, first.arch).parse().ok()?
         }
         _ => ours,
     };
-    let (has_name, is_current) = (kept.newest && reference.tag().is_some(), kept.since.is_some());
+    let (has_name, is_current) = (image.newest && reference.tag().is_some(), image.since.is_some());
     Some(Wanted { reference, has_name, is_current, platform })
 }

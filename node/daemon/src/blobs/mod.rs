@@ -24,22 +24,22 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
-/// The most managers that are asked for a turn, one after the other.
-const MANAGERS: usize = 3;
-/// How long a manager that gave no turn is not asked again.
-const SILENT: Duration = Duration::from_secs(10);
-/// How long a node may take to say whether it has a blob.
-const ANSWER: Duration = Duration::from_secs(1);
-/// The most nodes from which a blob is requested.
-const HOLDERS: usize = 3;
+/// The maximum number of managers that are asked for a download permit, one after the other.
+const MANAGERS_MAX: usize = 3;
+/// How long a manager that failed to grant a permit is skipped.
+const FAILED_MANAGER_COOLDOWN: Duration = Duration::from_secs(10);
+/// How long a node may take to report whether it has a blob.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The maximum number of nodes from which a blob is requested.
+const HOLDERS_MAX: usize = 3;
 
 /// The other nodes of the cluster, as sources of blobs.
 pub struct Nodes {
     me: String,
     dialer: Arc<Dialer>,
     managers: Box<dyn Fn() -> Vec<ManagerAddr> + Send + Sync>,
-    /// Managers that gave no turn, and the time of the failure.
-    silent: Mutex<BTreeMap<String, Instant>>,
+    /// Managers that failed to grant a permit, and the time of the failure.
+    unresponsive: Mutex<BTreeMap<String, Instant>>,
 }
 
 impl Nodes {
@@ -49,7 +49,7 @@ impl Nodes {
         dialer: Arc<Dialer>,
         managers: Box<dyn Fn() -> Vec<ManagerAddr> + Send + Sync>,
     ) -> Self {
-        Self { me: me.to_string(), dialer, managers, silent: Mutex::default() }
+        Self { me: me.to_string(), dialer, managers, unresponsive: Mutex::default() }
     }
 
     fn client(&self, node: &str, addr: &str) -> Option<BlobsClient<Channel>> {
@@ -57,51 +57,51 @@ impl Nodes {
     }
 
     /// Asks these nodes for the blob, and returns those that have it.
-    async fn holders(&self, digest: &Digest, places: Vec<pb::BlobPlace>) -> Vec<(String, String)> {
-        let asked = places.into_iter().map(|place| async move {
-            let mut client = self.client(&place.node, &place.addr)?;
+    async fn holders(&self, digest: &Digest, sources: Vec<pb::BlobPlace>) -> Vec<(String, String)> {
+        let asked = sources.into_iter().map(|source| async move {
+            let mut client = self.client(&source.node, &source.addr)?;
             let asked = pb::BlobList { digests: vec![digest.to_string()] };
-            let answer = tokio::time::timeout(ANSWER, client.have(asked)).await.ok()?.ok()?;
-            let has = answer.into_inner().digests.iter().any(|had| had == digest.as_str());
-            has.then_some((place.node, place.addr))
+            let response = tokio::time::timeout(RESPONSE_TIMEOUT, client.have(asked)).await.ok()?.ok()?;
+            let has = response.into_inner().digests.iter().any(|had| had == digest.as_str());
+            has.then_some((source.node, source.addr))
         });
         let mut holders: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
         // Sorted differently on each node, to spread the load.
         holders.sort_by_cached_key(|(node, _)| rank(digest, &format!("{} {node}", self.me)));
-        holders.truncate(HOLDERS);
+        holders.truncate(HOLDERS_MAX);
         holders
     }
 
-    async fn ask(
+    async fn request_permit(
         &self,
         manager: &ManagerAddr,
         digest: &Digest,
         except: &BTreeSet<String>,
     ) -> Result<Turn, tonic::Status> {
-        let unreachable = || tonic::Status::unavailable("it cannot be reached");
+        let unreachable = || tonic::Status::unavailable("the manager is unreachable");
         let mut client = self.client(&manager.node, &manager.addr).ok_or_else(unreachable)?;
-        let (words, said) = mpsc::channel(3);
+        let (requests, request_queue) = mpsc::channel(3);
         let wanted = pb::BlobWanted { digest: digest.to_string(), except: except.iter().cloned().collect() };
-        let _ = words.send(pb::BlobTurn { what: Some(What::Wanted(wanted)) }).await;
-        let mut answers = client.turn(ReceiverStream::new(said)).await?.into_inner();
-        let gone = || tonic::Status::unavailable("it broke off");
-        let pb::BlobPlaces { places, certain, hears_coming } = answers.message().await?.ok_or_else(gone)?;
-        let places = match certain {
-            true => places.into_iter().map(|place| (place.node, place.addr)).collect(),
-            false => self.holders(digest, places).await,
+        let _ = requests.send(pb::BlobTurn { what: Some(What::Wanted(wanted)) }).await;
+        let mut responses = client.turn(ReceiverStream::new(request_queue)).await?.into_inner();
+        let gone = || tonic::Status::unavailable("the manager closed the stream");
+        let pb::BlobPlaces { places: sources, certain, hears_coming } = responses.message().await?.ok_or_else(gone)?;
+        let sources = match certain {
+            true => sources.into_iter().map(|source| (source.node, source.addr)).collect(),
+            false => self.holders(digest, sources).await,
         };
-        let saying = words.clone();
+        let notifier = requests.clone();
         let coming = move || {
             if hears_coming {
-                // The channel has room: this is the second of at most three messages.
-                let _ = saying.try_send(pb::BlobTurn { what: Some(What::Coming(true)) });
+                // The channel has capacity: this is the second of at most three messages.
+                let _ = notifier.try_send(pb::BlobTurn { what: Some(What::Coming(true)) });
             }
         };
-        Ok(Turn::new(places, (words, answers), coming, |(words, mut answers)| {
+        Ok(Turn::new(sources, (requests, responses), coming, |(requests, mut responses)| {
             crate::background::spawn(async move {
-                let _ = words.send(pb::BlobTurn { what: Some(What::Fetched(true)) }).await;
+                let _ = requests.send(pb::BlobTurn { what: Some(What::Fetched(true)) }).await;
                 // If the call were dropped now, the last message might be lost.
-                let _ = tokio::time::timeout(ANSWER, answers.message()).await;
+                let _ = tokio::time::timeout(RESPONSE_TIMEOUT, responses.message()).await;
             });
         }))
     }
@@ -112,19 +112,19 @@ impl Neighbours for Nodes {
         Box::pin(async move {
             let mut managers = (self.managers)();
             {
-                let mut silent = self.silent.lock().unwrap_or_else(PoisonError::into_inner);
-                silent.retain(|_, since| since.elapsed() < SILENT);
-                managers.retain(|manager| !silent.contains_key(&manager.node));
+                let mut unresponsive = self.unresponsive.lock().unwrap_or_else(PoisonError::into_inner);
+                unresponsive.retain(|_, since| since.elapsed() < FAILED_MANAGER_COOLDOWN);
+                managers.retain(|manager| !unresponsive.contains_key(&manager.node));
             }
             // All nodes ask the same manager first.
             managers.sort_by_cached_key(|manager| rank(digest, &manager.node));
-            for manager in managers.iter().take(MANAGERS) {
-                match self.ask(manager, digest, except).await {
+            for manager in managers.iter().take(MANAGERS_MAX) {
+                match self.request_permit(manager, digest, except).await {
                     Ok(turn) => return Some(turn),
                     Err(status) => {
-                        tracing::debug!(manager = manager.node, %digest, %status, "the manager gives no turn");
-                        let mut silent = self.silent.lock().unwrap_or_else(PoisonError::into_inner);
-                        silent.insert(manager.node.clone(), Instant::now());
+                        tracing::debug!(manager = manager.node, %digest, %status, "cannot get a download permit from the manager");
+                        let mut unresponsive = self.unresponsive.lock().unwrap_or_else(PoisonError::into_inner);
+                        unresponsive.insert(manager.node.clone(), Instant::now());
                     }
                 }
             }
@@ -140,14 +140,14 @@ impl Neighbours for Nodes {
         Box::pin(async move {
             let mut client = self.client(node, addr).ok_or(io::ErrorKind::AddrNotAvailable)?;
             let request = pb::BlobRequest { digest: digest.to_string() };
-            let pieces = client.fetch(request).await.map_err(io::Error::other)?.into_inner();
-            let pieces = pieces.map(|piece| piece.map(|piece| piece.data).map_err(io::Error::other));
-            Ok(pieces.boxed())
+            let chunks = client.fetch(request).await.map_err(io::Error::other)?.into_inner();
+            let chunks = chunks.map(|chunk| chunk.map(|chunk| chunk.data).map_err(io::Error::other));
+            Ok(chunks.boxed())
         })
     }
 }
 
-/// A node's place in the order for one blob. The order is the same on all nodes, and differs between blobs.
+/// A node's rank for one blob (rendezvous hashing). The order is the same on all nodes, and differs between blobs.
 fn rank(digest: &Digest, node: &str) -> String {
     Digest::of(format!("{} {node}", digest.hex()).as_bytes()).hex().to_owned()
 }

@@ -1,7 +1,7 @@
 //! The gRPC service `Blobs`: sends this node's blobs to other nodes, and on a manager decides which node
 //! fetches a blob next.
 
-use super::turns::{Turn, Turns};
+use super::turns::{DownloadPermit, DownloadScheduler};
 use crate::manager::Manager;
 use crate::rpc::{Reply, Stream, access, streamed};
 use bytes::Bytes;
@@ -20,27 +20,27 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tonic::{Request, Response, Status, Streaming};
 
-/// The most blobs sent at the same time, and the most turns given or waited for.
-const SENT_AT_ONCE: usize = 32;
-const TURNS_AT_ONCE: usize = 8192;
-/// The bytes of a piece, and the pieces that may wait for a slow network.
-const PIECE: usize = 256 << 10;
-const AHEAD: usize = 4;
-/// How long arriving bytes are collected before they are sent on, and how often a waiting node is told that
-/// this one still waits, too.
-const GATHER: Duration = Duration::from_millis(10);
-const PATIENCE: Duration = Duration::from_secs(3);
-/// The most digests in one call, nodes to leave out, and nodes to suggest when none is known to have the
+/// The maximum number of concurrent blob uploads, and of download permits granted or awaited.
+const UPLOADS_MAX: usize = 32;
+const PERMITS_MAX: usize = 8192;
+/// The chunk size, and how many chunks may be queued for a slow network.
+const CHUNK_BYTES: usize = 256 << 10;
+const QUEUE_CAPACITY: usize = 4;
+/// How long incoming bytes are batched before they are forwarded, and how often a waiting node gets a
+/// keepalive.
+const BATCH_WINDOW: Duration = Duration::from_millis(10);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
+/// The maximum number of digests per call, of excluded nodes, and of nodes to suggest when none is known to have the
 /// blob.
-const ASKED_MAX: usize = 1024;
+const DIGESTS_MAX: usize = 1024;
 const EXCEPT_MAX: usize = 1024;
-const PERHAPS_MAX: usize = 64;
+const CANDIDATES_MAX: usize = 64;
 
 /// The gRPC service `Blobs`.
 pub struct Blobs {
     images: Arc<Store>,
     manager: Arc<dyn Fn() -> Option<Arc<Manager>> + Send + Sync>,
-    turns: Arc<Turns>,
+    turns: Arc<DownloadScheduler>,
     sent: Arc<Semaphore>,
     watched: Arc<Semaphore>,
 }
@@ -49,7 +49,7 @@ impl Blobs {
     /// Serves the blobs of this store.
     pub fn new(images: Arc<Store>, manager: Arc<dyn Fn() -> Option<Arc<Manager>> + Send + Sync>) -> Self {
         let slots = |count| Arc::new(Semaphore::new(count));
-        let (sent, watched) = (slots(SENT_AT_ONCE), slots(TURNS_AT_ONCE));
+        let (sent, watched) = (slots(UPLOADS_MAX), slots(PERMITS_MAX));
         Self { images, manager, turns: Arc::default(), sent, watched }
     }
 }
@@ -70,32 +70,32 @@ impl pb::blobs_server::Blobs for Blobs {
         let slot = slot.map_err(|_| Status::resource_exhausted("too many blobs are being fetched"))?;
         let mut input = request.into_inner();
         let Some(pb::BlobTurn { what: Some(What::Wanted(wanted)) }) = input.message().await? else {
-            return Err(Status::invalid_argument("the first message says which blob"));
+            return Err(Status::invalid_argument("the first message must specify the blob"));
         };
         let digest = digest(&wanted.digest)?;
         if wanted.except.len() > EXCEPT_MAX {
-            return Err(Status::invalid_argument("too many nodes are left out"));
+            return Err(Status::invalid_argument("the request excludes too many nodes"));
         }
         let except: BTreeSet<NodeId> = wanted.except.iter().filter_map(|node| node.parse().ok()).collect();
         let busy = |_| Status::resource_exhausted("too many blobs are being fetched");
-        let asked = self.turns.ask(node, &digest, except.clone()).map_err(busy)?;
+        let requested = self.turns.ask(node, &digest, except.clone()).map_err(busy)?;
         let (sender, receiver) = mpsc::channel(1);
         crate::background::spawn(async move {
             let _slot = slot;
-            let mut turn: Turn = tokio::select! {
+            let mut turn: DownloadPermit = tokio::select! {
                 () = sender.closed() => return,
-                turn = asked => match turn { Ok(turn) => turn, Err(_) => return },
+                turn = requested => match turn { Ok(turn) => turn, Err(_) => return },
             };
             let places = places(&manager.cluster().state(), &turn, &digest, node, &except);
             if sender.send(Ok(places)).await.is_err() {
                 return;
             }
             loop {
-                let said = tokio::select! {
+                let received = tokio::select! {
                     () = sender.closed() => return,
-                    said = input.message() => said,
+                    received = input.message() => received,
                 };
-                match said {
+                match received {
                     Ok(Some(pb::BlobTurn { what: Some(What::Coming(true)) })) => turn.coming(),
                     Ok(Some(pb::BlobTurn { what: Some(What::Fetched(true)) })) => {
                         turn.fetched = true;
@@ -109,17 +109,17 @@ impl pb::blobs_server::Blobs for Blobs {
     }
 
     async fn have(&self, request: Request<pb::BlobList>) -> Reply<pb::BlobList> {
-        let asked = request.into_inner().digests;
-        if asked.len() > ASKED_MAX {
-            return Err(Status::invalid_argument(format!("more than {ASKED_MAX} digests")));
+        let requested = request.into_inner().digests;
+        if requested.len() > DIGESTS_MAX {
+            return Err(Status::invalid_argument(format!("too many digests (maximum {DIGESTS_MAX})")));
         }
-        let wanted = asked.iter().map(|text| digest(text)).collect::<Result<Vec<_>, _>>()?;
+        let wanted = requested.iter().map(|text| digest(text)).collect::<Result<Vec<_>, _>>()?;
         let images = self.images.clone();
-        let look = move || {
+        let check = move || {
             let here = wanted.iter().filter(|digest| images.open_blob(digest).is_ok());
             here.map(ToString::to_string).collect()
         };
-        let digests = crate::background::spawn_blocking(look).await;
+        let digests = crate::background::spawn_blocking(check).await;
         let digests = digests.map_err(|_| Status::internal("the image store has panicked"))?;
         Ok(Response::new(pb::BlobList { digests }))
     }
@@ -139,13 +139,13 @@ impl pb::blobs_server::Blobs for Blobs {
         };
         let found = crate::background::spawn_blocking(open).await;
         let found = found.map_err(|_| Status::internal("the image store has panicked"))?;
-        let (sender, receiver) = mpsc::channel(AHEAD);
+        let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let mut file = match found.map_err(|error| Status::not_found(error.to_string()))? {
             Found::Whole(file) => file,
             Found::Coming(arriving) => {
                 crate::background::spawn(async move {
                     let _slot = slot;
-                    pass_on(arriving, &sender).await;
+                    relay(arriving, &sender).await;
                 });
                 return Ok(Response::new(streamed(receiver)));
             }
@@ -153,14 +153,14 @@ impl pb::blobs_server::Blobs for Blobs {
         crate::background::spawn_blocking(move || {
             let _slot = slot;
             loop {
-                let mut piece = Vec::with_capacity(PIECE);
-                let read = file.by_ref().take(PIECE as u64).read_to_end(&mut piece);
-                let piece = match read {
+                let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+                let read = file.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut chunk);
+                let chunk = match read {
                     Ok(0) => return,
-                    Ok(_) => Ok(pb::BlobPiece { data: Bytes::from(piece) }),
+                    Ok(_) => Ok(pb::BlobPiece { data: Bytes::from(chunk) }),
                     Err(error) => Err(Status::data_loss(error.to_string())),
                 };
-                if sender.blocking_send(piece).is_err() {
+                if sender.blocking_send(chunk).is_err() {
                     return;
                 }
             }
@@ -177,57 +177,57 @@ enum Found {
 
 /// Sends a blob while it is still arriving. The stream ends without an error only if the whole blob has the
 /// right digest.
-async fn pass_on(arriving: IncomingBlob, to: &mpsc::Sender<Result<pb::BlobPiece, Status>>) {
+async fn relay(arriving: IncomingBlob, to: &mpsc::Sender<Result<pb::BlobPiece, Status>>) {
     let IncomingBlob { file, mut so_far } = arriving;
     let (file, mut sent) = (Arc::new(file), 0);
     loop {
-        let Some(there) = beyond(&mut so_far, sent).await else {
-            let _ = to.send(Err(Status::aborted("it did not come to its end here"))).await;
+        let Some(available) = wait_for_more(&mut so_far, sent).await else {
+            let _ = to.send(Err(Status::aborted("the source node's own download of the blob failed"))).await;
             return;
         };
-        if there.bytes == sent && !there.whole && to.send(Ok(pb::BlobPiece::default())).await.is_err() {
+        if available.bytes == sent && !available.whole && to.send(Ok(pb::BlobPiece::default())).await.is_err() {
             return;
         }
-        while sent < there.bytes {
-            let length = (there.bytes - sent).min(PIECE as u64) as usize;
+        while sent < available.bytes {
+            let length = (available.bytes - sent).min(CHUNK_BYTES as u64) as usize;
             let (file, at) = (file.clone(), sent);
             let read = crate::background::spawn_blocking(move || {
-                let mut piece = vec![0; length];
-                file.read_exact_at(&mut piece, at).map(|()| piece)
+                let mut chunk = vec![0; length];
+                file.read_exact_at(&mut chunk, at).map(|()| chunk)
             });
-            let piece = match read.await {
-                Ok(Ok(piece)) => Ok(pb::BlobPiece { data: Bytes::from(piece) }),
+            let chunk = match read.await {
+                Ok(Ok(chunk)) => Ok(pb::BlobPiece { data: Bytes::from(chunk) }),
                 Ok(Err(error)) => Err(Status::data_loss(error.to_string())),
                 Err(_) => return,
             };
-            let broken = piece.is_err();
-            if to.send(piece).await.is_err() || broken {
+            let broken = chunk.is_err();
+            if to.send(chunk).await.is_err() || broken {
                 return;
             }
             sent += length as u64;
         }
-        if there.whole {
+        if available.whole {
             return;
         }
     }
 }
 
-/// Waits until more of the blob than `sent` bytes has arrived, enough for a piece if possible, or until
-/// [`PATIENCE`] has passed. None: the transfer has failed.
-async fn beyond(so_far: &mut watch::Receiver<SoFar>, sent: u64) -> Option<SoFar> {
+/// Waits until more of the blob than `sent` bytes has arrived, enough for a chunk if possible, or until
+/// [`KEEPALIVE_INTERVAL`] has passed. None: the transfer has failed.
+async fn wait_for_more(so_far: &mut watch::Receiver<SoFar>, sent: u64) -> Option<SoFar> {
     let more = async { so_far.wait_for(|it| it.whole || it.bytes > sent).await.map(|it| *it).ok() };
-    let there = match tokio::time::timeout(PATIENCE, more).await {
-        Ok(there) => there?,
+    let available = match tokio::time::timeout(KEEPALIVE_INTERVAL, more).await {
+        Ok(available) => available?,
         Err(_) => return Some(SoFar { bytes: sent, whole: false }),
     };
-    let enough = |it: &SoFar| it.whole || it.bytes >= sent + PIECE as u64;
-    if enough(&there) {
-        return Some(there);
+    let enough = |it: &SoFar| it.whole || it.bytes >= sent + CHUNK_BYTES as u64;
+    if enough(&available) {
+        return Some(available);
     }
     // Several packets are sent on together, after a short time at most.
     let gathered = async { so_far.wait_for(enough).await.map(|it| *it).ok() };
-    match tokio::time::timeout(GATHER, gathered).await {
-        Ok(there) => there,
+    match tokio::time::timeout(BATCH_WINDOW, gathered).await {
+        Ok(available) => available,
         Err(_) => Some(*so_far.borrow()),
     }
 }
@@ -235,7 +235,7 @@ async fn beyond(so_far: &mut watch::Receiver<SoFar>, sent: u64) -> Option<SoFar>
 /// The nodes to ask for a blob: those known to have it, or otherwise some that may.
 fn places(
     state: &State,
-    turn: &Turn,
+    turn: &DownloadPermit,
     digest: &Digest,
     me: NodeId,
     except: &BTreeSet<NodeId>,
@@ -248,10 +248,10 @@ fn places(
     }
     let ready = state.nodes().filter(|node| node.status == NodeStatus::Ready);
     let mut others: Vec<_> = ready.filter(|node| node.id != me && !except.contains(&node.id)).collect();
-    if others.len() > PERHAPS_MAX {
+    if others.len() > CANDIDATES_MAX {
         // A different selection for each blob, so that no node is asked for all blobs.
         others.sort_by_cached_key(|node| super::rank(digest, &node.id.to_string()));
-        others.truncate(PERHAPS_MAX);
+        others.truncate(CANDIDATES_MAX);
     }
     let places = others.into_iter().map(|node| place(node.id, &node.addr)).collect();
     pb::BlobPlaces { places, certain: false, hears_coming: true }
@@ -272,14 +272,14 @@ mod tests {
 
     #[tokio::test]
     async fn an_arriving_blob_is_passed_on_and_ends_only_when_it_is_complete() {
-        let bytes: Vec<u8> = (0..2 * PIECE + 7).map(|at| at as u8).collect();
+        let bytes: Vec<u8> = (0..2 * CHUNK_BYTES + 7).map(|at| at as u8).collect();
         let (arriving, so_far) = coming(&bytes);
-        let (sender, mut pieces) = mpsc::channel(AHEAD);
-        let passing = tokio::spawn(async move { pass_on(arriving, &sender).await });
+        let (sender, mut pieces) = mpsc::channel(QUEUE_CAPACITY);
+        let passing = tokio::spawn(async move { relay(arriving, &sender).await });
         let mut got = Vec::new();
-        for there in [5, PIECE, bytes.len()] {
-            so_far.send_replace(SoFar { bytes: there as u64, whole: false });
-            while got.len() < there {
+        for available in [5, CHUNK_BYTES, bytes.len()] {
+            so_far.send_replace(SoFar { bytes: available as u64, whole: false });
+            while got.len() < available {
                 got.extend_from_slice(&pieces.recv().await.unwrap().unwrap().data);
             }
         }
@@ -294,9 +294,9 @@ mod tests {
     #[tokio::test]
     async fn an_interrupted_blob_ends_with_an_error() {
         let (arriving, so_far) = coming(b"part");
-        let (sender, mut pieces) = mpsc::channel(AHEAD);
+        let (sender, mut pieces) = mpsc::channel(QUEUE_CAPACITY);
         so_far.send_replace(SoFar { bytes: 4, whole: false });
-        let passing = tokio::spawn(async move { pass_on(arriving, &sender).await });
+        let passing = tokio::spawn(async move { relay(arriving, &sender).await });
         assert_eq!(pieces.recv().await.unwrap().unwrap().data, b"part"[..]);
         drop(so_far);
         assert_eq!(pieces.recv().await.unwrap().unwrap_err().code(), tonic::Code::Aborted);
@@ -306,8 +306,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_waiting_node_learns_that_the_sender_waits_too() {
         let (arriving, so_far) = coming(b"");
-        let (sender, mut pieces) = mpsc::channel(AHEAD);
-        let passing = tokio::spawn(async move { pass_on(arriving, &sender).await });
+        let (sender, mut pieces) = mpsc::channel(QUEUE_CAPACITY);
+        let passing = tokio::spawn(async move { relay(arriving, &sender).await });
         assert!(pieces.recv().await.unwrap().unwrap().data.is_empty());
         drop((so_far, pieces));
         passing.await.unwrap();

@@ -8,17 +8,17 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::oneshot;
 
 /// How many nodes may fetch a blob at the same time for each node that has it.
-const EACH: usize = 4;
-/// The most nodes remembered to have a blob, and the most that a fetching node is told.
+const DOWNLOADS_PER_HOLDER: usize = 4;
+/// The maximum number of holders tracked per blob, and suggested to a fetching node.
 const HOLDERS_MAX: usize = 64;
-const TOLD_MAX: usize = 3;
-/// The most blobs remembered, and the most nodes waiting for one.
+const SUGGESTED_MAX: usize = 3;
+/// The maximum number of blobs tracked, and of nodes waiting for one.
 const BLOBS_MAX: usize = 4096;
 const WAITING_MAX: usize = 4096;
 
-/// The turns of all blobs, as far as one manager knows.
+/// The download permits of all blobs, as far as one manager knows.
 #[derive(Default)]
-pub struct Turns {
+pub struct DownloadScheduler {
     blobs: Mutex<BTreeMap<Digest, Blob>>,
 }
 
@@ -34,12 +34,12 @@ struct Blob {
 struct Waiting {
     node: NodeId,
     except: BTreeSet<NodeId>,
-    go: oneshot::Sender<Turn>,
+    go: oneshot::Sender<DownloadPermit>,
 }
 
-/// A node's turn to fetch a blob. It ends when this is dropped.
-pub struct Turn {
-    turns: Arc<Turns>,
+/// A node's permit to fetch a blob. It is released on drop.
+pub struct DownloadPermit {
+    turns: Arc<DownloadScheduler>,
     digest: Digest,
     node: NodeId,
     /// The nodes that have the blob; empty if none is known.
@@ -54,15 +54,15 @@ pub struct Turn {
 #[derive(Debug)]
 pub struct Busy;
 
-impl Turns {
-    /// Requests a turn, which comes now or later. A node that gives up waiting drops the receiver. The nodes
+impl DownloadScheduler {
+    /// Requests a permit, which is granted now or later. A node that gives up waiting drops the receiver. The nodes
     /// in `except` have failed to send the blob.
     pub fn ask(
         self: &Arc<Self>,
         node: NodeId,
         digest: &Digest,
         except: BTreeSet<NodeId>,
-    ) -> Result<oneshot::Receiver<Turn>, Busy> {
+    ) -> Result<oneshot::Receiver<DownloadPermit>, Busy> {
         let (go, turn) = oneshot::channel();
         let mut blobs = self.lock();
         if blobs.len() >= BLOBS_MAX && !blobs.contains_key(digest) {
@@ -77,24 +77,24 @@ impl Turns {
             return Err(Busy);
         }
         blob.waiting.push_back(Waiting { node, except, go });
-        let undelivered = self.go_on(digest, blob);
+        let undelivered = self.grant_permits(digest, blob);
         drop(blobs);
         drop(undelivered);
         Ok(turn)
     }
 
-    /// Gives turns to the nodes that may fetch now. Turns for nodes that no longer wait are returned, so that
+    /// Grants permits to the nodes that may fetch now. Permits for nodes that no longer wait are returned, so that
     /// the caller drops them without the lock.
-    fn go_on(self: &Arc<Self>, digest: &Digest, blob: &mut Blob) -> Vec<Turn> {
+    fn grant_permits(self: &Arc<Self>, digest: &Digest, blob: &mut Blob) -> Vec<DownloadPermit> {
         let mut undelivered = Vec::new();
         let mut at = 0;
         while at < blob.waiting.len() {
             let waiting = &blob.waiting[at];
             let useful = |holder: &&NodeId| **holder != waiting.node && !waiting.except.contains(*holder);
-            let holders: Vec<NodeId> = blob.holders.iter().filter(useful).take(TOLD_MAX).copied().collect();
+            let holders: Vec<NodeId> = blob.holders.iter().filter(useful).take(SUGGESTED_MAX).copied().collect();
             // A node that none of the holders could serve does not wait for them.
             let in_vain = holders.is_empty() && !blob.holders.is_empty();
-            if !in_vain && blob.busy >= (EACH * blob.holders.len()).max(1) {
+            if !in_vain && blob.busy >= (DOWNLOADS_PER_HOLDER * blob.holders.len()).max(1) {
                 at += 1;
                 continue;
             }
@@ -105,7 +105,7 @@ impl Turns {
             }
             blob.busy += 1;
             let (turns, digest) = (self.clone(), digest.clone());
-            if let Err(turn) = go.send(Turn { turns, digest, node, holders, fetched: false, coming: false }) {
+            if let Err(turn) = go.send(DownloadPermit { turns, digest, node, holders, fetched: false, coming: false }) {
                 undelivered.push(turn);
             }
         }
@@ -117,7 +117,7 @@ impl Turns {
     }
 }
 
-impl Turn {
+impl DownloadPermit {
     /// Notes that the node has the beginning of the blob, so that others can copy from it.
     pub fn coming(&mut self) {
         let mut blobs = self.turns.lock();
@@ -128,13 +128,13 @@ impl Turn {
         self.coming = true;
         // At the end of the list, since nodes with the whole blob are better sources.
         blob.holders.push_back(self.node);
-        let undelivered = self.turns.go_on(&self.digest, blob);
+        let undelivered = self.turns.grant_permits(&self.digest, blob);
         drop(blobs);
         drop(undelivered);
     }
 }
 
-impl Drop for Turn {
+impl Drop for DownloadPermit {
     fn drop(&mut self) {
         let mut blobs = self.turns.lock();
         let Some(blob) = blobs.get_mut(&self.digest) else { return };
@@ -146,7 +146,7 @@ impl Drop for Turn {
             blob.holders.push_front(self.node);
             blob.holders.truncate(HOLDERS_MAX);
         }
-        let undelivered = self.turns.go_on(&self.digest, blob);
+        let undelivered = self.turns.grant_permits(&self.digest, blob);
         drop(blobs);
         drop(undelivered);
     }
@@ -156,29 +156,29 @@ impl Drop for Turn {
 mod tests {
     use super::*;
 
-    fn ask(turns: &Arc<Turns>, node: u64, except: &[u64]) -> oneshot::Receiver<Turn> {
+    fn ask(turns: &Arc<DownloadScheduler>, node: u64, except: &[u64]) -> oneshot::Receiver<DownloadPermit> {
         let except = except.iter().map(|node| NodeId(*node)).collect();
         turns.ask(NodeId(node), &Digest::of(b"blob"), except).unwrap()
     }
 
-    fn end(mut turn: Turn, fetched: bool) {
+    fn end(mut turn: DownloadPermit, fetched: bool) {
         turn.fetched = fetched;
     }
 
-    fn come(turn: &mut oneshot::Receiver<Turn>) -> Turn {
+    fn come(turn: &mut oneshot::Receiver<DownloadPermit>) -> DownloadPermit {
         turn.try_recv().expect("it is its turn")
     }
 
     #[test]
     fn one_node_fetches_a_blob_and_the_others_learn_which_nodes_have_it() {
-        let turns = Arc::new(Turns::default());
+        let turns = Arc::new(DownloadScheduler::default());
         let mut all: Vec<_> = (1..=8).map(|node| ask(&turns, node, &[])).collect();
         let first = come(&mut all[0]);
         assert!(first.holders.is_empty());
         assert!(all[1..].iter_mut().all(|turn| turn.try_recv().is_err()));
         end(first, true);
-        let next: Vec<Turn> = all[1..].iter_mut().filter_map(|turn| turn.try_recv().ok()).collect();
-        assert_eq!(next.len(), EACH);
+        let next: Vec<DownloadPermit> = all[1..].iter_mut().filter_map(|turn| turn.try_recv().ok()).collect();
+        assert_eq!(next.len(), DOWNLOADS_PER_HOLDER);
         assert!(next.iter().all(|turn| turn.holders == [NodeId(1)]));
         next.into_iter().for_each(|turn| end(turn, true));
         assert_eq!(all[1..].iter_mut().filter_map(|turn| turn.try_recv().ok()).count(), 3);
@@ -186,7 +186,7 @@ mod tests {
 
     #[test]
     fn when_a_node_fails_or_gives_up_the_next_one_gets_a_turn() {
-        let turns = Arc::new(Turns::default());
+        let turns = Arc::new(DownloadScheduler::default());
         let (mut one, gone, mut three) = (ask(&turns, 1, &[]), ask(&turns, 2, &[]), ask(&turns, 3, &[]));
         let first = come(&mut one);
         drop(gone);
@@ -201,25 +201,25 @@ mod tests {
 
     #[test]
     fn a_node_that_could_not_send_a_blob_is_not_named_again_nor_waited_for() {
-        let turns = Arc::new(Turns::default());
+        let turns = Arc::new(DownloadScheduler::default());
         end(come(&mut ask(&turns, 1, &[])), true);
         let mut waiting: Vec<_> = (2..=5).map(|node| ask(&turns, node, &[])).collect();
-        let held: Vec<Turn> = waiting.iter_mut().map(come).collect();
+        let held: Vec<DownloadPermit> = waiting.iter_mut().map(come).collect();
         assert!(come(&mut ask(&turns, 6, &[1])).holders.is_empty());
         drop(held);
     }
 
     #[test]
     fn a_node_with_part_of_a_blob_is_a_source_while_more_may_arrive() {
-        let turns = Arc::new(Turns::default());
+        let turns = Arc::new(DownloadScheduler::default());
         let mut all: Vec<_> = (1..=6).map(|node| ask(&turns, node, &[])).collect();
         let mut first = come(&mut all[0]);
         first.coming();
-        let mut followers: Vec<Turn> = all[1..].iter_mut().filter_map(|turn| turn.try_recv().ok()).collect();
-        assert_eq!(followers.len(), EACH - 1, "it has itself to look after");
+        let mut followers: Vec<DownloadPermit> = all[1..].iter_mut().filter_map(|turn| turn.try_recv().ok()).collect();
+        assert_eq!(followers.len(), DOWNLOADS_PER_HOLDER - 1, "it has itself to look after");
         assert!(followers.iter().all(|turn| turn.holders == [NodeId(1)]));
         followers[0].coming();
-        let rest: Vec<Turn> = all[1..].iter_mut().filter_map(|turn| turn.try_recv().ok()).collect();
+        let rest: Vec<DownloadPermit> = all[1..].iter_mut().filter_map(|turn| turn.try_recv().ok()).collect();
         assert_eq!(rest.len(), 2);
         // After an interruption the node is no longer a holder. Once no other node is fetching, the next one
         // starts afresh.
@@ -230,7 +230,7 @@ mod tests {
 
     #[test]
     fn the_number_of_remembered_blobs_is_bounded() {
-        let turns = Arc::new(Turns::default());
+        let turns = Arc::new(DownloadScheduler::default());
         for number in 0..BLOBS_MAX as u64 + 10 {
             let digest = Digest::of(&number.to_le_bytes());
             end(come(&mut turns.ask(NodeId(1), &digest, BTreeSet::new()).unwrap()), true);

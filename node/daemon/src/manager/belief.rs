@@ -1,16 +1,16 @@
-//! Which manager leads, as far as a manager knows.
+//! A manager's leader hint: which manager is the leader, as far as it knows.
 
 use std::time::Duration;
 
-/// A follower that has not heard its leader for this many heartbeats no longer counts it as the leader.
-const FAITH: u32 = 15;
+/// A follower that has not heard from its leader for this many heartbeats no longer considers it the leader.
+const MISSED_HEARTBEATS_MAX: u32 = 15;
 
-/// The leader that a manager knows of; none if it has not heard of it for too long.
+/// The leader that a manager knows of; `None` if there has been no contact for too long.
 pub fn believed(status: &rswarm_raft::Status) -> Option<rswarm_raft::Member> {
-    heard_within(status, status.heartbeat * FAITH)
+    heard_within(status, status.heartbeat * MISSED_HEARTBEATS_MAX)
 }
 
-/// The leader, if a majority was heard within `time`.
+/// The leader, if there was contact with a quorum within `time`.
 pub fn heard_within(status: &rswarm_raft::Status, time: Duration) -> Option<rswarm_raft::Member> {
     let alone = status.voters.len() < 2;
     let recent = alone || status.quorum_heard_at.is_none_or(|at| at.elapsed() < time);

@@ -16,12 +16,12 @@ use std::time::Duration;
 use tokio::sync::{Mutex, MutexGuard, watch};
 use tonic::Status;
 
-/// How often a request is decided again after the state has changed meanwhile.
+/// How often a request is retried after a concurrent change of the state.
 const RETRIES: usize = 16;
 /// The number of locks for requests about one object. Two objects seldom share a lock.
-const TURNS: usize = 64;
+const OBJECT_LOCKS: usize = 64;
 /// How long a write may take, including a change of leader.
-const WRITE: Duration = Duration::from_secs(10);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A handle on this manager's replicated state, cheap to clone.
 #[derive(Clone)]
@@ -29,7 +29,7 @@ pub struct Cluster {
     log: Arc<Log>,
     view: View,
     numbers: Arc<Mutex<()>>,
-    turns: Arc<[Mutex<()>; TURNS]>,
+    object_locks: Arc<[Mutex<()>; OBJECT_LOCKS]>,
 }
 
 /// The state as applied on this manager, read-only.
@@ -53,7 +53,7 @@ impl View {
     /// Waits until an entry has been applied here.
     pub async fn reached(&self, index: u64) {
         let mut watch = self.index.clone();
-        // An error means that the state machine has ended, and with it all callers.
+        // An error means that the state machine has stopped, and with it all callers.
         let _ = watch.wait_for(|applied| *applied >= index).await;
     }
 }
@@ -62,50 +62,50 @@ impl View {
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum WriteError {
-    /// The request was refused.
+    /// The request was rejected.
     #[error("{0}")]
     Refused(#[from] Refused),
-    /// There is no quorum or no leader, or this manager does not lead.
+    /// There is no quorum or no leader, or this manager is not the leader.
     #[error(transparent)]
     Propose(#[from] ProposeError),
     #[error("update out of sequence: the cluster is changing too fast, try again")]
     Stale,
-    #[error("the log gave an answer that cannot be read")]
+    #[error("cannot decode the response from the Raft log")]
     Answer,
     #[error(
-        "that belongs to level {0} of the log, which not all managers understand yet: upgrade them (see `rswarm status`)"
+        "this requires feature level {0}, which not all managers support yet: upgrade them (see `rswarm status`)"
     )]
     Level(u32),
-    /// There was no answer in time. The request may still be carried out.
+    /// The request timed out. It may still be applied.
     #[error(
-        "no answer within {} s: more than half of the managers must be online (see `rswarm status`)",
-        WRITE.as_secs()
+        "timed out after {} s: more than half of the managers must be online (see `rswarm status`)",
+        WRITE_TIMEOUT.as_secs()
     )]
     Timeout,
 }
 
-/// How long a read looks for a leader.
-const FRESH: Duration = Duration::from_secs(3);
+/// How long a read waits for a leader.
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The message for users when there is no quorum.
-const NO_QUORUM: &str = "the cluster has no leader that reaches more than half of the managers: nothing can be \
-                         changed until they are online and reach each other; containers go on running (see \
+const NO_QUORUM: &str = "the cluster has no leader with a quorum: no changes are possible until more than half of the \
+                         managers are online and can reach each other; containers keep running (see \
                          `rswarm status`)";
 
 /// The message for users when the leader's disk is full, and no other manager can lead.
-fn no_room(full: &Full) -> String {
+fn disk_full_message(full: &Full) -> String {
     format!(
-        "{}: no space left in {} for the manager's log, which wants {} MiB more, so nothing can be changed; {FREE}; \
-         containers go on running",
+        "{}: no space left in {} for the manager's log, which needs {} MiB more, so no changes are possible; {FREE}; \
+         containers keep running",
         crate::machine::hostname(),
         full.dir.display(),
         full.wanted >> 20
     )
 }
 
-/// The cure when there is no room for a manager's log.
-pub const FREE: &str = "free disk space there (`rswarm image prune` and `rswarm volume prune` remove what is not used), and \
-                        it goes on by itself";
+/// The fix when the disk of a manager's log is full.
+pub const FREE: &str = "free disk space there (`rswarm image prune` and `rswarm volume prune` remove unused data), and \
+                        the manager resumes automatically";
 
 impl From<WriteError> for Status {
     fn from(error: WriteError) -> Self {
@@ -114,11 +114,11 @@ impl From<WriteError> for Status {
             WriteError::Propose(ProposeError::NotLeader { .. } | ProposeError::Unavailable) => {
                 Status::unavailable(NO_QUORUM)
             }
-            WriteError::Propose(ProposeError::Full(full)) => Status::resource_exhausted(no_room(&full)),
-            // Clients repeat what is unavailable, and this would never succeed.
+            WriteError::Propose(ProposeError::Full(full)) => Status::resource_exhausted(disk_full_message(&full)),
+            // Clients retry on `Unavailable`, and this would never succeed.
             WriteError::Propose(ProposeError::TooLarge { bytes }) => Status::invalid_argument(format!(
-                "this changes too much at once: {} KiB, and {} are possible; change fewer objects at a time, and give \
-                 large texts as configs",
+                "the change is too large: {} KiB (maximum {} KiB); change fewer objects at a time, and store \
+                 large values in configs",
                 bytes.div_ceil(1024),
                 COMMAND_BYTES_MAX / 1024
             )),
@@ -130,7 +130,7 @@ impl From<WriteError> for Status {
     }
 }
 
-/// The only place where refusals are converted to gRPC statuses.
+/// The only place where rejections are converted to gRPC statuses.
 pub fn refused_status(refused: &Refused) -> Status {
     let text = refused.to_string();
     match refused {
@@ -146,8 +146,8 @@ pub fn refused_status(refused: &Refused) -> Status {
 impl Cluster {
     /// Combines a log with the view of its state machine.
     pub fn new(log: Arc<Log>, view: View) -> Self {
-        let turns = Arc::new(std::array::from_fn(|_| Mutex::default()));
-        Self { log, view, numbers: Arc::default(), turns }
+        let object_locks = Arc::new(std::array::from_fn(|_| Mutex::default()));
+        Self { log, view, numbers: Arc::default(), object_locks }
     }
 
     /// The lock for creating objects. Their numbers are consecutive, so of several requests decided on the
@@ -173,17 +173,17 @@ impl Cluster {
 
     /// The state, at least as new as anything that was acknowledged before this call.
     pub async fn fresh(&self) -> Result<Arc<State>, Status> {
-        let deadline = tokio::time::Instant::now() + FRESH;
+        let deadline = tokio::time::Instant::now() + READ_TIMEOUT;
         loop {
             // This returns once all entries up to the index have been applied here.
-            let read = tokio::time::timeout(WRITE, self.log.read_index()).await;
+            let read = tokio::time::timeout(WRITE_TIMEOUT, self.log.read_index()).await;
             let Err(error) = read.map_err(|_| Status::unavailable(WriteError::Timeout.to_string()))? else {
                 break;
             };
-            tracing::debug!(%error, "cannot read");
+            tracing::debug!(%error, "linearizable read failed");
             if tokio::time::Instant::now() >= deadline {
                 let help =
-                    "`rswarm --stale` before a command that lists or inspects shows the last known state";
+                    "use `rswarm --stale` with a list or inspect command to show the last known state";
                 return Err(Status::unavailable(format!("{NO_QUORUM}\nhelp: {help}")));
             }
             // The leader may just have come back, and this manager may not know it yet.
@@ -192,13 +192,13 @@ impl Cluster {
         Ok(self.state())
     }
 
-    /// Carries out a request. It is decided on the newest state, and again if the state has changed
-    /// meanwhile. Returns the answer and the index of the entry, which has been applied here.
+    /// Executes a request. It is evaluated against the latest state, and again if the state has changed
+    /// meanwhile. Returns the response and the index of the entry, which has been applied here.
     pub async fn admit(&self, request: &Request) -> Result<(Answer, u64), WriteError> {
         self.admit_once(None, request).await
     }
 
-    /// Carries out a request that may be a repetition. If it was carried out before, the first answer is
+    /// Executes a request idempotently. If a request with this ID was executed before, the original response is
     /// returned.
     pub async fn admit_once(
         &self,
@@ -206,44 +206,44 @@ impl Cluster {
         request: &Request,
     ) -> Result<(Answer, u64), WriteError> {
         let work = async {
-            let (mut numbers, mut turn) = (None, None);
+            let (mut numbers, mut object_guard) = (None, None);
             for _ in 0..RETRIES {
                 let state = self.state();
                 let now = clock::after(state.clock());
-                let (changes, answer) = admission::admit_once(&state, id, request, now)?;
+                let (changes, response) = admission::admit_once(&state, id, request, now)?;
                 if changes.is_empty() {
-                    return Ok((answer, state.index()));
+                    return Ok((response, state.index()));
                 }
                 crate::host_certificates::check(&state, &changes)?;
                 if changes.iter().any(Change::takes_number) {
                     if numbers.is_none() {
                         // Releases one lock before waiting for the other, so that there is no deadlock.
-                        turn = None;
+                        object_guard = None;
                         numbers = Some(self.numbers().await);
                         continue;
                     }
-                } else if turn.is_none()
+                } else if object_guard.is_none()
                     && let Some(object) = changes.iter().find_map(Change::versioned)
                 {
                     // Of several requests about the same object that are decided at the same time, only one
                     // could be applied.
-                    let place = &self.turns[(object % TURNS as u64) as usize];
-                    match place.try_lock() {
-                        Ok(free) => turn = Some(free),
+                    let lock = &self.object_locks[(object % OBJECT_LOCKS as u64) as usize];
+                    match lock.try_lock() {
+                        Ok(free) => object_guard = Some(free),
                         Err(_) => {
                             numbers = None;
-                            turn = Some(place.lock().await);
+                            object_guard = Some(lock.lock().await);
                             continue;
                         }
                     }
                 }
                 if let Some(index) = self.commit(changes, now).await? {
-                    return Ok((answer, index));
+                    return Ok((response, index));
                 }
             }
             Err(WriteError::Stale)
         };
-        tokio::time::timeout(WRITE, work).await.unwrap_or(Err(WriteError::Timeout))
+        tokio::time::timeout(WRITE_TIMEOUT, work).await.unwrap_or(Err(WriteError::Timeout))
     }
 
     /// Proposes changes as they are. Returns `None` if they are outdated, and otherwise the index of the
@@ -283,47 +283,47 @@ const UNREADABLE: u8 = 3;
 /// The state machine of the log.
 pub struct Fsm {
     state: State,
-    shown: Arc<ArcSwap<State>>,
+    published: Arc<ArcSwap<State>>,
     index: watch::Sender<u64>,
 }
 
 impl Fsm {
     /// An empty state, and the view of it.
     pub fn new() -> (Self, View) {
-        let shown = Arc::new(ArcSwap::from_pointee(State::default()));
+        let published = Arc::new(ArcSwap::from_pointee(State::default()));
         let (index, watch) = watch::channel(0);
-        (Self { state: State::default(), shown: shown.clone(), index }, View { state: shown, index: watch })
+        (Self { state: State::default(), published: published.clone(), index }, View { state: published, index: watch })
     }
 
-    fn show(&self, index: u64) {
-        clock::follow(self.shown.load().clock(), &self.state);
-        self.shown.store(Arc::new(self.state.clone()));
+    fn publish(&self, index: u64) {
+        clock::follow(self.published.load().clock(), &self.state);
+        self.published.store(Arc::new(self.state.clone()));
         self.index.send_replace(index);
     }
 }
 
 impl StateMachine for Fsm {
     fn apply(&mut self, entries: Vec<Entry>) -> Vec<Bytes> {
-        let mut answers = Vec::with_capacity(entries.len());
+        let mut responses = Vec::with_capacity(entries.len());
         let mut last = None;
         for entry in entries {
             last = Some(entry.index);
-            answers.push(match store::decode_proposal(&entry.bytes) {
+            responses.push(match store::decode_proposal(&entry.bytes) {
                 Ok(proposal) => match self.state.apply(entry.index, &proposal) {
                     Ok(_) => Bytes::from_static(&[APPLIED]),
                     Err(stale) => [&[STALE], stale.to_string().as_bytes()].concat().into(),
                 },
                 Err(error) => {
                     // All managers of this version skip the entry, so their states stay the same.
-                    tracing::error!(index = entry.index, %error, "a log entry cannot be read, and is skipped");
+                    tracing::error!(index = entry.index, %error, "skipping a log entry that cannot be decoded");
                     Bytes::from_static(&[UNREADABLE])
                 }
             });
         }
         if let Some(index) = last {
-            self.show(index);
+            self.publish(index);
         }
-        answers
+        responses
     }
 
     fn freeze(&self) -> Box<dyn Frozen> {
@@ -334,14 +334,14 @@ impl StateMachine for Fsm {
         let state = store::read_snapshot(reader).map_err(io::Error::other)?;
         if state.level() > level::LATEST {
             return Err(io::Error::other(format!(
-                "the managers of this cluster have gone on to level {}, and this rswarm understands the log up to \
-                 level {}: install the version here that they run",
+                "the cluster is at feature level {}, but this version of rswarm supports only up to \
+                 level {}: install the same version as the other managers",
                 state.level(),
                 level::LATEST
             )));
         }
         self.state = state;
-        self.show(index);
+        self.publish(index);
         Ok(())
     }
 }
@@ -367,6 +367,6 @@ mod tests {
     fn a_change_that_is_too_large_is_not_tried_again() {
         let status = Status::from(WriteError::from(ProposeError::TooLarge { bytes: COMMAND_BYTES_MAX + 1 }));
         assert_eq!(status.code(), tonic::Code::InvalidArgument);
-        assert!(status.message().contains("4097 KiB, and 4096 are possible"), "{status}");
+        assert!(status.message().contains("4097 KiB (maximum 4096 KiB)"), "{status}");
     }
 }

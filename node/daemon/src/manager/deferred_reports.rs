@@ -1,5 +1,5 @@
 //! During an upgrade, the log cannot hold all parts of a report. Nodes do not repeat reports, so the leader keeps these
-//! until the cluster's level has risen. A new leader gets all reports again.
+//! until the cluster's feature level has been raised. A new leader gets all reports again.
 
 use rswarm_control::ids::TaskId;
 use rswarm_control::state::Report;

@@ -1,4 +1,4 @@
-//! The leader's end of the nodes' sessions: sends assignments and tables to the nodes, and receives their
+//! The leader's side of the nodes' sessions: sends assignments and tables to the nodes, and receives their
 //! reports.
 
 use super::believed;
@@ -34,26 +34,26 @@ use tonic::{Request, Response, Status, Streaming};
 
 /// How long a manager without a known leader holds on to a node that looks for one, unless it learns of a
 /// leader earlier. With a longer time, the node would not get to ask the other managers.
-const ELECTION: Duration = Duration::from_secs(1);
+const ELECTION_WAIT: Duration = Duration::from_secs(1);
 /// The shortest and the longest time for which reports are collected before they are proposed together. Each
 /// entry costs all managers some work, however small it is.
-const GATHER: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(200)];
+const BATCH_WINDOW: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(200)];
 /// For each report just proposed, the next ones are collected for so much longer.
-const GATHER_MORE: Duration = Duration::from_micros(200);
-/// The most reports in a proposal.
-const BATCH: usize = 2_000;
+const BATCH_WINDOW_PER_REPORT: Duration = Duration::from_micros(200);
+/// The maximum number of reports in a proposal.
+const BATCH_MAX: usize = 2_000;
 /// Heartbeats of a session that are remembered until they are confirmed: enough for some seconds.
-const BEATS_MAX: usize = 64;
+const UNCONFIRMED_HEARTBEATS_MAX: usize = 64;
 /// Messages about tables with more bytes than this are large. Only a few of them are sent at the same time,
-/// each until its node has the table in force. So a leader that sends everything to a thousand nodes does not
+/// each until its node has applied the table. So a leader that sends everything to a thousand nodes does not
 /// need memory for all of it at once, and urgent messages do not queue behind large ones.
-const LARGE: usize = 32 << 10;
-/// How long a large message to a node that does not answer delays the next ones.
-const LARGE_PATIENCE: Duration = Duration::from_millis(250);
-/// How long a node that has yet to confirm an edition gets no further one. It would only queue; later changes
+const LARGE_MESSAGE_BYTES: usize = 32 << 10;
+/// How long a large message to an unresponsive node delays the next ones.
+const LARGE_ACK_TIMEOUT: Duration = Duration::from_millis(250);
+/// How long a node that has yet to confirm a delta gets no further one. It would only queue; later changes
 /// are then sent together.
-const NEWS_PATIENCE: Duration = Duration::from_secs(1);
-/// The most reports in a message.
+const DELTA_ACK_TIMEOUT: Duration = Duration::from_secs(1);
+/// The maximum number of reports in a message.
 const REPORTS_MAX: usize = 10_000;
 
 /// Reports that wait to be proposed: the latest of each task.
@@ -71,19 +71,19 @@ impl Reports {
 
     fn add(&self, reports: impl IntoIterator<Item = Report>) {
         // Observed states only move forward, so an older report is ignored.
-        self.put(reports, |known, report| known.observed > report.observed);
+        self.put(reports, |existing, report| existing.observed > report.observed);
     }
 
     /// Queues reports again that could not be recorded, except where a newer one has arrived.
     fn put_back(&self, reports: Vec<Report>) {
-        self.put(reports, |known, report| known.observed >= report.observed);
+        self.put(reports, |existing, report| existing.observed >= report.observed);
     }
 
     fn put(&self, reports: impl IntoIterator<Item = Report>, is_newer: fn(&Report, &Report) -> bool) {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         for report in reports {
             let key = (report.task, report.node);
-            if waiting.get(&key).is_none_or(|known| !is_newer(known, &report)) {
+            if waiting.get(&key).is_none_or(|existing| !is_newer(existing, &report)) {
                 waiting.insert(key, report);
             }
         }
@@ -93,7 +93,7 @@ impl Reports {
 
     fn take(&self) -> Vec<Report> {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
-        let keys: Vec<_> = waiting.keys().take(BATCH).copied().collect();
+        let keys: Vec<_> = waiting.keys().take(BATCH_MAX).copied().collect();
         keys.iter().filter_map(|key| waiting.remove(key)).collect()
     }
 }
@@ -106,7 +106,7 @@ impl Default for Reports {
 
 /// Proposes the collected reports, as long as this manager leads.
 pub async fn propose_reports(cluster: Cluster, reports: Reports, stop: CancellationToken) {
-    let (mut gather, mut deferred) = (GATHER[0], DeferredReports::default());
+    let (mut gather, mut deferred) = (BATCH_WINDOW[0], DeferredReports::default());
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
@@ -121,7 +121,7 @@ pub async fn propose_reports(cluster: Cluster, reports: Reports, stop: Cancellat
         drop(state);
         loop {
             let batch = reports.take();
-            let is_all = batch.len() < BATCH;
+            let is_all = batch.len() < BATCH_MAX;
             // Reports that change nothing do not belong in the log.
             let state = cluster.state();
             let batch: Vec<Report> = batch
@@ -148,13 +148,13 @@ pub async fn propose_reports(cluster: Cluster, reports: Reports, stop: Cancellat
                 break;
             }
         }
-        gather = gather_after(proposed);
+        gather = batch_window_after(proposed);
     }
 }
 
 /// How long reports are collected after so many were proposed.
-fn gather_after(proposed: usize) -> Duration {
-    GATHER_MORE.saturating_mul(u32::try_from(proposed).unwrap_or(u32::MAX)).clamp(GATHER[0], GATHER[1])
+fn batch_window_after(proposed: usize) -> Duration {
+    BATCH_WINDOW_PER_REPORT.saturating_mul(u32::try_from(proposed).unwrap_or(u32::MAX)).clamp(BATCH_WINDOW[0], BATCH_WINDOW[1])
 }
 
 fn is_news(state: &State, report: &Report) -> bool {
@@ -189,13 +189,13 @@ impl pb::dispatcher_server::Dispatcher for Dispatcher {
         };
         let hello = match incoming.message().await? {
             Some(pb::FromNode { what: Some(pb::from_node::What::Hello(hello)) }) => hello,
-            _ => return Err(Status::invalid_argument("a session begins with a hello")),
+            _ => return Err(Status::invalid_argument("the first message of a session must be a hello")),
         };
         let (epoch, from) = match open(&manager, node, &hello).await? {
             Ok(opened) => opened,
-            Err(words) => return Ok(once(vec![words])),
+            Err(text) => return Ok(once(vec![text])),
         };
-        replace_lost_seat(&manager, node, &hello).await?;
+        replace_lost_member(&manager, node, &hello).await?;
         leadership.heartbeats.hear(node, clock::after(manager.cluster().state().clock()));
         tracing::info!(%node, hostname = %hello.hostname, "session opened");
 
@@ -269,46 +269,46 @@ async fn open(
     {
         return Ok(Err(refusal));
     }
-    let known = match state.node(node) {
-        Some(known) => known,
+    let existing = match state.node(node) {
+        Some(existing) => existing,
         None if state.removed_at(node).is_some() => {
             return Ok(Err(refusal(pb::refusal::Reason::Removed, "this node was removed from the cluster")));
         }
-        // A leader that has lost its office without noticing may not have heard of the node.
+        // A leader that has been deposed without noticing may not know the node.
         None => return Err(Status::unavailable("this manager does not know the node yet")),
     };
-    let addr = if hello.addr.is_empty() { known.addr.clone() } else { hello.addr.clone() };
+    let addr = if hello.addr.is_empty() { existing.addr.clone() } else { hello.addr.clone() };
     let session = admission::Session { node, hostname: hello.hostname.clone(), addr, description };
     match manager.cluster().admit(&admission::Request::OpenSession(session)).await {
         Ok((Answer::Session { epoch }, index)) => Ok(Ok((epoch, index))),
-        Ok(_) => Err(Status::internal("a session was asked for, and something else was answered")),
-        Err(WriteError::Refused(Refused::Denied(words)))
+        Ok(_) => Err(Status::internal("unexpected response to a request to open a session")),
+        Err(WriteError::Refused(Refused::Denied(text)))
             if manager.cluster().state().removed_at(node).is_some() =>
         {
-            Ok(Err(refusal(pb::refusal::Reason::Removed, &words)))
+            Ok(Err(refusal(pb::refusal::Reason::Removed, &text)))
         }
         Err(error) => Err(error.into()),
     }
 }
 
-/// The refusal for a manager that belongs to an earlier incarnation of the cluster; workers simply continue.
-/// The error is for nodes that have taken part in a later incarnation than this manager's.
+/// The rejection for a manager that belongs to an earlier cluster epoch; workers simply continue.
+/// The error is for nodes that have taken part in a later epoch than this manager's.
 fn outdated(now: Incarnation, hello: &pb::Hello) -> Result<Option<Down>, Status> {
-    let its = Incarnation(hello.incarnation.max(Incarnation::FIRST.0));
-    if now.precedes(its) {
+    let theirs = Incarnation(hello.incarnation.max(Incarnation::FIRST.0));
+    if now.precedes(theirs) {
         return Err(Status::failed_precondition(format!(
-            "this manager is of incarnation {now} of the cluster, the node has taken part in {its}"
+            "this manager belongs to cluster epoch {now}, but the node has already been in epoch {theirs}"
         )));
     }
-    let rival = its != now && !its.precedes(now);
+    let rival = theirs != now && !theirs.precedes(now);
     if rival {
         return Err(Status::failed_precondition(format!(
-            "two clusters were forced from the same one, both as incarnation {now}, and the node is of the other: \
-             give one of them up; on each of its nodes run `rswarm leave --force` and `rswarm join`, set the node's labels \
-             again, and only then remove its old id with `rswarm node rm --force`"
+            "two clusters were force-created from the same cluster, both with epoch {now}, and the node belongs to the other \
+             one: abandon one of them; on each of its nodes run `rswarm leave --force` and `rswarm join`, set the node's labels \
+             again, and only then remove its old ID with `rswarm node rm --force`"
         )));
     }
-    let outdated = its.precedes(now) && hello.seat != 0;
+    let outdated = theirs.precedes(now) && hello.seat != 0;
     Ok(outdated.then(|| {
         Down::Refusal(pb::Refusal {
             reason: pb::refusal::Reason::Outdated.into(),
@@ -318,24 +318,24 @@ fn outdated(now: Incarnation, hello: &pb::Hello) -> Result<Option<Down>, Status>
     }))
 }
 
-/// Gives another seat to a manager that has none, or has lost its seat's log.
-async fn replace_lost_seat(manager: &Manager, node: NodeId, hello: &pb::Hello) -> Result<(), Status> {
-    let said = (hello.seat != 0).then_some(RaftId(hello.seat));
+/// Assigns a new Raft member ID to a manager that has none, or has lost its log.
+async fn replace_lost_member(manager: &Manager, node: NodeId, hello: &pb::Hello) -> Result<(), Status> {
+    let reported = (hello.seat != 0).then_some(RaftId(hello.seat));
     let state = manager.cluster().state();
-    let Some(known) = state.node(node) else { return Ok(()) };
-    let without = known.raft.is_none() && said.is_none();
-    let lost = hello.seat_lost && known.raft == said;
-    if known.role == Role::Manager && (without || lost) {
-        tracing::warn!(%node, hostname = %known.hostname, "a manager without its log gets another seat");
-        manager.cluster().admit(&admission::Request::Reseat { node, lost: said }).await?;
+    let Some(existing) = state.node(node) else { return Ok(()) };
+    let without = existing.raft.is_none() && reported.is_none();
+    let lost = hello.seat_lost && existing.raft == reported;
+    if existing.role == Role::Manager && (without || lost) {
+        tracing::warn!(%node, hostname = %existing.hostname, "assigning a new Raft member ID to a manager that has no log");
+        manager.cluster().admit(&admission::Request::Reseat { node, lost: reported }).await?;
     }
     Ok(())
 }
 
 fn is_large(table: &Down) -> bool {
     match table {
-        Down::News(news) => news.parts.iter().map(Bytes::len).sum::<usize>() > LARGE,
-        Down::Table(table) => table.encoded_len() > LARGE,
+        Down::News(news) => news.parts.iter().map(Bytes::len).sum::<usize>() > LARGE_MESSAGE_BYTES,
+        Down::Table(table) => table.encoded_len() > LARGE_MESSAGE_BYTES,
         _ => false,
     }
 }
@@ -346,12 +346,12 @@ fn reaches_quorum(manager: &Manager) -> bool {
     believed(&manager.cluster().log().status()).is_some()
 }
 
-fn refusal(reason: pb::refusal::Reason, words: &str) -> Down {
-    Down::Refusal(pb::Refusal { reason: reason.into(), words: words.to_owned(), incarnation: 0 })
+fn refusal(reason: pb::refusal::Reason, text: &str) -> Down {
+    Down::Refusal(pb::Refusal { reason: reason.into(), words: text.to_owned(), incarnation: 0 })
 }
 
 fn superseded() -> Down {
-    refusal(pb::refusal::Reason::Superseded, "another daemon has this node's identity and is newer")
+    refusal(pb::refusal::Reason::Superseded, "a newer daemon is using this node's identity")
 }
 
 fn once(messages: Vec<Down>) -> Response<Stream> {
@@ -360,21 +360,21 @@ fn once(messages: Vec<Down>) -> Response<Stream> {
 }
 
 /// Sends a node the list of managers, and again once there is a leader. The node must find a new leader
-/// quickly, because that soon gives up nodes without a session.
+/// quickly, because the leader soon marks nodes without a session as down.
 fn redirect_to_leader(
     manager: Arc<Manager>,
     node: NodeId,
     mut incoming: Streaming<pb::FromNode>,
 ) -> Response<Stream> {
-    let refused = || refusal(pb::refusal::Reason::NotLeader, "this manager does not lead");
+    let refused = || refusal(pb::refusal::Reason::NotLeader, "this manager is not the leader");
     let list = managers(&manager, node);
     if !list.leader_id.is_empty() {
         return once(vec![Down::Managers(list), refused()]);
     }
     let (sender, receiver) = mpsc::channel(3);
     crate::background::spawn(async move {
-        let say = async |what| sender.send(Ok(pb::ToNode { what: Some(what) })).await.is_ok();
-        if !say(Down::Managers(list)).await {
+        let send_message = async |what| sender.send(Ok(pb::ToNode { what: Some(what) })).await.is_ok();
+        if !send_message(Down::Managers(list)).await {
             return;
         }
         let mut status = manager.cluster().log().watch();
@@ -382,22 +382,22 @@ fn redirect_to_leader(
             while believed(&status.borrow_and_update()).is_none() && status.changed().await.is_ok() {}
         };
         tokio::select! {
-            _ = tokio::time::timeout(ELECTION, elected) => {}
+            _ = tokio::time::timeout(ELECTION_WAIT, elected) => {}
             // The node's heartbeats are ignored here; when they end, the node has disconnected.
             () = async { while let Ok(Some(_)) = incoming.message().await {} } => return,
         }
-        let _ = say(Down::Managers(managers(&manager, node))).await && say(refused()).await;
+        let _ = send_message(Down::Managers(managers(&manager, node))).await && send_message(refused()).await;
     });
     Response::new(streamed(receiver))
 }
 
-/// The list of managers from one that does not lead. The node's role is left out, because only the leader may
+/// The list of managers as sent by a follower. The node's role is left out, because only the leader may
 /// assign it.
 fn managers(manager: &Manager, node: NodeId) -> pb::ManagerList {
     let state = manager.cluster().state();
-    let known = state.node(node).map(AsRef::as_ref);
+    let existing = state.node(node).map(AsRef::as_ref);
     let role = pb::Role::Unspecified.into();
-    pb::ManagerList { role, ..ManagerList::of(manager.cluster()).for_node(&node.to_string(), known) }
+    pb::ManagerList { role, ..ManagerList::of(manager.cluster()).for_node(&node.to_string(), existing) }
 }
 
 struct Session {
@@ -406,11 +406,11 @@ struct Session {
     epoch: u64,
     /// The index of the log entry that recorded the session.
     from: u64,
-    /// Whether the node follows editions, or gets whole tables.
+    /// Whether the node receives deltas, or full tables.
     follows_news: bool,
-    /// The node could not apply an edition, and needs the whole directory.
+    /// The node could not apply a delta, and needs the full directory.
     missed: AtomicBool,
-    /// The generation of the table that the node has in force.
+    /// The generation of the table that the node has applied.
     taken: watch::Sender<u64>,
     manager: Arc<Manager>,
     leadership: Arc<Leadership>,
@@ -427,13 +427,13 @@ impl Session {
     async fn run(self, mut incoming: Streaming<pb::FromNode>) {
         let Some(wake) = self.leadership.session_progress.open(self.node, self.epoch) else {
             let _ = self.send(superseded()).await;
-            tracing::info!(node = %self.node, "session closed: a newer one was there first");
+            tracing::info!(node = %self.node, "session closed: superseded by a newer one");
             return;
         };
         let why = tokio::select! {
-            () = self.leadership.stop.cancelled() => "this manager no longer leads",
-            () = self.push(&wake) => "the node does not take its messages",
-            () = self.note_certificates() => "this manager has stopped",
+            () = self.leadership.stop.cancelled() => "this manager is no longer the leader",
+            () = self.push(&wake) => "cannot send to the node",
+            () = self.record_certificates() => "this manager has stopped",
             () = volumes::note(self.manager.cluster(), self.node, self.volumes.subscribe()) => "this manager has stopped",
             () = host_reports::record(self.manager.cluster(), self.node, self.host.subscribe()) => "this manager has stopped",
             why = self.hear(&mut incoming, &wake) => why,
@@ -445,12 +445,12 @@ impl Session {
     /// Sends the node its assignment and tables, at once and whenever `wake` announces a change.
     async fn push(&self, wake: &Wake) {
         let tables = &self.leadership.tables;
-        // The session is served once the latest edition includes its entry.
+        // The session is served once the latest delta includes its entry.
         tables.want(self.from);
         let mut manager_list = self.leadership.manager_list.clone();
         let mut session_state = SessionState::default();
         // The generation that the node has yet to confirm, and how long to wait for that.
-        let mut on_its_way: Option<(u64, Instant)> = None;
+        let mut in_flight: Option<(u64, Instant)> = None;
         let mut taken = self.taken.subscribe();
         loop {
             let list = manager_list.borrow_and_update().clone();
@@ -460,8 +460,8 @@ impl Session {
                 match state.node(self.node) {
                     None => {
                         if state.removed_at(self.node).is_some() {
-                            let words = "this node was removed from the cluster";
-                            let _ = self.send(refusal(pb::refusal::Reason::Removed, words)).await;
+                            let text = "this node was removed from the cluster";
+                            let _ = self.send(refusal(pb::refusal::Reason::Removed, text)).await;
                         }
                         return;
                     }
@@ -477,20 +477,20 @@ impl Session {
                     }
                 }
                 let missed = self.missed.swap(false, Ordering::Relaxed);
-                on_its_way = on_its_way.filter(|(generation, until)| {
+                in_flight = in_flight.filter(|(generation, until)| {
                     !missed && *taken.borrow() < *generation && Instant::now() < *until
                 });
                 // An urgent change does not wait until the node has confirmed the one before.
                 let is_hurried = wake.take_hurry();
-                let may_follow = is_hurried || on_its_way.is_none();
+                let may_follow = is_hurried || in_flight.is_none();
                 let is_news = session_state.edition < latest.number;
                 if missed || (is_news && may_follow) {
                     // Nor does it queue behind other nodes' changes.
-                    let (turn, is_hurried) = tokio::select! {
+                    let (permit, is_hurried) = tokio::select! {
                         biased;
                         () = std::future::ready(()), if is_hurried => (None, true),
                         () = wake.hurried() => (None, true),
-                        turn = tables.small_turn() => (turn, false),
+                        permit = tables.acquire_prepare_permit() => (permit, false),
                     };
                     // The state may have changed while waiting, and `hurried` may have consumed the signal
                     // for it.
@@ -498,9 +498,9 @@ impl Session {
                     let missed = self.missed.swap(false, Ordering::Relaxed) || missed;
                     let editions = editions.filter(|_| !missed);
                     let done =
-                        self.tell(&mut session_state, &latest, editions, turn, (wake, is_hurried)).await;
+                        self.send_updates(&mut session_state, &latest, editions, permit, (wake, is_hurried)).await;
                     let Ok(sent) = done else { return };
-                    on_its_way = sent.map(|generation| (generation, Instant::now() + NEWS_PATIENCE));
+                    in_flight = sent.map(|generation| (generation, Instant::now() + DELTA_ACK_TIMEOUT));
                 }
             }
             if session_state.edition > latest.number {
@@ -510,8 +510,8 @@ impl Session {
             // Releases the state, which would otherwise stay in memory during the wait.
             let is_behind = session_state.edition < latest.number;
             drop(latest);
-            let may_go_on = async {
-                match on_its_way.filter(|_| is_behind) {
+            let may_continue = async {
+                match in_flight.filter(|_| is_behind) {
                     Some((generation, until)) => {
                         let confirmed = taken.wait_for(|taken| *taken >= generation);
                         // Both the confirmation and the timeout allow the next message.
@@ -537,7 +537,7 @@ impl Session {
             };
             tokio::select! {
                 () = wake.woken() => {}
-                () = may_go_on => {}
+                () = may_continue => {}
                 () = may_end => if let Some(message) = session_state.end() && self.send(message).await.is_err() { return },
                 changed = manager_list.changed() => if changed.is_err() { return },
             }
@@ -570,13 +570,13 @@ impl Session {
     }
 
     /// Sends the node's table, or its changes in these `editions`, and then its assignment in the same way.
-    /// The `turn` is released afterwards. Returns the generation of the table if one was sent.
-    async fn tell(
+    /// The `permit` is released afterward. Returns the generation of the table if one was sent.
+    async fn send_updates(
         &self,
         session_state: &mut SessionState,
         latest: &Latest,
         editions: Option<Vec<Arc<Edition>>>,
-        turn: Option<SemaphorePermit<'_>>,
+        permit: Option<SemaphorePermit<'_>>,
         hurry: (&Wake, bool),
     ) -> Result<Option<u64>, ()> {
         let (state, index) = (&latest.state, latest.state.index());
@@ -593,10 +593,10 @@ impl Session {
             }
             false => session_state.table(latest, self.node).map(Down::Table),
         };
-        // The turn is released earlier if there is something to wait for below.
+        // The permit is released earlier if there is something to wait for below.
         let payloads =
             message.as_ref().map_or_else(Vec::new, |message| payloads::named(message, state, self.node));
-        let turn = turn.filter(|_| !ends && payloads.is_empty() && !table.as_ref().is_some_and(is_large));
+        let permit = permit.filter(|_| !ends && payloads.is_empty() && !table.as_ref().is_some_and(is_large));
 
         let sent = table.as_ref().map(|_| index);
         self.send_table(table, index, hurry).await?;
@@ -610,34 +610,34 @@ impl Session {
             self.send_payloads(&payloads).await?;
             self.send(message).await?;
         }
-        if turn.is_some() {
-            // Lets the message be sent before the next node has its turn. Otherwise a thousand connections
+        if permit.is_some() {
+            // Lets the message be sent before the next node gets the permit. Otherwise a thousand connections
             // would have data to send at once, and delay all others.
             tokio::task::yield_now().await;
         }
         Ok(sent)
     }
 
-    /// Records how far the node has come in a rotation of the root certificate.
-    async fn note_certificates(&self) {
-        const AGAIN: Duration = Duration::from_millis(100);
+    /// Records the node's progress in a root CA rotation.
+    async fn record_certificates(&self) {
+        const RETRY_INTERVAL: Duration = Duration::from_millis(100);
         let mut papers = self.papers.subscribe();
         while papers.changed().await.is_ok() {
             loop {
-                let said = papers.borrow_and_update().clone();
+                let reported = papers.borrow_and_update().clone();
                 let (cluster, state) = (self.manager.cluster(), self.manager.cluster().state());
-                let Some(note) = authority::note(&state, self.node, &said.trusted, &said.issuer) else {
+                let Some(note) = authority::note(&state, self.node, &reported.trusted, &reported.issuer) else {
                     break;
                 };
                 if let Err(error) = cluster.commit(vec![note], clock::after(state.clock())).await {
                     tracing::warn!(node = %self.node, %error, "cannot record the node's certificate, trying again");
-                    tokio::time::sleep(AGAIN).await;
+                    tokio::time::sleep(RETRY_INTERVAL).await;
                 }
             }
         }
     }
 
-    /// Sends a table. Large ones take turns, except for nodes with urgent changes, which are few.
+    /// Sends a table. Large ones need a permit, except for nodes with urgent changes, which are few.
     async fn send_table(
         &self,
         table: Option<Down>,
@@ -645,11 +645,11 @@ impl Session {
         (wake, is_hurried): (&Wake, bool),
     ) -> Result<(), ()> {
         let is_news = table.is_some();
-        let turn = match &table {
+        let permit = match &table {
             Some(table) if !is_hurried && is_large(table) => {
-                let (turn, is_hurried) = tokio::select! {
+                let (permit, is_hurried) = tokio::select! {
                     biased;
-                    turn = self.leadership.tables.turn() => (turn, false),
+                    permit = self.leadership.tables.turn() => (permit, false),
                     () = wake.hurried() => (None, true),
                 };
                 // Restores the signal that `hurried` has consumed: it may have announced a change that is
@@ -659,7 +659,7 @@ impl Session {
                 } else {
                     wake.wake()
                 }
-                turn
+                permit
             }
             _ => None,
         };
@@ -667,21 +667,21 @@ impl Session {
             self.send(table).await?;
         }
         self.leadership.session_progress.seen(self.node, self.epoch, index, is_news);
-        if let Some(turn) = turn {
+        if let Some(permit) = permit {
             let mut taken = self.taken.subscribe();
-            let _ = tokio::time::timeout(LARGE_PATIENCE, taken.wait_for(|taken| *taken >= index)).await;
-            drop(turn);
+            let _ = tokio::time::timeout(LARGE_ACK_TIMEOUT, taken.wait_for(|taken| *taken >= index)).await;
+            drop(permit);
         }
         Ok(())
     }
 
-    /// Sends the bytes that the next assignment needs. They never fill the queue, so that replies to heartbeats find room.
+    /// Sends the payloads that the next assignment needs. They never fill the queue, so that heartbeat replies still fit.
     async fn send_payloads(&self, all: &[Arc<Payload>]) -> Result<(), ()> {
         for payload in all {
             for index in 0..payloads::count(payload) {
-                let piece = payloads::piece(payload, index);
-                let is_large = payloads::is_large(&piece);
-                self.send(Down::Payload(piece)).await?;
+                let chunk = payloads::piece(payload, index);
+                let is_large = payloads::is_large(&chunk);
+                self.send(Down::Payload(chunk)).await?;
                 if is_large {
                     payloads::taken(&self.sender).await;
                 }
@@ -699,7 +699,7 @@ impl Session {
         // The sequence numbers and times of received heartbeats.
         let mut beats: VecDeque<(u64, Instant)> = VecDeque::new();
         while let Some(message) = incoming.next().await {
-            let Ok(message) = message else { return "the connection broke" };
+            let Ok(message) = message else { return "connection lost" };
             let heard_at = Instant::now();
             let state = self.manager.cluster().state();
             self.leadership.heartbeats.hear(self.node, clock::after(state.clock()));
@@ -708,10 +708,10 @@ impl Session {
             }
             match message.what {
                 Some(Up::Heartbeat(_)) if !reaches_quorum(&self.manager) => {
-                    let words = "this manager reaches no quorum";
+                    let text = "this manager has lost quorum";
                     self.leadership.heartbeats.sent_away();
-                    let _ = self.send(refusal(pb::refusal::Reason::NotLeader, words)).await;
-                    return words;
+                    let _ = self.send(refusal(pb::refusal::Reason::NotLeader, text)).await;
+                    return text;
                 }
                 Some(Up::Heartbeat(heartbeat)) => {
                     beats.push_back((heartbeat.sequence, heard_at));
@@ -719,7 +719,7 @@ impl Session {
                     let known = |(_, heard): &&(u64, Instant)| led.is_some_and(|led| *heard <= led);
                     let confirmed = beats.iter().take_while(known).last().map_or(0, |(number, _)| *number);
                     beats.retain(|(number, _)| *number >= confirmed);
-                    if beats.len() > BEATS_MAX {
+                    if beats.len() > UNCONFIRMED_HEARTBEATS_MAX {
                         beats.pop_front();
                     }
                     let pause = edition_rate::heartbeat(self.leadership.session_progress.sessions());
@@ -745,8 +745,8 @@ impl Session {
                     match reports {
                         Ok(reports) => self.leadership.reports.add(reports),
                         Err(error) => {
-                            tracing::warn!(node = %self.node, %error, "a report cannot be read");
-                            return "a report cannot be read";
+                            tracing::warn!(node = %self.node, %error, "cannot decode a report");
+                            return "cannot decode a report";
                         }
                     }
                 }
@@ -755,7 +755,7 @@ impl Session {
                     self.taken.send_replace(generation);
                 }
                 Some(Up::Missed(generation)) => {
-                    tracing::warn!(node = %self.node, generation, "an edition did not fit the node's directory; sending the whole");
+                    tracing::warn!(node = %self.node, generation, "the node cannot apply a directory delta; sending a full resync");
                     self.missed.store(true, Ordering::Relaxed);
                     wake.wake();
                 }
@@ -768,17 +768,17 @@ impl Session {
                 Some(Up::Host(report)) => {
                     self.host.send_replace(report);
                 }
-                // The node repeats this message when its seat has changed.
+                // The node repeats this message when its Raft membership has changed.
                 Some(Up::Hello(hello)) => {
-                    if let Err(error) = replace_lost_seat(&self.manager, self.node, &hello).await {
-                        tracing::warn!(node = %self.node, %error, "cannot give the manager another seat");
-                        return "it needs another seat";
+                    if let Err(error) = replace_lost_member(&self.manager, self.node, &hello).await {
+                        tracing::warn!(node = %self.node, %error, "cannot assign the manager a new Raft member ID");
+                        return "the node needs a new Raft member ID";
                     }
                 }
                 None => {}
             }
         }
-        "the node hung up"
+        "the node closed the connection"
     }
 }
 
@@ -791,7 +791,7 @@ mod tests {
     #[test]
     fn the_more_reports_were_proposed_the_longer_the_next_ones_gather() {
         let gathered =
-            [0, 1, 500, 1_000, BATCH, usize::MAX].map(|proposed| gather_after(proposed).as_millis());
+            [0, 1, 500, 1_000, BATCH_MAX, usize::MAX].map(|proposed| batch_window_after(proposed).as_millis());
         assert_eq!(gathered, [20, 20, 100, 200, 200, 200]);
     }
 

@@ -1,5 +1,5 @@
-//! Editions for the nodes' sessions: the changes of tables since the previous edition are computed and
-//! encoded once for all sessions. With more to send, editions are published less often. Changes that take a
+//! Batched table deltas for the nodes' sessions: the changes since the previous delta are computed and
+//! encoded once for all sessions. With more to send, deltas are published less often. Changes that take a
 //! task out of its services come sooner. So do the last missing tasks of a service, if they are few, but only
 //! to their own nodes.
 
@@ -18,14 +18,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, OnceCell, Semaphore, SemaphorePermit};
 use tokio::task::JoinError;
 
-/// How many editions are kept for sessions that are behind. A session that needs older ones sends everything
+/// How many deltas are retained for lagging sessions. A session that needs older ones sends everything
 /// again.
-const KEPT: usize = 32;
-/// The most nodes that get a large message at the same time.
-const LARGE_AT_ONCE: usize = 16;
-/// The most nodes whose messages are prepared at the same time. Other work of this manager waits for no more
+const RETAINED_MAX: usize = 32;
+/// The maximum number of nodes that receive a large message concurrently.
+const LARGE_SENDS_MAX: usize = 16;
+/// The maximum number of nodes whose messages are prepared concurrently. Other work of this manager waits for no more
 /// than these.
-const SMALL_AT_ONCE: usize = 8;
+const CONCURRENT_PREPARES_MAX: usize = 8;
 
 /// The changes for nodes since all sessions were last woken.
 #[derive(Default)]
@@ -40,34 +40,34 @@ pub(super) struct Due {
     hurried: BTreeSet<NodeId>,
     /// Nodes whose assignment may differ.
     affected: AffectedNodes,
-    /// The size of the editions in bytes.
+    /// The size of the deltas in bytes.
     size: u64,
 }
 
-/// The editions during a term as leader.
+/// Publishes table deltas during a term as leader.
 pub struct EditionPublisher {
-    editions: Mutex<Editions>,
+    editions: Mutex<DeltaLog>,
     wanted: Notify,
     /// Held while a large message is sent to a node.
-    turns: Semaphore,
+    large_permits: Semaphore,
     /// Held while a node's messages are prepared.
-    small_turns: Semaphore,
+    prepare_permits: Semaphore,
 }
 
-struct Editions {
-    /// The latest editions, oldest first; at least one.
-    kept: VecDeque<Arc<Edition>>,
-    /// The last dropped edition that changed tables.
+struct DeltaLog {
+    /// The latest deltas, oldest first; at least one.
+    retained: VecDeque<Arc<Edition>>,
+    /// The last dropped delta that changed tables.
     forgotten: u64,
     latest: Latest,
     /// A log index for which a session waits.
     wanted: u64,
 }
 
-/// The changes since the previous edition.
+/// The changes since the previous delta.
 #[derive(Clone, Debug)]
 pub struct Edition {
-    /// The edition's number; editions are counted.
+    /// The delta's sequence number.
     pub number: u64,
     /// The nodes whose assignment may differ.
     pub affected: AffectedNodes,
@@ -75,10 +75,10 @@ pub struct Edition {
     pub parts: BTreeMap<Part, Bytes>,
 }
 
-/// The whole state as of the latest edition.
+/// The full state as of the latest delta.
 #[derive(Clone)]
 pub struct Latest {
-    /// The edition's number.
+    /// The delta's sequence number.
     pub number: u64,
     /// The state.
     pub state: Arc<State>,
@@ -96,52 +96,52 @@ impl Latest {
     /// A whole part of the directory, encoded. It may be large, so it is encoded only once, on a blocking
     /// thread.
     pub async fn whole(&self, part: Part) -> Result<Bytes, JoinError> {
-        let said = {
+        let cell = {
             let mut whole = self.whole.lock().unwrap_or_else(PoisonError::into_inner);
             whole.entry(part).or_default().clone()
         };
-        let say = || {
+        let encode = || {
             let state = self.state.clone();
             crate::background::spawn_blocking(move || convert::part(&endpoints::whole(&state, part)))
         };
-        said.get_or_try_init(say).await.cloned()
+        cell.get_or_try_init(encode).await.cloned()
     }
 }
 
 impl EditionPublisher {
-    /// Starts with an edition of `state`.
+    /// Starts with an initial delta for `state`.
     pub fn new(state: Arc<State>) -> Self {
         let first = Edition { number: 1, affected: AffectedNodes::Everyone, parts: BTreeMap::new() };
         let latest = Latest::new(first.number, state);
-        let editions = Editions { kept: [Arc::new(first)].into(), latest, forgotten: 0, wanted: 0 };
-        let [turns, small_turns] = [LARGE_AT_ONCE, SMALL_AT_ONCE].map(Semaphore::new);
-        Self { editions: Mutex::new(editions), wanted: Notify::new(), turns, small_turns }
+        let editions = DeltaLog { retained: [Arc::new(first)].into(), latest, forgotten: 0, wanted: 0 };
+        let [large_permits, prepare_permits] = [LARGE_SENDS_MAX, CONCURRENT_PREPARES_MAX].map(Semaphore::new);
+        Self { editions: Mutex::new(editions), wanted: Notify::new(), large_permits, prepare_permits }
     }
 
-    /// The latest edition, with its state.
+    /// The latest delta, with its state.
     pub fn latest(&self) -> Latest {
         self.editions().latest.clone()
     }
 
-    /// The latest state, and all editions after the given one if they are still kept.
+    /// The latest state, and all deltas after the given one if they are still retained.
     pub fn since(&self, number: u64) -> (Latest, Option<Vec<Arc<Edition>>>) {
         let editions = self.editions();
-        let later = || editions.kept.iter().filter(|edition| edition.number > number).cloned().collect();
+        let later = || editions.retained.iter().filter(|edition| edition.number > number).cloned().collect();
         (editions.latest.clone(), (number >= editions.forgotten).then(later))
     }
 
-    /// Waits for the right to send a large message.
+    /// Acquires a permit to send a large message.
     pub async fn turn(&self) -> Option<SemaphorePermit<'_>> {
         // The semaphore is never closed.
-        self.turns.acquire().await.ok()
+        self.large_permits.acquire().await.ok()
     }
 
-    /// Waits for the right to prepare a node's messages.
-    pub async fn small_turn(&self) -> Option<SemaphorePermit<'_>> {
-        self.small_turns.acquire().await.ok()
+    /// Acquires a permit to prepare a node's messages.
+    pub async fn acquire_prepare_permit(&self) -> Option<SemaphorePermit<'_>> {
+        self.prepare_permits.acquire().await.ok()
     }
 
-    /// Requests an edition that includes the log entry `index`, without delay.
+    /// Requests a delta that includes the log entry `index`, without delay.
     pub fn want(&self, index: u64) {
         let mut editions = self.editions();
         if editions.latest.state.index() < index {
@@ -151,22 +151,22 @@ impl EditionPublisher {
         }
     }
 
-    /// Publishes editions and wakes the affected sessions, while it is polled.
+    /// Publishes deltas and wakes the affected sessions, while it is polled.
     pub async fn publish(&self, view: View, session_progress: &SessionProgress) {
         let mut watch = view.watch();
         let mut last = self.editions().latest.state.clone();
         session_progress.pass(last.index(), &AffectedNodes::Everyone, false, &BTreeSet::new());
         session_progress.wake(&AffectedNodes::Everyone);
-        let mut looked_at = last.clone();
+        let mut checked = last.clone();
         let mut due = Due::default();
-        let mut pace = EditionRate::default();
+        let mut rate = EditionRate::default();
         loop {
             let state = view.state();
             let is_new = state.index() > last.index();
             if is_new {
-                due.is_urgent = due.is_urgent || endpoints::takes_out(&looked_at, &state);
-                due.hurried.extend(affected_nodes::completed(&looked_at, &state));
-                looked_at = state.clone();
+                due.is_urgent = due.is_urgent || endpoints::takes_out(&checked, &state);
+                due.hurried.extend(affected_nodes::completed(&checked, &state));
+                checked = state.clone();
             } else if !due.is_owed {
                 if watch.changed().await.is_err() {
                     return;
@@ -174,21 +174,21 @@ impl EditionPublisher {
                 continue;
             }
             let is_urgent = due.is_urgent || self.editions().wanted > due.all_woken;
-            let few = (1..=pace.but).contains(&due.hurried.len());
+            let few = (1..=rate.lagging_max).contains(&due.hurried.len());
             tokio::select! {
                 biased;
-                () = pace.wait(is_urgent, session_progress) => {
+                () = rate.wait(is_urgent, session_progress) => {
                     if is_new {
-                        self.bring_out(&last, &state, session_progress, &mut due).await;
+                        self.publish_delta(&last, &state, session_progress, &mut due).await;
                     }
                     session_progress.wake(&due.affected);
-                    pace = EditionRate::after(due.size, session_progress.sessions());
+                    rate = EditionRate::after(due.size, session_progress.sessions());
                     due = Due { all_woken: state.index(), ..Due::default() };
                     last = state;
                 }
-                () = tokio::time::sleep_until(pace.quick), if is_new && few && !is_urgent => {
-                    self.bring_out(&last, &state, session_progress, &mut due).await;
-                    pace.was_quick();
+                () = tokio::time::sleep_until(rate.quick), if is_new && few && !is_urgent => {
+                    self.publish_delta(&last, &state, session_progress, &mut due).await;
+                    rate.was_quick();
                     last = state;
                 }
                 () = self.wanted.notified() => {}
@@ -197,8 +197,8 @@ impl EditionPublisher {
         }
     }
 
-    /// Publishes an edition. Wakes the hurried nodes; the others are noted in `due`.
-    pub(super) async fn bring_out(
+    /// Publishes a delta. Wakes the nodes with urgent changes; the others are recorded in `due`.
+    pub(super) async fn publish_delta(
         &self,
         last: &Arc<State>,
         state: &Arc<State>,
@@ -207,17 +207,17 @@ impl EditionPublisher {
     ) {
         let (last, now) = (last.clone(), state.clone());
         let made = threads::first(move || {
-            let pieces = endpoints::between(&last, &now);
+            let changes = endpoints::between(&last, &now);
             let parts: BTreeMap<Part, Bytes> =
-                pieces.iter().map(|(part, piece)| (*part, convert::part(piece))).collect();
+                changes.iter().map(|(part, change)| (*part, convert::part(change))).collect();
             (affected_nodes::between(&last, &now), parts)
         });
-        self.put_out(made.await, state, session_progress, due);
+        self.commit_delta(made.await, state, session_progress, due);
     }
 
     /// Publishes the changes in `made`. If they could not be computed, all nodes get everything again, so
     /// that no change is lost.
-    fn put_out(
+    fn commit_delta(
         &self,
         made: Result<(AffectedNodes, BTreeMap<Part, Bytes>), JoinError>,
         state: &Arc<State>,
@@ -228,47 +228,47 @@ impl EditionPublisher {
             let mut editions = self.editions();
             let number = editions.latest.number + 1;
             let (affected, parts) = made.unwrap_or_else(|error| {
-                tracing::error!(%error, "cannot compute an edition; all nodes get everything again");
-                editions.kept.clear();
+                tracing::error!(%error, "cannot compute a table delta; sending all nodes a full resync");
+                editions.retained.clear();
                 editions.forgotten = number;
                 (AffectedNodes::Everyone, BTreeMap::new())
             });
             due.size += parts.values().map(|part| part.len() as u64).sum::<u64>();
             due.affected = std::mem::take(&mut due.affected).with(&affected);
             let to_wake = (affected.clone(), !parts.is_empty());
-            editions.kept.push_back(Arc::new(Edition { number, affected, parts }));
+            editions.retained.push_back(Arc::new(Edition { number, affected, parts }));
             editions.forget();
             editions.latest = Latest::new(number, state.clone());
             to_wake
         };
         let hurried = std::mem::take(&mut due.hurried);
-        tracing::debug!(index = state.index(), size = due.size, hurried = hurried.len(), "an edition");
+        tracing::debug!(index = state.index(), size = due.size, hurried = hurried.len(), "publishing a table delta");
         session_progress.pass(state.index(), &affected, is_news, &hurried);
         due.is_owed = true;
     }
 
-    fn editions(&self) -> MutexGuard<'_, Editions> {
+    fn editions(&self) -> MutexGuard<'_, DeltaLog> {
         self.editions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Editions {
-    /// Drops the oldest editions. Nodes affected by a dropped one are added to the next. So a session that
-    /// has missed only editions without changes of tables can still follow.
+impl DeltaLog {
+    /// Drops the oldest deltas. Nodes affected by a dropped one are added to the next. So a session that
+    /// has missed only deltas without table changes can still follow.
     fn forget(&mut self) {
-        while self.kept.len() > KEPT {
-            let (Some(old), Some(next)) = (self.kept.pop_front(), self.kept.pop_front()) else { return };
+        while self.retained.len() > RETAINED_MAX {
+            let (Some(old), Some(next)) = (self.retained.pop_front(), self.retained.pop_front()) else { return };
             let affected = old.affected.clone().with(&next.affected);
             if !old.parts.is_empty() {
                 self.forgotten = old.number;
             }
-            self.kept.push_front(Arc::new(Edition { affected, ..(*next).clone() }));
+            self.retained.push_front(Arc::new(Edition { affected, ..(*next).clone() }));
         }
     }
 }
 
 impl Edition {
-    /// Whether the edition may change the node's assignment.
+    /// Whether the delta may change the node's assignment.
     pub fn touches(&self, node: NodeId) -> bool {
         self.affected.has(node)
     }
@@ -297,15 +297,15 @@ mod tests {
         let session_progress = SessionProgress::new([]);
         let (first, _) = tables.since(0);
         let empty = || Ok((AffectedNodes::These([].into()), BTreeMap::new()));
-        tables.put_out(empty(), &first.state, &session_progress, &mut Due::default());
+        tables.commit_delta(empty(), &first.state, &session_progress, &mut Due::default());
         assert!(tables.since(first.number).1.is_some_and(|editions| editions.len() == 1));
 
         let broken = tokio::task::spawn_blocking(|| std::panic::resume_unwind(Box::new("a bug"))).await;
-        tables.put_out(broken, &first.state, &session_progress, &mut Due::default());
+        tables.commit_delta(broken, &first.state, &session_progress, &mut Due::default());
         let (latest, editions) = tables.since(first.number + 1);
         assert!(editions.is_none(), "a node with the edition before gets everything");
         assert!(tables.since(latest.number).1.is_some_and(|editions| editions.is_empty()));
-        tables.put_out(empty(), &first.state, &session_progress, &mut Due::default());
+        tables.commit_delta(empty(), &first.state, &session_progress, &mut Due::default());
         assert!(tables.since(latest.number).1.is_some_and(|editions| editions.len() == 1));
     }
 
@@ -453,22 +453,22 @@ mod tests {
         let session_progress = SessionProgress::new([]);
         let (first, _) = tables.since(0);
         let (one, another) = (NodeId(1), NodeId(2));
-        let put_out = |node, parts: &[Part]| {
+        let commit_delta = |node, parts: &[Part]| {
             let parts = parts.iter().map(|part| (*part, Bytes::from_static(b"news"))).collect();
             let made = Ok((AffectedNodes::These([node].into()), parts));
-            tables.put_out(made, &first.state, &session_progress, &mut Due::default());
+            tables.commit_delta(made, &first.state, &session_progress, &mut Due::default());
         };
-        put_out(one, &[]);
-        for _ in 0..3 * KEPT {
-            put_out(another, &[]);
+        commit_delta(one, &[]);
+        for _ in 0..3 * RETAINED_MAX {
+            commit_delta(another, &[]);
         }
-        put_out(another, &[Part::Nodes]);
+        commit_delta(another, &[Part::Nodes]);
         let editions = tables.since(first.number).1.expect("nothing that it needs is forgotten");
-        assert!(editions.len() <= KEPT);
+        assert!(editions.len() <= RETAINED_MAX);
         assert_eq!(editions.iter().filter(|edition| !edition.parts.is_empty()).count(), 1);
         assert!(editions.iter().any(|edition| edition.touches(one)), "nor that it is to look at its tasks");
-        for _ in 0..KEPT {
-            put_out(another, &[Part::Nodes]);
+        for _ in 0..RETAINED_MAX {
+            commit_delta(another, &[Part::Nodes]);
         }
         assert!(tables.since(first.number).1.is_none());
         assert!(tables.since(first.number + 1).1.is_none());

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 /// The shortest time between two writes for one node, so that a flapping condition cannot flood the log.
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
-/// Conditions beyond this number in one report are not looked at.
+/// Conditions beyond this number in one report are ignored.
 const REPORTED_MAX: usize = 2000;
 
 /// Records a node's report whenever it changes. Ends with the session.

@@ -11,15 +11,15 @@ use tokio_util::sync::CancellationToken;
 
 /// How often the connections are checked while a manager is out of reach: one that has come back is connected
 /// again within this time.
-const EVERY: Duration = Duration::from_secs(1);
-/// How often they are checked while all managers answer. Each check is a request to every other manager, which
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How often they are checked while all managers respond. Each check is a request to every other manager, which
 /// wakes threads on both sides.
-const EVERY_IF_COMPLETE: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long connecting may take before it is left for the next check.
-const PATIENCE: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Keeps the connections of one kind open until `stop`.
-pub async fn keep_alive(log: Arc<Log>, dialer: Arc<Dialer>, line: Purpose, stop: CancellationToken) {
+pub async fn keep_alive(log: Arc<Log>, dialer: Arc<Dialer>, purpose: Purpose, stop: CancellationToken) {
     let mut status = log.watch();
     loop {
         let now = status.borrow_and_update().clone();
@@ -27,16 +27,16 @@ pub async fn keep_alive(log: Arc<Log>, dialer: Arc<Dialer>, line: Purpose, stop:
         let members = now.membership_index;
         let round = async {
             let begun = Instant::now();
-            let answers = join_all(others.iter().map(async |member| {
-                let met = tokio::time::timeout(PATIENCE, dialer.warm(&member.node, &member.addr, line)).await;
-                if let Ok(Err(error)) = &met {
-                    tracing::trace!(%member, error = format!("{error:#}"), "not reached");
+            let results = join_all(others.iter().map(async |member| {
+                let connected = tokio::time::timeout(CONNECT_TIMEOUT, dialer.warm(&member.node, &member.addr, purpose)).await;
+                if let Ok(Err(error)) = &connected {
+                    tracing::trace!(%member, error = format!("{error:#}"), "manager unreachable");
                 }
-                matches!(met, Ok(Ok(())))
+                matches!(connected, Ok(Ok(())))
             }));
-            let all_answer = answers.await.into_iter().all(|answers| answers);
+            let all_reachable = results.await.into_iter().all(|results| results);
             tokio::select! {
-                () = tokio::time::sleep_until(begun + if all_answer { EVERY_IF_COMPLETE } else { EVERY }) => {}
+                () = tokio::time::sleep_until(begun + if all_reachable { CHECK_INTERVAL } else { RETRY_INTERVAL }) => {}
                 _ = status.wait_for(|now| now.membership_index != members) => {}
             }
         };

@@ -22,23 +22,23 @@ use tokio_util::sync::CancellationToken;
 const BACKOFF: Duration = Duration::from_millis(100);
 /// The longest sleep, so that a jump of the clock does no lasting harm.
 const SLEEP_MAX: Duration = Duration::from_secs(5);
-/// After a long turn that changed nothing, the leader rests for so many times the turn's duration. Only
-/// changes other than the progress of tasks end the rest early: in large clusters tasks change all the time,
-/// and the processors have other work, too.
-const REST: u32 = 2;
-/// The longest rest.
-const REST_MAX: Duration = Duration::from_millis(250);
-/// Turns up to this duration are followed by no rest.
-const QUICK: Duration = Duration::from_millis(5);
-/// The longest time until a node that looks for a leader asks this one again: an attempt with a manager that
-/// does not answer, and the pause after it.
-const RETURN: Duration = Duration::from_secs(3);
-/// After this time without a leader, nodes also try managers that do not answer. An election takes less.
-const LEADERLESS: Duration = Duration::from_secs(2);
+/// After a long reconcile pass that changed nothing, the leader backs off for this multiple of its duration. Only
+/// changes other than task progress end the backoff early: in large clusters tasks change all the time,
+/// and the CPUs have other work, too.
+const IDLE_BACKOFF_FACTOR: u32 = 2;
+/// The maximum idle backoff.
+const IDLE_BACKOFF_MAX: Duration = Duration::from_millis(250);
+/// Passes up to this duration are not followed by a backoff.
+const FAST_PASS_MAX: Duration = Duration::from_millis(5);
+/// The maximum time until a node that is searching for the leader tries this one again: an attempt with an
+/// unresponsive manager, and the backoff after it.
+const RECONNECT_GRACE: Duration = Duration::from_secs(3);
+/// After this time without a leader, nodes also try unresponsive managers. An election takes less.
+const LEADERLESS_THRESHOLD: Duration = Duration::from_secs(2);
 /// How long a new manager may take to catch up before another attempt.
-const CATCH_UP: Duration = Duration::from_secs(30);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The nodes that the leader has heard, in memory only.
+/// Tracks the nodes' heartbeats, in memory only.
 pub struct HeartbeatMonitor {
     heard: Mutex<Heartbeats>,
     wake: Notify,
@@ -47,11 +47,11 @@ pub struct HeartbeatMonitor {
 }
 
 impl HeartbeatMonitor {
-    /// The record of a manager that becomes leader `now`, and has last heard another leader so long ago, if
-    /// ever.
+    /// Creates the monitor for a manager that becomes leader `now`. `leaderless` is the time since its last contact
+    /// with another leader, if any.
     pub fn new(now: Timestamp, leaderless: Option<Duration>) -> Self {
-        let are_away = leaderless.is_none_or(|leaderless| leaderless > LEADERLESS);
-        let since = if are_away { now.after(RETURN) } else { now };
+        let are_away = leaderless.is_none_or(|leaderless| leaderless > LEADERLESS_THRESHOLD);
+        let since = if are_away { now.after(RECONNECT_GRACE) } else { now };
         Self {
             heard: Mutex::new(Heartbeats::new(since)),
             wake: Notify::new(),
@@ -59,7 +59,7 @@ impl HeartbeatMonitor {
         }
     }
 
-    /// Records a sign of life from a node.
+    /// Records a heartbeat from a node.
     pub fn hear(&self, node: NodeId, now: Timestamp) {
         let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
         let is_new = heard.last(node).is_none();
@@ -76,7 +76,7 @@ impl HeartbeatMonitor {
         self.heard.lock().unwrap_or_else(PoisonError::into_inner).lead_on(node);
     }
 
-    /// This manager heard nothing until `now`, so silence before that does not count.
+    /// This manager could not receive heartbeats until `now`, so earlier missed ones do not count.
     fn resumed(&self, now: Timestamp) {
         self.heard.lock().unwrap_or_else(PoisonError::into_inner).resumed(now);
     }
@@ -97,7 +97,7 @@ impl HeartbeatMonitor {
         self.wake.notify_one();
     }
 
-    /// The nodes heard so far.
+    /// The heartbeats received so far.
     pub fn heard(&self) -> Heartbeats {
         self.heard.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -126,22 +126,22 @@ pub async fn lead(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, stop: Can
             heartbeats.set_back(now);
         }
         if now.since(due) > SUSPECT_AFTER {
-            // The process was suspended, had no processor time, or was blocked by a write; heartbeats may
+            // The process was suspended, got no CPU time, or was blocked by a write; heartbeats may
             // have been missed.
-            tracing::warn!(late_ms = now.since(due).as_millis() as u64, "the leader was not listening");
+            tracing::warn!(late_ms = now.since(due).as_millis() as u64, "the leader stalled and may have missed heartbeats");
             heartbeats.resumed(now);
         }
         due = now;
         if believed(&cluster.log().status()).is_some() && heartbeats.sent_away.swap(false, Ordering::Relaxed)
         {
-            tracing::info!("a quorum answers again; nodes that went to look for another leader come back");
-            heartbeats.resumed(now.after(RETURN));
+            tracing::info!("quorum restored; waiting for redirected nodes to reconnect");
+            heartbeats.resumed(now.after(RECONNECT_GRACE));
         }
-        // Decided on another thread, because it may take long and other calls must be answered.
+        // Runs on another thread, because it may take long and other calls must be served.
         let (heard, mut turned) = (heartbeats.heard(), control_loop);
-        let (began, looked_at) = (Instant::now(), state.clone());
+        let (began, snapshot) = (Instant::now(), state.clone());
         let turn = move || {
-            let plan = turned.turn(&looked_at, &heard, now);
+            let plan = turned.turn(&snapshot, &heard, now);
             (plan, turned)
         };
         let plan;
@@ -152,15 +152,15 @@ pub async fn lead(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, stop: Can
                 Err(_) => return,
             },
         };
-        let (thought, changes) = (began.elapsed(), plan.changes.len());
-        control_loop.took(thought);
+        let (compute_time, changes) = (began.elapsed(), plan.changes.len());
+        control_loop.took(compute_time);
         if !plan.changes.is_empty() {
             let committed = tokio::select! {
                 () = stop.cancelled() => return,
                 committed = cluster.commit(plan.changes, now) => committed,
             };
-            let (thought_ms, took_ms) = (thought.as_millis() as u64, began.elapsed().as_millis() as u64);
-            tracing::debug!(changes, thought_ms, took_ms, "a turn");
+            let (compute_ms, took_ms) = (compute_time.as_millis() as u64, began.elapsed().as_millis() as u64);
+            tracing::debug!(changes, compute_ms, took_ms, "reconcile pass");
             match committed {
                 Ok(_) => continue,
                 Err(WriteError::Propose(error)) => tracing::debug!(%error, "cannot propose"),
@@ -173,34 +173,34 @@ pub async fn lead(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, stop: Can
             }
         }
         drop(numbers);
-        if thought > QUICK {
+        if compute_time > FAST_PASS_MAX {
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = tokio::time::sleep((thought * REST).min(REST_MAX)) => {}
+                () = tokio::time::sleep((compute_time * IDLE_BACKOFF_FACTOR).min(IDLE_BACKOFF_MAX)) => {}
                 () = differs(&cluster, &state) => {}
             }
         }
         let later = clock::after(state.clock());
         if later.since(now) > began.elapsed() + SUSPECT_AFTER {
-            // The clock was set during this turn, and no node was silent for the skipped time.
+            // The clock jumped during this pass, so no node was actually unresponsive for the skipped time.
             heartbeats.resumed(later);
         }
         let now = later;
-        let nap = plan.wake_at.map_or(SLEEP_MAX, |at| until(at, now).min(SLEEP_MAX));
-        due = now.after(nap);
+        let sleep_time = plan.wake_at.map_or(SLEEP_MAX, |at| until(at, now).min(SLEEP_MAX));
+        due = now.after(sleep_time);
         tokio::select! {
             () = stop.cancelled() => return,
             changed = watch.changed() => if changed.is_err() { return },
             () = heartbeats.wake.notified() => {}
-            () = tokio::time::sleep(nap) => {}
+            () = tokio::time::sleep(sleep_time) => {}
         }
     }
 }
 
 /// Waits until the state differs in more than the progress of tasks.
-pub(super) async fn differs(cluster: &Cluster, known: &State) {
+pub(super) async fn differs(cluster: &Cluster, previous: &State) {
     let mut watch = cluster.view().watch();
-    while !cluster.state().differs_beside_tasks(known) && watch.changed().await.is_ok() {}
+    while !cluster.state().differs_beside_tasks(previous) && watch.changed().await.is_ok() {}
 }
 
 fn until(at: Timestamp, now: Timestamp) -> Duration {
@@ -224,7 +224,7 @@ pub async fn keep_membership(cluster: Cluster, stop: CancellationToken) {
                 tracing::info!(node = %member.node, addr = %member.addr, "adding a manager");
                 tokio::select! {
                     () = stop.cancelled() => return,
-                    added = cluster.log().add(member, MemberRole::Voter, CATCH_UP) => match added {
+                    added = cluster.log().add(member, MemberRole::Voter, CATCH_UP_TIMEOUT) => match added {
                         Ok(()) => false,
                         Err(error) => {
                             tracing::warn!(%error, "cannot add the manager yet");
@@ -280,9 +280,9 @@ mod tests {
         assert_eq!(after(Some(Duration::from_millis(900))), Heartbeats::new(now), "an election");
         assert_eq!(
             after(Some(Duration::from_secs(8))),
-            Heartbeats::new(now.after(RETURN)),
+            Heartbeats::new(now.after(RECONNECT_GRACE)),
             "a quorum was lost"
         );
-        assert_eq!(after(None), Heartbeats::new(now.after(RETURN)), "this manager has just been started");
+        assert_eq!(after(None), Heartbeats::new(now.after(RECONNECT_GRACE)), "this manager has just been started");
     }
 }

@@ -1,8 +1,8 @@
-//! Keeps track of the seat in the Raft group to which the log on this disk belongs, and of whether the log is
+//! Tracks the Raft member ID to which the log on this disk belongs, and whether the log is
 //! still there.
 //!
-//! A manager must not vote under a seat whose earlier votes it has forgotten. So if its log is lost or
-//! damaged, the other managers give it another seat.
+//! A manager must not vote under a member ID whose earlier votes it has forgotten. So if its log is lost or
+//! corrupt, the other managers assign it a new ID.
 
 use crate::manager::raft_dir;
 use anyhow::{Context, Result};
@@ -11,26 +11,26 @@ use rswarm_raft::OpenError;
 use std::io::ErrorKind;
 use std::path::Path;
 
-/// The file that names the log's seat, followed by `begun` once a log has been started.
-const NOTE: &str = "raft.seat";
+/// The file with the log's member ID, followed by `begun` once a log has been started.
+const MARKER_FILE: &str = "raft.seat";
 const BEGUN: &str = "begun";
 
-/// The error when the log of a seat that was in use is missing.
+/// The error when the log of a member that was in use is missing.
 #[derive(Debug, thiserror::Error)]
-#[error("the log of this manager, in {0}, is gone")]
-struct Gone(String);
+#[error("this manager's log in {0} is missing")]
+struct LogMissing(String);
 
-fn note(state_dir: &Path) -> Option<(u64, bool)> {
-    let text = std::fs::read_to_string(state_dir.join(NOTE)).ok()?;
-    let mut words = text.split_whitespace();
-    Some((words.next()?.parse().ok()?, words.next() == Some(BEGUN)))
+fn read_marker(state_dir: &Path) -> Option<(u64, bool)> {
+    let text = std::fs::read_to_string(state_dir.join(MARKER_FILE)).ok()?;
+    let mut tokens = text.split_whitespace();
+    Some((tokens.next()?.parse().ok()?, tokens.next() == Some(BEGUN)))
 }
 
-/// Prepares the directory for the log of `seat`: removes the log of any other seat.
+/// Prepares the directory for the log of `seat`: removes the log of any other member.
 pub fn claim(state_dir: &Path, seat: u64) -> Result<()> {
-    if note(state_dir).is_none_or(|(noted, _)| noted != seat) {
+    if read_marker(state_dir).is_none_or(|(noted, _)| noted != seat) {
         rswarm_raft::wipe(&raft_dir(state_dir)).context("cannot remove an old manager's log")?;
-        write_atomically(&state_dir.join(NOTE), seat.to_string().as_bytes())?;
+        write_atomically(&state_dir.join(MARKER_FILE), seat.to_string().as_bytes())?;
     }
     Ok(())
 }
@@ -39,31 +39,31 @@ pub fn claim(state_dir: &Path, seat: u64) -> Result<()> {
 /// existed before and is missing now.
 pub fn ready(state_dir: &Path, seat: u64) -> Result<()> {
     let dir = raft_dir(state_dir);
-    let noted = note(state_dir);
+    let noted = read_marker(state_dir);
     if noted.is_some_and(|(noted, _)| noted != seat) {
         return claim(state_dir, seat);
     }
-    let there = rswarm_raft::exists(&dir).with_context(|| format!("cannot read {}", dir.display()))?;
-    if !there && noted != Some((seat, false)) {
-        return Err(Gone(dir.display().to_string()).into());
+    let is_present = rswarm_raft::exists(&dir).with_context(|| format!("cannot read {}", dir.display()))?;
+    if !is_present && noted != Some((seat, false)) {
+        return Err(LogMissing(dir.display().to_string()).into());
     }
     Ok(())
 }
 
 /// To be called after the log of `seat` has been opened, and before it sends anything.
 pub(super) fn begun(state_dir: &Path, seat: u64) -> Result<()> {
-    if note(state_dir) != Some((seat, true)) {
-        write_atomically(&state_dir.join(NOTE), format!("{seat} {BEGUN}").as_bytes())?;
+    if read_marker(state_dir) != Some((seat, true)) {
+        write_atomically(&state_dir.join(MARKER_FILE), format!("{seat} {BEGUN}").as_bytes())?;
     }
     Ok(())
 }
 
-/// Removes the log, and the record of its seat.
+/// Removes the log, and the record of its member ID.
 pub fn give_up(state_dir: &Path) -> Result<()> {
     rswarm_raft::wipe(&raft_dir(state_dir)).context("cannot remove the manager's log")?;
-    match std::fs::remove_file(state_dir.join(NOTE)) {
+    match std::fs::remove_file(state_dir.join(MARKER_FILE)) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("cannot remove {}", state_dir.join(NOTE).display()))
+            Err(error).with_context(|| format!("cannot remove {}", state_dir.join(MARKER_FILE).display()))
         }
         _ => Ok(()),
     }
@@ -72,7 +72,7 @@ pub fn give_up(state_dir: &Path) -> Result<()> {
 /// If the error means that the log is missing or damaged, describes how. Nothing on this machine can repair
 /// that.
 pub fn lost(error: &anyhow::Error) -> Option<String> {
-    if let Some(gone) = error.downcast_ref::<Gone>() {
+    if let Some(gone) = error.downcast_ref::<LogMissing>() {
         return Some(gone.to_string());
     }
     match error.downcast_ref::<OpenError>() {
@@ -98,13 +98,13 @@ mod tests {
         claim(dir.path(), 3).unwrap();
         ready(dir.path(), 3).expect("it has yet to begin");
         begun(dir.path(), 3).unwrap();
-        assert!(lost(&ready(dir.path(), 3).unwrap_err()).unwrap().contains("is gone"));
+        assert!(lost(&ready(dir.path(), 3).unwrap_err()).unwrap().contains("is missing"));
         let log = log_of(dir.path());
         ready(dir.path(), 3).expect("it is there");
         assert!(log.exists());
 
         // Without the file, it is not known whether a log was started.
-        std::fs::remove_file(dir.path().join(NOTE)).unwrap();
+        std::fs::remove_file(dir.path().join(MARKER_FILE)).unwrap();
         ready(dir.path(), 3).expect("a log that is there is used");
         std::fs::remove_file(log).unwrap();
         assert!(lost(&ready(dir.path(), 3).unwrap_err()).is_some());

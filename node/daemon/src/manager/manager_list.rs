@@ -14,13 +14,13 @@ use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 
 /// How often the leader checks which managers accept log entries.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The list of managers, the same for all nodes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ManagerList {
     managers: Vec<pb::Manager>,
-    /// The seats of managers with a vote, by node.
+    /// The Raft member IDs of the voters, by node.
     voters: BTreeMap<String, u64>,
     leader: String,
     incarnation: u64,
@@ -101,41 +101,41 @@ fn wall_ms() -> u64 {
 pub async fn keep(cluster: Cluster, manager_list: watch::Sender<Arc<ManagerList>>) {
     let (mut status, mut index) = (cluster.log().watch(), cluster.view().watch());
     let mut before: Option<Arc<State>> = None;
-    let mut looked = false;
-    let mut stood = None;
+    let mut ticked = false;
+    let mut previous_key = None;
     let mut following = ReplicationLag::default();
-    let mut looks = tokio::time::interval(LOOK);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = tokio::time::interval(POLL_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let state = cluster.state();
         let now = status.borrow_and_update().clone();
         // State and status change with every entry, but these parts of them rarely do.
-        let stands = (now.term, now.leader, now.voters, now.incarnation);
+        let key = (now.term, now.leader, now.voters, now.incarnation);
         let version = |state: &State| state.cluster().map(|cluster| cluster.meta.version);
         let same = before
             .as_ref()
             .is_some_and(|before| state.shares_nodes_with(before) && version(&state) == version(before));
-        let behind = looked.then(|| {
+        let behind = ticked.then(|| {
             let followers = cluster.log().followers();
             let behind = following.look(wall_ms(), now.committed, &followers);
             behind.into_iter().map(|(seat, since)| (seat.0, since)).collect::<BTreeMap<_, _>>()
         });
         let behind = behind.unwrap_or_else(|| manager_list.borrow().behind.clone());
-        if !same || stood.as_ref() != Some(&stands) || manager_list.borrow().behind != behind {
-            let news = ManagerList { behind, ..ManagerList::of(&cluster) };
-            manager_list.send_if_modified(|known| {
-                let is_news = **known != news;
-                if is_news {
-                    *known = Arc::new(news);
+        if !same || previous_key.as_ref() != Some(&key) || manager_list.borrow().behind != behind {
+            let updated = ManagerList { behind, ..ManagerList::of(&cluster) };
+            manager_list.send_if_modified(|current| {
+                let is_changed = **current != updated;
+                if is_changed {
+                    *current = Arc::new(updated);
                 }
-                is_news
+                is_changed
             });
         }
-        (before, stood) = (Some(state), Some(stands));
-        looked = tokio::select! {
+        (before, previous_key) = (Some(state), Some(key));
+        ticked = tokio::select! {
             changed = status.changed() => if changed.is_err() { return } else { false },
             changed = index.changed() => if changed.is_err() { return } else { false },
-            _ = looks.tick() => true,
+            _ = ticks.tick() => true,
         };
     }
 }

@@ -1,4 +1,4 @@
-//! A manager: a copy of the replicated state, a seat in the Raft group, and, while it leads, the control
+//! A manager: a copy of the replicated state, a member of the Raft group, and, while it is the leader, the control
 //! plane.
 
 mod belief;
@@ -48,7 +48,7 @@ pub fn raft_dir(state_dir: &Path) -> PathBuf {
     state_dir.join("raft")
 }
 
-/// The place of a manager's log, with the seat and cluster it belongs to.
+/// The location of a manager's log, with the member and cluster it belongs to.
 #[derive(Clone, Debug)]
 #[allow(missing_docs, reason = "the names and types say it")]
 pub struct LogLocation {
@@ -56,15 +56,15 @@ pub struct LogLocation {
     pub seat: u64,
     pub cluster: ClusterId,
     pub incarnation: Incarnation,
-    /// Whether the managers get more time to answer one another.
+    /// Whether to use longer Raft timeouts, for wide-area networks.
     pub patient: bool,
 }
 
 impl LogLocation {
     /// The settings of the log.
     pub fn config(&self) -> Config {
-        let usual = Config::new(raft_dir(&self.state_dir), RaftId(self.seat), ClusterTag(self.cluster.0));
-        let paced = if self.patient { usual.wide_area() } else { usual };
+        let defaults = Config::new(raft_dir(&self.state_dir), RaftId(self.seat), ClusterTag(self.cluster.0));
+        let paced = if self.patient { defaults.wide_area() } else { defaults };
         Config { incarnation: self.incarnation, ..paced }
     }
 }
@@ -81,13 +81,13 @@ pub struct Manager {
 #[allow(missing_docs, reason = "the names and types say it")]
 pub struct Leadership {
     pub term: u64,
-    /// The nodes that the leader has heard.
+    /// The nodes' heartbeats.
     pub heartbeats: Arc<HeartbeatMonitor>,
     pub stop: CancellationToken,
     /// The progress of the nodes' sessions: which have changes to send, and which nodes have confirmed their
     /// tables.
     pub session_progress: Arc<session_progress::SessionProgress>,
-    /// The editions that the sessions send.
+    /// The table deltas that the sessions send.
     pub tables: Arc<editions::EditionPublisher>,
     pub manager_list: watch::Receiver<Arc<manager_list::ManagerList>>,
     /// The nodes' reports that have yet to be proposed.
@@ -96,28 +96,28 @@ pub struct Leadership {
 }
 
 impl Manager {
-    /// Opens the log and takes part. `founder` is given once, by the node that creates the cluster.
+    /// Opens the log and joins the Raft group. `bootstrap_member` is passed once, by the node that bootstraps the cluster.
     ///
     /// # Errors
     /// If the log cannot be opened; [`log_seat::lost`] tells whether it is lost for good.
     pub async fn start(
-        place: LogLocation,
+        location: LogLocation,
         dialer: Arc<Dialer>,
-        founder: Option<Member>,
+        bootstrap_member: Option<Member>,
     ) -> Result<Arc<Self>> {
-        log_seat::ready(&place.state_dir, place.seat)?;
+        log_seat::ready(&location.state_dir, location.seat)?;
         let (fsm, view) = Fsm::new();
         let threads = threads::of_log().context("cannot start the threads of the manager's log")?;
-        let (config, transport) = (place.config(), Arc::new(transport::Grpc::new(dialer.clone())));
+        let (config, transport) = (location.config(), Arc::new(transport::Grpc::new(dialer.clone())));
         let opened = threads.spawn(async move { Log::open(config, fsm, transport).await }).await;
-        let log = opened.context("the log's opening broke off")?.context("cannot open the manager's log")?;
+        let log = opened.context("opening the manager's log was aborted")?.context("cannot open the manager's log")?;
         let log = Arc::new(log);
-        if let Err(error) = log_seat::begun(&place.state_dir, place.seat) {
+        if let Err(error) = log_seat::begun(&location.state_dir, location.seat) {
             log.shutdown().await;
             return Err(error);
         }
-        if let Some(founder) = founder {
-            log.bootstrap(founder).await.context("cannot found the Raft group")?;
+        if let Some(bootstrap_member) = bootstrap_member {
+            log.bootstrap(bootstrap_member).await.context("cannot bootstrap the Raft group")?;
         }
         Ok(Self::run(log, view, dialer, threads))
     }
@@ -126,16 +126,16 @@ impl Manager {
         let (stop, tracker) = (CancellationToken::new(), TaskTracker::new());
         // A connection belongs to the async runtime in which it is made.
         let (to, by, until) = (log.clone(), dialer.clone(), stop.clone());
-        let warm = move |line| keep_alive::keep_alive(to.clone(), by.clone(), line, until.clone());
+        let warm = move |purpose| keep_alive::keep_alive(to.clone(), by.clone(), purpose, until.clone());
         let calls = warm.clone();
         tracker.spawn_on(supervisor::keep("connections", stop.clone(), move || warm(Purpose::Raft)), threads);
         tracker.spawn(supervisor::keep("connections", stop.clone(), move || calls(Purpose::Calls)));
         let cluster = Cluster::new(log, view);
         let (sender, leadership) = watch::channel(None);
         let (of, until, all) = (cluster.clone(), stop.clone(), tracker.clone());
-        let office_holder =
+        let leadership_task =
             move || follow_leadership(of.clone(), dialer.clone(), sender.clone(), until.clone(), all.clone());
-        tracker.spawn(supervisor::keep("office", stop.clone(), office_holder));
+        tracker.spawn(supervisor::keep("office", stop.clone(), leadership_task));
         Arc::new(Self { cluster, leadership, stop, tracker })
     }
 
@@ -211,12 +211,12 @@ async fn begin_leadership(
     tokio::select! {
         () = stop.cancelled() => return None,
         fresh = cluster.fresh() => if let Err(error) = fresh {
-            tracing::debug!(%error, "lost leadership before it was taken up");
+            tracing::debug!(%error, "lost leadership before the control plane started");
             return None;
         }
     }
     if let Err(error) = start_anew(cluster).await {
-        tracing::warn!(%error, "cannot start anew yet");
+        tracing::warn!(%error, "cannot start the new cluster epoch yet");
         return None;
     }
     let threads = match threads::of_leader() {
@@ -281,7 +281,7 @@ async fn begin_leadership(
     }))
 }
 
-/// The first change of a new incarnation, committed before any node is served.
+/// The first change of a new cluster epoch, committed before any node is served.
 async fn start_anew(cluster: &Cluster) -> Result<(), cluster::WriteError> {
     let status = cluster.log().status();
     let Some(me) = status.member(status.id) else { return Ok(()) };
@@ -289,7 +289,7 @@ async fn start_anew(cluster: &Cluster) -> Result<(), cluster::WriteError> {
     let state = cluster.state();
     let change = rswarm_control::membership::start_anew(&state, status.incarnation.0, node, &me.addr);
     if let Some(change) = change {
-        tracing::warn!(incarnation = %status.incarnation, "the cluster starts anew from this manager's state");
+        tracing::warn!(incarnation = %status.incarnation, "re-creating the cluster from this manager's state");
         cluster.commit(vec![change], clock::after(state.clock())).await?;
     }
     Ok(())

@@ -12,10 +12,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// The largest piece in a message, in bytes. On a slow link, the reply to a heartbeat waits behind a few of them.
-const PIECE: usize = 64 << 10;
-/// How often a session's queue is looked at while a large piece is in it.
-const LOOK: Duration = Duration::from_millis(2);
+/// The maximum chunk size, in bytes. On a slow link, a heartbeat reply waits behind a few chunks.
+const CHUNK_BYTES: usize = 64 << 10;
+/// How often a session's queue is polled while a large chunk is in it.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The payloads that `node` needs for a message about its assignment.
 pub fn named(message: &Down, state: &State, node: NodeId) -> Vec<Arc<Payload>> {
@@ -27,18 +27,18 @@ pub fn named(message: &Down, state: &State, node: NodeId) -> Vec<Arc<Payload>> {
     if state.node(node).is_none_or(|node| level::of(&node.description) < level::CONTENTS) {
         return Vec::new();
     }
-    // A payload that has gone meanwhile belongs to a task that has ended.
+    // A payload that has been removed meanwhile belongs to a task that has stopped.
     ids.iter().filter_map(|id| state.payload(id.parse().ok()?).cloned()).collect()
 }
 
 /// The number of messages for a payload.
 pub fn count(payload: &Payload) -> usize {
-    payload.bytes.0.len().div_ceil(PIECE)
+    payload.bytes.0.len().div_ceil(CHUNK_BYTES)
 }
 
-/// One of the messages for a payload, by its place among them.
+/// The message for one chunk of a payload, by its index.
 pub fn piece(payload: &Payload, index: usize) -> pb::PayloadPiece {
-    let bytes = payload.bytes.0.chunks(PIECE).nth(index).unwrap_or_default();
+    let bytes = payload.bytes.0.chunks(CHUNK_BYTES).nth(index).unwrap_or_default();
     pb::PayloadPiece {
         payload: payload.id.to_string(),
         bytes: Bytes::copy_from_slice(bytes),
@@ -47,15 +47,15 @@ pub fn piece(payload: &Payload, index: usize) -> pb::PayloadPiece {
     }
 }
 
-/// Whether others should wait until a piece is on its way.
+/// Whether other messages should wait until this chunk has been sent.
 pub fn is_large(piece: &pb::PayloadPiece) -> bool {
-    piece.bytes.len() == PIECE
+    piece.bytes.len() == CHUNK_BYTES
 }
 
 /// Waits until a session's connection has taken all messages from its queue.
 pub async fn taken<T>(queue: &mpsc::Sender<T>) {
     while queue.capacity() < queue.max_capacity() && !queue.is_closed() {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn the_pieces_are_the_payload() {
-        for length in [1, PIECE - 1, PIECE, PIECE + 1, 3 * PIECE] {
+        for length in [1, CHUNK_BYTES - 1, CHUNK_BYTES, CHUNK_BYTES + 1, 3 * CHUNK_BYTES] {
             let whole: Vec<u8> = (0..length).map(|index| index as u8).collect();
             let bytes = Opaque(whole.as_slice().into());
             let payload = Payload { id: PayloadId(7), number: 7, added_at: Timestamp(1), bytes };

@@ -1,4 +1,4 @@
-//! Finds out which managers accept log entries. A manager that answers connections but gets no entries is no
+//! Detects which managers replicate the log. A manager that accepts connections but gets no entries is no
 //! help when another one is lost.
 
 use rswarm_raft::{Follower, RaftId};
@@ -6,30 +6,30 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// A manager that has not acknowledged the newest entries for this long is behind.
-const BEHIND: Duration = Duration::from_secs(3);
-/// A manager that has been silent for longer than this does not follow at present.
-const SILENT: Duration = Duration::from_secs(1);
+const LAG_THRESHOLD: Duration = Duration::from_secs(3);
+/// A manager that has not responded for longer than this is not replicating.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Observations of the followers, in milliseconds of the wall clock.
 #[derive(Debug, Default)]
 pub struct ReplicationLag {
     /// The last committed entry at the previous check.
-    goal: u64,
+    target_index: u64,
     seen: BTreeMap<RaftId, u64>,
 }
 
 impl ReplicationLag {
     /// The managers that are behind, each with the time since which it is. To be called about once a second.
     pub fn look(&mut self, now_ms: u64, committed: u64, followers: &[Follower]) -> BTreeMap<RaftId, u64> {
-        let goal = std::mem::replace(&mut self.goal, committed);
+        let target_index = std::mem::replace(&mut self.target_index, committed);
         self.seen.retain(|id, _| followers.iter().any(|follower| follower.id == *id));
         let mut behind = BTreeMap::new();
         for follower in followers {
-            let follows = follower.silent.is_some_and(|silent| silent < SILENT) && follower.matched >= goal;
+            let follows = follower.silent.is_some_and(|silent| silent < RESPONSE_TIMEOUT) && follower.matched >= target_index;
             let seen = self.seen.entry(follower.id).or_insert(now_ms);
             if follows {
                 *seen = now_ms;
-            } else if now_ms.saturating_sub(*seen) >= BEHIND.as_millis() as u64 {
+            } else if now_ms.saturating_sub(*seen) >= LAG_THRESHOLD.as_millis() as u64 {
                 behind.insert(follower.id, *seen);
             }
         }

@@ -24,16 +24,16 @@ use tonic::{Request, Status, Streaming};
 use tonic_prost::ProstDecoder;
 use tower::Service;
 
-/// The gRPC method whose answers are encoded here.
+/// The gRPC method whose responses are encoded here.
 const SESSION: &str = "/rswarm.v1.Dispatcher/Session";
 /// Field numbers: `ToNode.news` and `TableNews.parts`.
 const NEWS: u32 = 7;
 const PARTS: u32 = 3;
 /// Parts with fewer bytes are copied, which costs less than a buffer of their own.
-const SMALL: usize = 1 << 10;
+const COPY_THRESHOLD_BYTES: usize = 1 << 10;
 /// The initial buffer of each session for messages from its node, in bytes. Most of these are heartbeats; the
 /// buffer grows for others.
-const HEARD: usize = 1 << 10;
+const RECEIVE_BUFFER_BYTES: usize = 1 << 10;
 /// The length of a message's prefix: whether it is compressed, and its size (gRPC over HTTP/2,
 /// "Length-Prefixed-Message").
 const PREFIX: usize = 5;
@@ -74,32 +74,32 @@ impl Service<http::Request<Body>> for SessionService {
         }
         let (dispatcher, message_max) = (self.dispatcher.clone(), self.message_max);
         let request = request.map(|body| {
-            let decoder = ProstDecoder::<pb::FromNode>::new(BufferSettings::new(HEARD, HEARD));
+            let decoder = ProstDecoder::<pb::FromNode>::new(BufferSettings::new(RECEIVE_BUFFER_BYTES, RECEIVE_BUFFER_BYTES));
             Streaming::new_request(decoder, body, None, Some(message_max))
         });
         Box::pin(async move {
             Ok(match dispatcher.session(Request::from_http(request)).await {
-                Ok(answers) => respond(answers.into_inner()),
+                Ok(responses) => respond(responses.into_inner()),
                 Err(status) => status.into_http(),
             })
         })
     }
 }
 
-fn respond(answers: Stream) -> http::Response<Body> {
-    let mut response = http::Response::new(Body::new(StreamBody::new(frames(answers))));
+fn respond(responses: Stream) -> http::Response<Body> {
+    let mut response = http::Response::new(Body::new(StreamBody::new(frames(responses))));
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     response
 }
 
 /// The messages as HTTP frames, followed by the final status.
-fn frames(answers: Stream) -> impl futures_util::Stream<Item = Result<Frame<Bytes>, Infallible>> {
-    answers
+fn frames(responses: Stream) -> impl futures_util::Stream<Item = Result<Frame<Bytes>, Infallible>> {
+    responses
         .chain(stream::once(ready(Err(Status::ok("")))))
-        .scan(false, |has_ended, answer| {
-            let frames = answer.map_or_else(
+        .scan(false, |has_ended, reply| {
+            let frames = reply.map_or_else(
                 |status| vec![Frame::trailers(trailers(&status))],
-                |message| pieces(&message).into_iter().map(Frame::data).collect(),
+                |message| chunks(&message).into_iter().map(Frame::data).collect(),
             );
             let was_ended = std::mem::replace(has_ended, frames.iter().any(Frame::is_trailers));
             ready((!was_ended).then_some(frames))
@@ -117,7 +117,7 @@ fn trailers(status: &Status) -> HeaderMap {
 }
 
 /// A message with its prefix, as consecutive buffers.
-fn pieces(message: &pb::ToNode) -> Vec<Bytes> {
+fn chunks(message: &pb::ToNode) -> Vec<Bytes> {
     let Some(What::News(news)) = &message.what else {
         let mut all = prefix(message.encoded_len());
         // The buffer grows as needed, so this cannot fail.
@@ -132,24 +132,24 @@ fn pieces(message: &pb::ToNode) -> Vec<Bytes> {
     let mut copied = prefix(field_len(NEWS, news_len));
     begin_field(NEWS, news_len, &mut copied);
     let _ = others.encode(&mut copied);
-    let mut pieces = Vec::new();
+    let mut chunks = Vec::new();
     for part in parts {
         begin_field(PARTS, part.len(), &mut copied);
-        if part.len() < SMALL {
+        if part.len() < COPY_THRESHOLD_BYTES {
             copied.put_slice(part);
         } else {
-            pieces.push(copied.split().freeze());
-            pieces.push(part.clone());
+            chunks.push(copied.split().freeze());
+            chunks.push(part.clone());
         }
     }
     if !copied.is_empty() {
-        pieces.push(copied.freeze());
+        chunks.push(copied.freeze());
     }
-    pieces
+    chunks
 }
 
 fn prefix(length: usize) -> BytesMut {
-    let mut prefix = BytesMut::with_capacity(PREFIX + length.min(SMALL));
+    let mut prefix = BytesMut::with_capacity(PREFIX + length.min(COPY_THRESHOLD_BYTES));
     prefix.put_u8(0);
     // All messages are far smaller: a leader's whole state takes a few megabytes.
     prefix.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
@@ -179,8 +179,8 @@ mod tests {
         told(What::News(pb::TableNews { follows: 300, generation: u64::MAX, parts, left }))
     }
 
-    fn read(pieces: &[Bytes]) -> pb::ToNode {
-        let all = pieces.concat();
+    fn read(chunks: &[Bytes]) -> pb::ToNode {
+        let all = chunks.concat();
         let length = u32::from_be_bytes(all[1..PREFIX].try_into().unwrap());
         assert_eq!((all[0], length as usize), (0, all.len() - PREFIX));
         pb::ToNode::decode(&all[PREFIX..]).unwrap()
@@ -193,15 +193,15 @@ mod tests {
             told(What::Heartbeat(pb::HeartbeatReply { sequence: 3, confirmed: 2, pause_ms: 0, now_ms: 0 })),
             told(What::Managers(pb::ManagerList::default())),
             news(&[], vec![]),
-            news(&[0, 1, SMALL - 1], vec![1, u64::MAX]),
-            news(&[SMALL], vec![]),
-            news(&[3, 200_000, 5, 70_000, SMALL, 0], vec![9]),
+            news(&[0, 1, COPY_THRESHOLD_BYTES - 1], vec![1, u64::MAX]),
+            news(&[COPY_THRESHOLD_BYTES], vec![]),
+            news(&[3, 200_000, 5, 70_000, COPY_THRESHOLD_BYTES, 0], vec![9]),
         ] {
-            let pieces = pieces(&message);
-            assert_eq!(read(&pieces), message);
+            let chunks = chunks(&message);
+            assert_eq!(read(&chunks), message);
             let Some(What::News(news)) = &message.what else { continue };
-            for part in news.parts.iter().filter(|part| part.len() >= SMALL) {
-                assert!(pieces.iter().any(|piece| piece.as_ptr() == part.as_ptr()), "it is shared");
+            for part in news.parts.iter().filter(|part| part.len() >= COPY_THRESHOLD_BYTES) {
+                assert!(chunks.iter().any(|piece| piece.as_ptr() == part.as_ptr()), "it is shared");
             }
         }
     }
@@ -210,11 +210,11 @@ mod tests {
     async fn a_stream_ends_with_its_status_and_nothing_comes_after_an_error() {
         let beat = || Ok(told(What::Heartbeat(pb::HeartbeatReply::default())));
         let lost = || Err(Status::unavailable("it is gone"));
-        for (answers, messages, status) in
+        for (responses, messages, status) in
             [(vec![beat(), beat()], 2, "0"), (vec![], 0, "0"), (vec![beat(), lost(), beat()], 1, "14")]
         {
-            let answers: Stream = Box::pin(tokio_stream::iter(answers));
-            let response = respond(answers);
+            let responses: Stream = Box::pin(tokio_stream::iter(responses));
+            let response = respond(responses);
             assert_eq!(response.headers()[header::CONTENT_TYPE], "application/grpc");
             let all = response.into_body().collect().await.unwrap();
             assert_eq!(all.trailers().unwrap()["grpc-status"], status);

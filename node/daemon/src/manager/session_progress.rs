@@ -10,14 +10,14 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-/// How long a task that is to stop waits for nodes that do not answer, or have not found this leader yet.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// How long a stopping task waits for nodes that are unresponsive, or have not found this leader yet.
+const ACK_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long it waits for nodes that are alive but busy: about as long as a patient client waits.
-const HEARD_PATIENCE: Duration = Duration::from_secs(5);
+const LIVE_NODE_ACK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long nodes that are alive may take to find a new leader, for work that can wait.
-const ARRIVAL: Duration = Duration::from_secs(15);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// How often it is checked whether these nodes are still alive.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The progress of all sessions during a term as leader.
 pub struct SessionProgress {
@@ -162,7 +162,7 @@ impl Sessions {
 impl SessionProgress {
     /// The sessions of a new term. The `expected` nodes are alive, and will open a session soon.
     pub fn new(expected: impl IntoIterator<Item = NodeId>) -> Self {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + ACK_TIMEOUT;
         let expected = expected.into_iter().map(|node| (node, until)).collect();
         let sessions = Sessions { expected, ..Sessions::default() };
         Self { sessions: Mutex::new(sessions), settled: watch::channel(0).0, behind: watch::channel(0).0 }
@@ -191,7 +191,7 @@ impl SessionProgress {
         self.change(|sessions| {
             if sessions.of.get(&node).is_some_and(|progress| progress.session == session) {
                 sessions.take(node);
-                sessions.expected.insert(node, Instant::now() + PATIENCE);
+                sessions.expected.insert(node, Instant::now() + ACK_TIMEOUT);
             }
         });
     }
@@ -201,7 +201,7 @@ impl SessionProgress {
         self.lock().of.len()
     }
 
-    /// Announces an edition that reflects the state at `index`. The nodes that it affects must check it, or
+    /// Announces a delta that reflects the state at `index`. The nodes that it affects must check it, or
     /// all nodes if it changes tables. Only `hurried` nodes are woken now, the others by [`Self::wake`].
     pub fn pass(&self, index: u64, affected: &AffectedNodes, is_news: bool, hurried: &BTreeSet<NodeId>) {
         self.change(|sessions| {
@@ -220,7 +220,7 @@ impl SessionProgress {
         });
     }
 
-    /// Wakes all sessions that have to check the latest edition, starting with the nodes whose assignment may
+    /// Wakes all sessions that have to check the latest delta, starting with the nodes whose assignment may
     /// differ.
     pub fn wake(&self, affected: &AffectedNodes) {
         self.change(|sessions| {
@@ -248,9 +248,9 @@ impl SessionProgress {
     /// Waits until all nodes that are `ready` have a session. [`Self::settled`] soon gives up those that have not found this
     /// leader yet.
     pub async fn opened(&self, ready: impl Fn() -> Vec<NodeId>) {
-        let until = Instant::now() + ARRIVAL;
+        let until = Instant::now() + RECONNECT_TIMEOUT;
         while Instant::now() < until && !ready().iter().all(|node| self.lock().of.contains_key(node)) {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -277,11 +277,11 @@ impl SessionProgress {
                 }
             }
         };
-        if tokio::time::timeout_at(since + PATIENCE, wait).await.is_ok() {
+        if tokio::time::timeout_at(since + ACK_TIMEOUT, wait).await.is_ok() {
             return;
         }
-        while since.elapsed() < HEARD_PATIENCE && self.late(index).into_iter().any(&is_heard) {
-            if tokio::time::timeout(LOOK, settled.wait_for(|settled| *settled >= index)).await.is_ok() {
+        while since.elapsed() < LIVE_NODE_ACK_TIMEOUT && self.late(index).into_iter().any(&is_heard) {
+            if tokio::time::timeout(POLL_INTERVAL, settled.wait_for(|settled| *settled >= index)).await.is_ok() {
                 return;
             }
         }
@@ -293,11 +293,11 @@ impl SessionProgress {
         self.lock().busy.range(..(index, NodeId(0))).map(|(_, node)| *node).collect()
     }
 
-    /// Waits until all but so many nodes have applied the changes for which they were woken.
-    pub async fn rested(&self, but: usize) {
+    /// Waits until at most `but` nodes have yet to apply the changes for which they were woken.
+    pub async fn await_caught_up(&self, lagging_max: usize) {
         let mut behind = self.behind.subscribe();
         // An error means that the term has ended.
-        let _ = behind.wait_for(|behind| *behind <= but).await;
+        let _ = behind.wait_for(|behind| *behind <= lagging_max).await;
     }
 
     fn update(&self, node: NodeId, session: u64, with: impl FnOnce(&mut NodeProgress)) {
@@ -351,14 +351,14 @@ mod tests {
         session_progress.seen(A, 1, 6, true);
         session_progress.taken(A, 1, 6);
         let began = Instant::now();
-        session_progress.rested(0).await;
+        session_progress.await_caught_up(0).await;
         assert_eq!(
             began.elapsed(),
             Duration::ZERO,
             "a session that was not woken does not keep others waiting"
         );
         session_progress.settled(6, began, nobody).await;
-        assert_eq!(began.elapsed(), PATIENCE, "but it does not route as of this entry yet");
+        assert_eq!(began.elapsed(), ACK_TIMEOUT, "but it does not route as of this entry yet");
 
         session_progress.wake(&AffectedNodes::default());
         wakes[1].woken().await;
@@ -380,23 +380,23 @@ mod tests {
         session_progress.seen(B, 1, 5, false);
         let began = Instant::now();
         session_progress.settled(5, began, |node| node == B).await;
-        assert_eq!(began.elapsed(), PATIENCE, "the one that is heard is not the one that is late");
+        assert_eq!(began.elapsed(), ACK_TIMEOUT, "the one that is heard is not the one that is late");
         let began = Instant::now();
         session_progress.settled(5, began, |node| node == A).await;
-        assert_eq!(began.elapsed(), HEARD_PATIENCE);
+        assert_eq!(began.elapsed(), LIVE_NODE_ACK_TIMEOUT);
         let began = Instant::now();
-        session_progress.settled(5, began, |_| began.elapsed() < PATIENCE * 2).await;
-        assert_eq!(began.elapsed(), PATIENCE * 2, "until it is not heard any more");
+        session_progress.settled(5, began, |_| began.elapsed() < ACK_TIMEOUT * 2).await;
+        assert_eq!(began.elapsed(), ACK_TIMEOUT * 2, "until it is not heard any more");
 
         let began = Instant::now();
         let taking = async {
-            tokio::time::sleep(PATIENCE * 3).await;
+            tokio::time::sleep(ACK_TIMEOUT * 3).await;
             session_progress.taken(A, 1, 5);
         };
         tokio::join!(session_progress.settled(5, began, |node| node == A), taking);
-        assert_eq!(began.elapsed(), PATIENCE * 3);
+        assert_eq!(began.elapsed(), ACK_TIMEOUT * 3);
         session_progress.settled(5, Instant::now(), nobody).await;
-        assert_eq!(began.elapsed(), PATIENCE * 3);
+        assert_eq!(began.elapsed(), ACK_TIMEOUT * 3);
     }
 
     #[tokio::test(start_paused = true)]
@@ -404,14 +404,14 @@ mod tests {
         let session_progress = SessionProgress::new([A]);
         let began = Instant::now();
         let opening = async {
-            tokio::time::sleep(PATIENCE * 3).await;
+            tokio::time::sleep(ACK_TIMEOUT * 3).await;
             session_progress.open(A, 1);
         };
         tokio::join!(session_progress.opened(|| vec![A]), opening);
-        assert!((PATIENCE * 3..PATIENCE * 4).contains(&began.elapsed()), "{:?}", began.elapsed());
+        assert!((ACK_TIMEOUT * 3..ACK_TIMEOUT * 4).contains(&began.elapsed()), "{:?}", began.elapsed());
         let began = Instant::now();
         session_progress.opened(|| vec![A, B]).await;
-        assert!((ARRIVAL..ARRIVAL + PATIENCE).contains(&began.elapsed()), "{:?}", began.elapsed());
+        assert!((RECONNECT_TIMEOUT..RECONNECT_TIMEOUT + ACK_TIMEOUT).contains(&began.elapsed()), "{:?}", began.elapsed());
     }
 
     #[tokio::test(start_paused = true)]
@@ -424,11 +424,11 @@ mod tests {
         session_progress.pass(6, &AffectedNodes::These([A].into()), false, &none());
         session_progress.wake(&AffectedNodes::default());
         wakes_a.woken().await;
-        assert!(tokio::time::timeout(PATIENCE, wakes_b.woken()).await.is_err(), "it is not woken");
+        assert!(tokio::time::timeout(ACK_TIMEOUT, wakes_b.woken()).await.is_err(), "it is not woken");
 
         let began = Instant::now();
         session_progress.settled(6, Instant::now(), nobody).await;
-        assert_eq!(began.elapsed(), PATIENCE, "the other is waited for");
+        assert_eq!(began.elapsed(), ACK_TIMEOUT, "the other is waited for");
         session_progress.seen(A, 1, 6, false);
         let began = Instant::now();
         session_progress.settled(6, Instant::now(), nobody).await;
@@ -443,21 +443,21 @@ mod tests {
         session_progress.close(A, 1);
         let began = Instant::now();
         let closing = async {
-            tokio::time::sleep(PATIENCE / 4).await;
+            tokio::time::sleep(ACK_TIMEOUT / 4).await;
             session_progress.close(A, 2);
-            tokio::time::sleep(PATIENCE / 4).await;
+            tokio::time::sleep(ACK_TIMEOUT / 4).await;
             session_progress.open(A, 3);
-            tokio::time::sleep(PATIENCE / 4).await;
+            tokio::time::sleep(ACK_TIMEOUT / 4).await;
             session_progress.seen(A, 3, 5, false);
         };
         tokio::join!(session_progress.settled(5, began, nobody), closing);
-        assert_eq!(began.elapsed(), PATIENCE * 3 / 4, "it routed as before until it was told anew");
+        assert_eq!(began.elapsed(), ACK_TIMEOUT * 3 / 4, "it routed as before until it was told anew");
 
         session_progress.close(A, 3);
-        tokio::time::sleep(PATIENCE / 2).await;
+        tokio::time::sleep(ACK_TIMEOUT / 2).await;
         let began = Instant::now();
         session_progress.settled(6, began, nobody).await;
-        assert_eq!(began.elapsed(), PATIENCE / 2, "it is not expected for ever");
+        assert_eq!(began.elapsed(), ACK_TIMEOUT / 2, "it is not expected for ever");
     }
 
     #[tokio::test]
@@ -480,22 +480,22 @@ mod tests {
         session_progress.seen(A, 1, 5, true);
         session_progress.taken(A, 1, 5);
         let opening = async {
-            tokio::time::sleep(PATIENCE / 4).await;
+            tokio::time::sleep(ACK_TIMEOUT / 4).await;
             session_progress.open(B, 1);
             session_progress.seen(B, 1, 5, true);
-            tokio::time::sleep(PATIENCE / 4).await;
+            tokio::time::sleep(ACK_TIMEOUT / 4).await;
             session_progress.taken(B, 1, 5);
         };
         tokio::join!(session_progress.settled(5, Instant::now(), nobody), opening);
-        assert_eq!(began.elapsed(), PATIENCE / 2, "the other was waited for");
+        assert_eq!(began.elapsed(), ACK_TIMEOUT / 2, "the other was waited for");
 
         let session_progress = SessionProgress::new([A, B]);
         let began = Instant::now();
         session_progress.open(A, 1);
         session_progress.seen(A, 1, 5, false);
-        tokio::time::sleep(PATIENCE / 2).await;
+        tokio::time::sleep(ACK_TIMEOUT / 2).await;
         session_progress.settled(5, Instant::now(), nobody).await;
-        assert_eq!(began.elapsed(), PATIENCE, "a node that has not come by then is no longer expected");
+        assert_eq!(began.elapsed(), ACK_TIMEOUT, "a node that has not come by then is no longer expected");
     }
 
     #[tokio::test(start_paused = true)]
@@ -506,18 +506,18 @@ mod tests {
             session_progress.seen(node, 1, 5, true);
             session_progress.taken(node, 1, 5);
         }
-        session_progress.rested(0).await;
+        session_progress.await_caught_up(0).await;
         session_progress.pass(6, &AffectedNodes::default(), true, &none());
         session_progress.wake(&AffectedNodes::default());
-        session_progress.rested(2).await;
+        session_progress.await_caught_up(2).await;
         let began = Instant::now();
         let taking = async {
             session_progress.seen(A, 1, 6, false);
             session_progress.seen(B, 1, 6, true);
-            tokio::time::sleep(PATIENCE).await;
+            tokio::time::sleep(ACK_TIMEOUT).await;
             session_progress.taken(B, 1, 6);
         };
-        tokio::join!(session_progress.rested(0), taking);
-        assert_eq!(began.elapsed(), PATIENCE);
+        tokio::join!(session_progress.await_caught_up(0), taking);
+        assert_eq!(began.elapsed(), ACK_TIMEOUT);
     }
 }

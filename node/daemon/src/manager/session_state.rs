@@ -17,13 +17,13 @@ use tokio::time::Instant;
 /// The state of a session, as far as the node has been sent it.
 #[derive(Default)]
 pub struct SessionState {
-    /// The last edition sent.
+    /// The last delta sent.
     pub edition: u64,
     /// The generation of the node's table.
     generation: u64,
     /// The parts of the directory that the node follows.
     parts: BTreeSet<Part>,
-    /// The whole table, for a node that does not follow editions.
+    /// The full table, for a node that does not support deltas.
     table: Option<endpoints::Table>,
     /// The node's assignment.
     held: Option<Assignment>,
@@ -64,22 +64,22 @@ impl SessionState {
     /// [`Self::ending`].
     pub fn hold(&mut self, state: &State, node: NodeId) -> (Option<Down>, bool) {
         let (is_first, generation) = (self.held.is_none(), state.index());
-        let mut news = self.held.get_or_insert_default().update(state, node);
-        let ends = is_first && news.tasks.iter().any(AssignedTask::is_to_end);
+        let mut changes = self.held.get_or_insert_default().update(state, node);
+        let ends = is_first && changes.tasks.iter().any(AssignedTask::is_to_end);
         if !is_first {
-            let (ending, others) = news.tasks.into_iter().partition(AssignedTask::is_to_end);
-            news.tasks = others;
-            self.put_off(generation, ending);
+            let (ending, others) = changes.tasks.into_iter().partition(AssignedTask::is_to_end);
+            changes.tasks = others;
+            self.defer_stops(generation, ending);
         }
         let message = match &self.held {
             Some(held) if is_first => Some(Down::Assignment(pb::Assignment { generation, ..held.into() })),
-            _ if news.is_empty() => None,
-            _ => Some(Down::Difference(pb::AssignmentDifference { generation, ..(&news).into() })),
+            _ if changes.is_empty() => None,
+            _ => Some(Down::Difference(pb::AssignmentDifference { generation, ..(&changes).into() })),
         };
         (message, ends)
     }
 
-    fn put_off(&mut self, index: u64, ending: Vec<AssignedTask>) {
+    fn defer_stops(&mut self, index: u64, ending: Vec<AssignedTask>) {
         if !ending.is_empty() {
             let tasks = ending.iter().map(|task| task.id).collect();
             self.ending.push_back(Ending { index, since: Instant::now(), tasks });
@@ -91,18 +91,18 @@ impl SessionState {
         self.ending.front().map(|ending| (ending.index, ending.since))
     }
 
-    /// The message that asks the first of these tasks to stop, without those that have ended meanwhile.
+    /// The message that asks the first of these tasks to stop, without those that have exited meanwhile.
     pub fn end(&mut self) -> Option<Down> {
         let (ending, held) = (self.ending.pop_front()?, self.held.as_ref()?);
         let tasks = ending.tasks.iter().filter_map(|task| held.tasks.get(task));
         let tasks = tasks.filter(|task| task.is_to_end()).cloned().collect();
-        let news = Difference { tasks, ..Difference::default() };
+        let changes = Difference { tasks, ..Difference::default() };
         let generation = ending.index;
-        let message = || Down::Difference(pb::AssignmentDifference { generation, ..(&news).into() });
-        (!news.is_empty()).then(message)
+        let message = || Down::Difference(pb::AssignmentDifference { generation, ..(&changes).into() });
+        (!changes.is_empty()).then(message)
     }
 
-    /// The changes of the directory for a node that follows editions, according to its present
+    /// The directory changes for a node that supports deltas, according to its current
     /// [assignment](Self::hold). Without the `editions` since the last one sent, the whole directory.
     pub async fn news(
         &mut self,
@@ -132,8 +132,8 @@ impl SessionState {
         });
         let left: Vec<u64> = left.collect();
         self.parts = needed;
-        let is_news = self.generation == 0 || !parts.is_empty() || !left.is_empty();
-        Ok(is_news.then(|| {
+        let is_changed = self.generation == 0 || !parts.is_empty() || !left.is_empty();
+        Ok(is_changed.then(|| {
             let generation = latest.state.index();
             let follows = std::mem::replace(&mut self.generation, generation);
             pb::TableNews { follows, generation, parts, left }
@@ -143,8 +143,8 @@ impl SessionState {
     /// The node's whole table, if it has changed.
     pub fn table(&mut self, latest: &Latest, node: NodeId) -> Option<pb::Table> {
         let table = endpoints::of(&latest.state, node);
-        let is_news = self.table.as_ref() != Some(&table);
-        let message = is_news.then(|| pb::Table { generation: latest.state.index(), ..(&table).into() });
+        let is_changed = self.table.as_ref() != Some(&table);
+        let message = is_changed.then(|| pb::Table { generation: latest.state.index(), ..(&table).into() });
         self.table = Some(table);
         message
     }
@@ -270,12 +270,12 @@ mod tests {
         bed.ask(&Request::ScaleService { service: service.clone(), replicas: 1 });
         bed.run("new", 3);
         let (message, ends) = session_state.hold(&bed.state, bed.node);
-        let Some(Down::Difference(news)) = message else { panic!("there is something new") };
-        assert_eq!((news.tasks.len(), ends), (3, false));
+        let Some(Down::Difference(changes)) = message else { panic!("there is something new") };
+        assert_eq!((changes.tasks.len(), ends), (3, false));
         let (index, _) = session_state.ending().expect("one is to end");
         assert_eq!(index, bed.state.index());
-        let Some(Down::Difference(news)) = session_state.end() else { panic!("it is asked to") };
-        assert_eq!((news.tasks.len(), news.generation), (1, index));
+        let Some(Down::Difference(changes)) = session_state.end() else { panic!("it is asked to") };
+        assert_eq!((changes.tasks.len(), changes.generation), (1, index));
         assert!(session_state.ending().is_none() && session_state.end().is_none());
 
         // Tasks that have ended meanwhile are not asked.
@@ -302,17 +302,17 @@ mod tests {
             let last = Arc::new(bed.state.clone());
             bed.run(&format!("web{round}"), 2);
             tables
-                .bring_out(&last, &Arc::new(bed.state.clone()), &session_progress, &mut Due::default())
+                .publish_delta(&last, &Arc::new(bed.state.clone()), &session_progress, &mut Due::default())
                 .await;
             let now = endpoints::of(&bed.state, bed.node);
 
             let (latest, editions) = tables.since(each.edition);
             each.hold(&bed.state, bed.node);
-            let news =
+            let changes =
                 each.news(&latest, editions).await.expect("it can be said").expect("something has changed");
             each.edition = latest.number;
-            sizes.push(news.parts.iter().map(|part| part.len()).sum::<usize>());
-            assert_eq!(by_each.follow(&news), Ok(()));
+            sizes.push(changes.parts.iter().map(|part| part.len()).sum::<usize>());
+            assert_eq!(by_each.follow(&changes), Ok(()));
             assert_eq!(by_each.table(bed.node), now);
 
             whole = old.table(&latest, bed.node).or(whole);
@@ -324,13 +324,13 @@ mod tests {
                 let (latest, editions) = tables.since(some.edition);
                 assert_eq!(editions.is_none(), round == 70, "{round}");
                 some.hold(&bed.state, bed.node);
-                let news = some
+                let changes = some
                     .news(&latest, editions)
                     .await
                     .expect("it can be said")
                     .expect("something has changed");
                 some.edition = latest.number;
-                assert_eq!(by_some.follow(&news), Ok(()));
+                assert_eq!(by_some.follow(&changes), Ok(()));
                 assert_eq!(by_some.table(bed.node), now);
             }
         }
@@ -339,12 +339,12 @@ mod tests {
 
         // A node that could not apply an edition.
         let (latest, _) = tables.since(each.edition);
-        let news = each.news(&latest, None).await.expect("it can be said").expect("everything is told anew");
-        assert_eq!(news.follows, 0);
+        let changes = each.news(&latest, None).await.expect("it can be said").expect("everything is told anew");
+        assert_eq!(changes.follows, 0);
         let mut anew = DirectoryReplica::default();
-        assert_eq!(anew.follow(&news), Ok(()));
+        assert_eq!(anew.follow(&changes), Ok(()));
         assert_eq!(anew.table(bed.node), endpoints::of(&bed.state, bed.node));
-        let news = each.news(&latest, Some(Vec::new())).await.expect("it can be said");
-        assert_eq!(news, None, "nothing is new");
+        let changes = each.news(&latest, Some(Vec::new())).await.expect("it can be said");
+        assert_eq!(changes, None, "nothing is new");
     }
 }

@@ -1,6 +1,6 @@
 //! Separate threads for urgent work: two for the replicated log, so that other work never delays a leader's
 //! heartbeats, and one for the leader's decisions. [`first`] gives priority to work that all nodes wait for.
-//! Where that is permitted, these threads also have priority over other programs. A further pool serves other
+//! Where that is permitted, these threads also have priority over other processes. A further pool serves other
 //! nodes, so that requests on this machine do not queue behind a thousand of them.
 
 use crate::idle_memory;
@@ -15,8 +15,8 @@ const NICE: i32 = -5;
 
 /// Two threads: one may be busy applying entries while the other sends heartbeats.
 static LOG: LazyLock<io::Result<Runtime>> = LazyLock::new(|| start("log", 2));
-static OFFICE: LazyLock<io::Result<Runtime>> = LazyLock::new(|| start("office", 1));
-/// One thread for each processor.
+static LEADER: LazyLock<io::Result<Runtime>> = LazyLock::new(|| start("office", 1));
+/// One thread per CPU.
 static PORT: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
     idle_memory::watch(&mut Builder::new_multi_thread()).thread_name("port").enable_all().build()
 });
@@ -40,22 +40,22 @@ fn start(name: &str, threads: usize) -> io::Result<Runtime> {
 /// Runs work that all nodes wait for on a blocking thread, with priority over the work for single nodes.
 pub async fn first<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
     crate::background::spawn_blocking(|| {
-        let _first = First::begin();
+        let _first = PriorityGuard::begin();
         work()
     })
     .await
 }
 
 /// Gives its thread priority until it is dropped, if that is permitted.
-struct First(bool);
+struct PriorityGuard(bool);
 
-impl First {
+impl PriorityGuard {
     fn begin() -> Self {
         Self(rustix::process::nice(NICE).is_ok())
     }
 }
 
-impl Drop for First {
+impl Drop for PriorityGuard {
     fn drop(&mut self) {
         if self.0 {
             // Lowering the priority is always permitted.
@@ -69,9 +69,9 @@ pub fn of_log() -> io::Result<&'static Handle> {
     handle(&LOG)
 }
 
-/// The thread on which the leader decides, and on which the times of editions are determined.
+/// The thread that runs the control loop and schedules table deltas.
 pub fn of_leader() -> io::Result<&'static Handle> {
-    handle(&OFFICE)
+    handle(&LEADER)
 }
 
 /// The threads that serve the control port.

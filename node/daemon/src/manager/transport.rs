@@ -22,7 +22,7 @@ use tonic::{Request, Response, Status, Streaming};
 /// Where the manager that calls can be reached: its address may have changed since the log was last written to.
 const ADDRESS: &str = "rswarm-address";
 
-/// The way out.
+/// The outbound Raft transport.
 pub struct Grpc {
     dialer: Arc<Dialer>,
 }
@@ -33,11 +33,11 @@ impl Grpc {
         Self { dialer }
     }
 
-    fn client(&self, to: &Member, line: Purpose) -> Result<RaftClient<Channel>, Unreachable> {
-        let channel = self.dialer.channel(&to.node, &to.addr, line).map_err(Unreachable::new)?;
+    fn client(&self, to: &Member, purpose: Purpose) -> Result<RaftClient<Channel>, Unreachable> {
+        let channel = self.dialer.channel(&to.node, &to.addr, purpose).map_err(Unreachable::new)?;
         // A frame and what protobuf puts around it.
-        let most = FRAME_BYTES_MAX + 1024;
-        Ok(RaftClient::new(channel).max_decoding_message_size(most).max_encoding_message_size(most))
+        let max_bytes = FRAME_BYTES_MAX + 1024;
+        Ok(RaftClient::new(channel).max_decoding_message_size(max_bytes).max_encoding_message_size(max_bytes))
     }
 
     fn request<T>(&self, message: T) -> Request<T> {
@@ -74,36 +74,36 @@ impl Transport for Grpc {
         Box::pin(async move {
             let mut request = self.request(pb::Frame { data: frame });
             request.set_timeout(deadline);
-            let answer = self.client(to, Purpose::Raft)?.call(request).await.map_err(unreachable)?;
-            Ok(answer.into_inner().data)
+            let reply = self.client(to, Purpose::Raft)?.call(request).await.map_err(unreachable)?;
+            Ok(reply.into_inner().data)
         })
     }
 
     fn append<'a>(&'a self, to: &'a Member, frames: Frames) -> Exchange<'a, Answers> {
         Box::pin(async move {
             let mut client = self.client(to, Purpose::Raft)?;
-            let answers = client.append(self.request(Sent(frames))).await.map_err(unreachable)?;
-            Ok(Box::pin(answers.into_inner().map(answered)) as Answers)
+            let responses = client.append(self.request(Sent(frames))).await.map_err(unreachable)?;
+            Ok(Box::pin(responses.into_inner().map(answered)) as Answers)
         })
     }
 
     fn snapshot<'a>(&'a self, to: &'a Member, frames: Frames) -> Exchange<'a, Bytes> {
         Box::pin(async move {
             let mut client = self.client(to, Purpose::Snapshots)?;
-            let answer = client.snapshot(self.request(Sent(frames))).await.map_err(unreachable)?;
-            Ok(answer.into_inner().data)
+            let reply = client.snapshot(self.request(Sent(frames))).await.map_err(unreachable)?;
+            Ok(reply.into_inner().data)
         })
     }
 }
 
-/// The way in: the service `Raft`.
+/// The inbound Raft transport: the gRPC service `Raft`.
 pub struct Receiver {
     log: Box<dyn Fn() -> Option<Arc<Log>> + Send + Sync>,
     dialer: Option<Arc<Dialer>>,
 }
 
 impl Receiver {
-    /// `manager` says which manager runs here now, if any; `dialer` learns where others are.
+    /// `manager` returns the manager that runs here now, if any; `dialer` learns the addresses of the others.
     pub fn new(manager: Arc<dyn Fn() -> Option<Arc<Manager>> + Send + Sync>, dialer: Arc<Dialer>) -> Self {
         let log = Box::new(move || manager().map(|manager| manager.cluster().log().clone()));
         Self { log, dialer: Some(dialer) }
@@ -124,8 +124,8 @@ impl Receiver {
     fn locate<T>(&self, request: &Request<T>, log: &Log) {
         let Some(dialer) = &self.dialer else { return };
         let Some(Peer::Remote { node: Some(node), .. }) = request.extensions().get::<Peer>() else { return };
-        let said = request.metadata().get(ADDRESS).and_then(|addr| addr.to_str().ok());
-        let Some(addr) = said.and_then(|addr| addr.parse::<SocketAddr>().ok()) else { return };
+        let advertised = request.metadata().get(ADDRESS).and_then(|addr| addr.to_str().ok());
+        let Some(addr) = advertised.and_then(|addr| addr.parse::<SocketAddr>().ok()) else { return };
         let (node, status) = (node.to_string(), log.status());
         if let Some(member) = status.member_by_node(&node) {
             dialer.addresses().learn(&node, &member.addr, &addr.to_string());
@@ -148,8 +148,8 @@ impl pb::raft_server::Raft for Receiver {
     type AppendStream = rpc::Stream<pb::Frame>;
 
     async fn append(&self, request: Request<Streaming<pb::Frame>>) -> Reply<Self::AppendStream> {
-        let answers = self.log(&request)?.handle_append(arriving(request.into_inner()));
-        Ok(Response::new(Box::pin(answers.map(|data| Ok(pb::Frame { data })))))
+        let responses = self.log(&request)?.handle_append(arriving(request.into_inner()));
+        Ok(Response::new(Box::pin(responses.map(|data| Ok(pb::Frame { data })))))
     }
 
     async fn snapshot(&self, request: Request<Streaming<pb::Frame>>) -> Reply<pb::Frame> {

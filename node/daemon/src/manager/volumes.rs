@@ -8,31 +8,31 @@ use rswarm_proto::v1 as pb;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The pause after a failed write, and while some managers do not understand the change.
-const AGAIN: Duration = Duration::from_secs(1);
+/// The delay after a failed write, and while some managers do not support the change.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Records a node's volumes whenever they change. Ends with the session.
-pub async fn note(cluster: &Cluster, node: NodeId, mut said: watch::Receiver<pb::VolumeNames>) {
-    while said.changed().await.is_ok() {
+pub async fn note(cluster: &Cluster, node: NodeId, mut reported: watch::Receiver<pb::VolumeNames>) {
+    while reported.changed().await.is_ok() {
         loop {
             let state = cluster.state();
             if state.level() < level::VOLUME_PLACES {
-                tokio::time::sleep(AGAIN).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;
             }
-            let pb::VolumeNames { names, copies } = said.borrow_and_update().clone();
+            let pb::VolumeNames { names, copies } = reported.borrow_and_update().clone();
             let is_too_early = state.level() < level::VOLUME_OBJECTS && !copies.is_empty();
             let copies = copies.into_iter().filter_map(|copy| copy.try_into().ok()).collect();
             let names = volumes::note(&state, node, names.iter().map(String::as_str));
             let changes: Vec<_> =
                 names.into_iter().chain(volumes::note_copies(&state, node, copies)).collect();
             if changes.is_empty() && is_too_early {
-                let _ = tokio::time::timeout(AGAIN, said.changed()).await;
+                let _ = tokio::time::timeout(RETRY_INTERVAL, reported.changed()).await;
             } else if changes.is_empty() {
                 break;
             } else if let Err(error) = cluster.commit(changes, clock::after(state.clock())).await {
                 tracing::warn!(%node, %error, "cannot record the node's volumes, trying again");
-                tokio::time::sleep(AGAIN).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
         }
     }

@@ -11,7 +11,7 @@ const NEXT: u16 = u16::MAX;
 
 /// Writes the bytes as the only segment.
 pub(crate) fn as_it_is(dir: &Path, bytes: &[u8]) {
-    std::fs::write(segment_path(dir, 1), bytes).expect("the fuzzer has room");
+    std::fs::write(segment_path(dir, 1), bytes).expect("the fuzzing directory should be writable");
 }
 
 /// Seals the records in the bytes as the writer would.
@@ -39,7 +39,7 @@ pub(crate) fn sealed(dir: &Path, mut bytes: &[u8]) {
 
 fn begin(dir: &Path, number: u64) -> (Segment, Vec<u8>) {
     let header = Header { identity: IDENTITY, number, salt: [1; 16] };
-    let file = std::fs::File::create(segment_path(dir, number)).expect("the fuzzer has room");
+    let file = std::fs::File::create(segment_path(dir, number)).expect("the fuzzing directory should be writable");
     let segment = Segment {
         number,
         file: Medium::new(file, &Media::default()),
@@ -53,7 +53,7 @@ fn begin(dir: &Path, number: u64) -> (Segment, Vec<u8>) {
 }
 
 fn finish(dir: &Path, number: u64, content: &[u8]) {
-    std::fs::write(segment_path(dir, number), content).expect("the fuzzer has room");
+    std::fs::write(segment_path(dir, number), content).expect("the fuzzing directory should be writable");
 }
 
 /// Reads the log twice: the second time, nothing more is cut off, and the rest is unchanged.

@@ -2,8 +2,8 @@
 //!
 //! One thread writes. Everything queued while it waits for the disk is written together, with one
 //! `fdatasync`. Segments are filled with zeros in advance, so that a sync need not wait for the file system's
-//! own journal, and a record never meets a full disk: when there is no room for the next segment, a whole one
-//! is still available. After that the writer waits for room, and so do its callers.
+//! own journal, and a record never meets a full disk: when there is no space for the next segment, a whole one
+//! is still available. After that the writer waits for space, and so do its callers.
 //!
 //! A segment is a header of [`HEADER_BYTES`] and then frames: magic, length of the body, number of the frame,
 //! the length of the segment that was durable when the frame was written, checksum, and the sealed body. The
@@ -56,14 +56,14 @@ const BATCH_BYTES: usize = 4 << 20;
 /// The receiver of the result when an operation has reached the disk.
 pub(crate) enum Done {
     Flushed(IOFlushed<Types>),
-    Told(oneshot::Sender<io::Result<()>>),
+    Notify(oneshot::Sender<io::Result<()>>),
 }
 
 impl Done {
-    fn tell(self, result: io::Result<()>) {
+    fn complete(self, result: io::Result<()>) {
         match self {
             Done::Flushed(flushed) => flushed.io_completed(result),
-            Done::Told(sender) => drop(sender.send(result)),
+            Done::Notify(sender) => drop(sender.send(result)),
         }
     }
 }
@@ -90,7 +90,7 @@ pub(crate) enum Op {
         upto: LogId,
         done: Done,
     },
-    /// Begins a new incarnation of the cluster: its number, a vote for this manager, and the entry that makes
+    /// Starts a new cluster epoch: its number, a vote for this manager, and the entry that makes
     /// it the only member.
     Force {
         incarnation: Incarnation,
@@ -116,7 +116,7 @@ pub(crate) struct Wal {
 }
 
 impl Wal {
-    /// Reads the log in `dir`, and continues it in a new segment. A new log gets the given incarnation.
+    /// Reads the log in `dir`, and continues it in a new segment. A new log gets the given cluster epoch.
     pub(crate) fn open(
         dir: &Path,
         identity: Identity,
@@ -202,7 +202,7 @@ impl Wal {
         }
     }
 
-    /// Writes everything that is queued and stops the thread. Blocks until the disk has answered.
+    /// Writes everything that is queued and stops the thread. Blocks until the writes have completed.
     pub(crate) fn close(&self) {
         #[cfg(feature = "sim")]
         if let Some(simulated) = &self.simulated {
@@ -235,7 +235,7 @@ fn refuse(op: Op, error: impl Fn() -> io::Error) {
         | Op::Vote { done, .. }
         | Op::Truncate { done, .. }
         | Op::Force { done, .. }
-        | Op::Purge { done, .. } => done.tell(Err(error())),
+        | Op::Purge { done, .. } => done.complete(Err(error())),
         Op::Committed(_) | Op::Close => {}
     }
 }
@@ -253,7 +253,7 @@ struct Writer {
     /// Sealed frames that are not written yet.
     buffer: Vec<u8>,
     waiting: Vec<Done>,
-    /// Whether data in the buffer or the file must be synced before its callers are answered.
+    /// Whether data in the buffer or the file must be synced before its callers are notified.
     dirty: bool,
     failed: Option<String>,
     #[cfg(test)]
@@ -417,7 +417,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes the buffer, syncs if needed, and answers the waiting callers.
+    /// Writes the buffer, syncs if needed, and notifies the waiting callers.
     fn flush(&mut self) -> io::Result<()> {
         self.write()?;
         if self.dirty {
@@ -439,7 +439,7 @@ impl Writer {
     /// Reports success to the waiting callers.
     fn acknowledge(&mut self) {
         for done in self.waiting.drain(..) {
-            done.tell(Ok(()));
+            done.complete(Ok(()));
         }
     }
 
@@ -448,10 +448,10 @@ impl Writer {
         let Err(error) = result else { return };
         let segment = self.segment.as_ref().map_or(0, |segment| segment.number);
         let path = segment_path(&self.dir, segment);
-        let reason = format!("cannot write {}: {error}; the log must be opened anew", path.display());
+        let reason = format!("cannot write {}: {error}; the log must be reopened", path.display());
         tracing::error!(file = %path.display(), %error, "the log cannot be written any more");
         for done in self.waiting.drain(..) {
-            done.tell(Err(io::Error::new(error.kind(), reason.clone())));
+            done.complete(Err(io::Error::new(error.kind(), reason.clone())));
         }
         self.buffer.clear();
         self.failed = Some(reason);

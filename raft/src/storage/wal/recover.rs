@@ -85,14 +85,14 @@ pub(super) fn recover(
 }
 
 /// The next index.
-fn behind(id: LogId) -> Result<u64, Malformed> {
-    id.index.checked_add(1).ok_or(Malformed("an index beyond all that there can be"))
+fn next_index(id: LogId) -> Result<u64, Malformed> {
+    id.index.checked_add(1).ok_or(Malformed("log index overflow"))
 }
 
 impl Recovered {
     /// Repeats a recorded operation. Returns the index if the record is an entry.
     fn replay(&mut self, record: Record) -> Result<Option<u64>, Malformed> {
-        match record.kind.ok_or(Malformed("a record of a kind this version does not know"))? {
+        match record.kind.ok_or(Malformed("unknown record type"))? {
             Kind::State(state) => self.replay_state(state)?,
             Kind::Entry(entry) => return self.replay_entry(entry).map(Some),
             Kind::Forced(forced) => {
@@ -104,7 +104,7 @@ impl Recovered {
             Kind::Committed(committed) => self.committed = committed.id.map(LogId::from),
             Kind::Truncate(after) => {
                 let after = after.id.map(LogId::from);
-                let next = after.map_or(Ok(0), behind)?;
+                let next = after.map_or(Ok(0), next_index)?;
                 if next > self.next {
                     return Err(Malformed("a truncation removes entries that were never written"));
                 }
@@ -115,7 +115,7 @@ impl Recovered {
                 }
                 // Without an entry before it, the truncation may end within the part that a snapshot covers.
                 if self.entries.back().is_some_and(|entry| Some(entry.log_id) != after) {
-                    return Err(Malformed("a truncation begins behind an entry that was never written"));
+                    return Err(Malformed("a truncation starts after an entry that was never written"));
                 }
             }
             Kind::Purge(upto) => {
@@ -124,7 +124,7 @@ impl Recovered {
                 while self.entries.front().is_some_and(|entry| entry.log_id.index <= upto.index) {
                     self.entries.pop_front();
                 }
-                let next = behind(upto)?;
+                let next = next_index(upto)?;
                 if next > self.next {
                     self.next = next;
                     self.last = Some(upto);
@@ -141,7 +141,7 @@ impl Recovered {
         if index != self.next {
             return Err(Malformed("an entry does not follow the one before it"));
         }
-        self.next = behind(entry.log_id)?;
+        self.next = next_index(entry.log_id)?;
         self.last = Some(entry.log_id);
         self.entries.push_back(entry);
         Ok(index)

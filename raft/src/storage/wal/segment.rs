@@ -30,12 +30,12 @@ pub(super) struct State {
     pub(super) last: Option<LogIdPb>,
     #[prost(uint64, tag = "5")]
     pub(super) next: u64,
-    /// 0 in logs from before incarnations, which means the first.
+    /// 0 in logs that predate cluster epochs, which means the first.
     #[prost(uint64, tag = "6")]
     pub(super) incarnation: u64,
 }
 
-/// The start of a new incarnation of the cluster: a single record, so that it is complete or absent.
+/// The start of a new cluster epoch: a single record, so that it is atomic.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(super) struct Forced {
     #[prost(uint64, tag = "1")]
@@ -93,7 +93,7 @@ impl Body for Record {
     }
 
     fn put(&self, out: &mut Vec<u8>) {
-        self.encode(out).expect("a vector grows");
+        self.encode(out).expect("encoding into a Vec cannot fail");
     }
 }
 
@@ -174,9 +174,9 @@ impl Header {
     ) -> Result<Self, OpenError> {
         let damaged = |what| OpenError::damaged(path, 0, what);
         let bytes: &[u8; HEADER_BYTES] =
-            bytes.first_chunk().ok_or(damaged("it is too short for a header"))?;
+            bytes.first_chunk().ok_or(damaged("truncated header"))?;
         if &bytes[..8] != MAGIC || bytes[60..] != crc32c::crc32c(&bytes[..60]).to_le_bytes() {
-            return Err(damaged("its header fails the checksum"));
+            return Err(damaged("header checksum mismatch"));
         }
         let format = u32::from_le_bytes(bytes[8..12].try_into().expect("four bytes"));
         if format != FORMAT {
@@ -184,7 +184,7 @@ impl Header {
         }
         identity.check(&bytes[12..28], path)?;
         if bytes[28..36] != number.to_le_bytes() {
-            return Err(damaged("it is another segment under this name"));
+            return Err(damaged("the segment number does not match the file name"));
         }
         let mut salt = [0; SALT_BYTES];
         salt.copy_from_slice(&bytes[36..52]);
@@ -254,7 +254,7 @@ pub(super) fn read_frames(
     if !newest || vouched(bytes, offset) {
         return Err(OpenError::damaged(path, offset as u64, "a record that was once durable is unreadable"));
     }
-    tracing::warn!(file = %path.display(), offset, "cut off a record that was being written at the crash");
+    tracing::warn!(file = %path.display(), offset, "truncated a torn record left by a crash");
     Ok(offset)
 }
 

@@ -9,9 +9,9 @@ use super::{Op, Writer, closed, refuse};
 use crate::sim::{Disk, Sim};
 
 /// Interval of the checks for space on a full disk.
-const ROOM: Duration = Duration::from_millis(100);
+const DISK_FULL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The handle to the simulated writer. Closing it refuses operations that are still queued.
+/// The handle to the simulated writer. Closing it fails operations that are still queued.
 pub(super) struct Simulated {
     ops: UnboundedSender<Op>,
     writer: Shared,
@@ -49,10 +49,10 @@ impl Simulated {
 
 async fn run(shared: Shared, mut queue: UnboundedReceiver<Op>, disk: Disk, sim: Sim) {
     while let Some(first) = queue.recv().await {
-        // Without room for another segment, the writer waits. This concerns the simulated disk, not the
+        // Without space for another segment, the writer waits. This concerns the simulated disk, not the
         // machine's own.
         while disk.is_full() && shared.writer().as_ref().is_some_and(Writer::near_the_end) {
-            tokio::time::sleep(ROOM).await;
+            tokio::time::sleep(DISK_FULL_POLL_INTERVAL).await;
         }
         let mut next = Some(first);
         while let Some(op) = next {

@@ -16,9 +16,9 @@ use crate::disk::Gauge;
 pub(super) const SPARE: &str = "next.spare";
 
 /// Interval of the attempts to prepare a segment on a full disk.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which a writer that waits for space checks whether the log is being closed.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The next segment, prepared by a separate thread: filled with zeros and synced, under the name [`SPARE`].
 /// The file stays when the log is closed, so that the log can be opened again even if the disk is full by
@@ -31,15 +31,15 @@ pub(super) struct Spares {
 }
 
 impl Spares {
-    /// Starts the thread. If there is no room for the first segment, [`Spares::take`] fails at once; for
+    /// Starts the thread. If there is no space for the first segment, [`Spares::take`] fails at once; for
     /// later ones it waits.
     pub(super) fn new(dir: &Path, segment_bytes: u64, gauge: Gauge) -> io::Result<Self> {
-        let (wanted, wishes) = channel();
+        let (wanted, requests) = channel();
         let (spares, ready) = channel();
         let dir = dir.to_owned();
         let thread = std::thread::Builder::new()
             .name("raft-spare".into())
-            .spawn(move || prepare_all(&dir, segment_bytes, &gauge, &wishes, &spares))?;
+            .spawn(move || prepare_all(&dir, segment_bytes, &gauge, &requests, &spares))?;
         let closing = Arc::default();
         let spares = Self { wanted: Some(wanted), ready, thread: Some(thread), closing };
         spares.prepare();
@@ -59,14 +59,14 @@ impl Spares {
 
     pub(super) fn take(&self) -> io::Result<File> {
         loop {
-            match self.ready.recv_timeout(LOOK) {
+            match self.ready.recv_timeout(POLL_INTERVAL) {
                 Ok(spare) => return spare,
                 Err(RecvTimeoutError::Timeout) if self.closing.load(Ordering::Relaxed) => {
                     return Err(io::ErrorKind::StorageFull.into());
                 }
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => {
-                    return Err(io::Error::other("nobody prepares segments any more"));
+                    return Err(io::Error::other("the segment preallocation thread has stopped"));
                 }
             }
         }
@@ -77,7 +77,7 @@ impl Drop for Spares {
     fn drop(&mut self) {
         drop(self.wanted.take());
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
-            tracing::error!("the preparer of segments panicked");
+            tracing::error!("the segment preallocation thread panicked");
         }
     }
 }
@@ -86,19 +86,19 @@ fn prepare_all(
     dir: &Path,
     segment_bytes: u64,
     gauge: &Gauge,
-    wishes: &Receiver<()>,
+    requests: &Receiver<()>,
     spares: &Sender<io::Result<File>>,
 ) {
     let path: PathBuf = dir.join(SPARE);
     let mut patient = false;
-    while wishes.recv().is_ok() {
+    while requests.recv().is_ok() {
         let spare = loop {
             match prepare_spare(&path, segment_bytes) {
                 Err(error) if patient && no_space(&error) => {
                     gauge.fill(dir, segment_bytes);
                     // The next request only comes after this segment was taken. So the wait ends with a
                     // timeout, or when the log is closed.
-                    if let Err(RecvTimeoutError::Disconnected) = wishes.recv_timeout(RETRY) {
+                    if let Err(RecvTimeoutError::Disconnected) = requests.recv_timeout(RETRY_INTERVAL) {
                         return;
                     }
                 }

@@ -28,15 +28,15 @@ fn open(dir: &Path) -> Result<(Wal, Recovered), OpenError> {
     Wal::open(dir, IDENTITY, key, 16 << 10, Incarnation::FIRST, &Media::default())
 }
 
-type Told = oneshot::Receiver<io::Result<()>>;
+type Notify = oneshot::Receiver<io::Result<()>>;
 
-fn told(op: impl FnOnce(Done) -> Op, wal: &Wal) -> Told {
+fn told(op: impl FnOnce(Done) -> Op, wal: &Wal) -> Notify {
     let (done, told) = oneshot::channel();
-    wal.push(op(Done::Told(done)));
+    wal.push(op(Done::Notify(done)));
     told
 }
 
-fn append(wal: &Wal, entries: Vec<Entry>) -> Told {
+fn append(wal: &Wal, entries: Vec<Entry>) -> Notify {
     told(|done| Op::Append { entries, done }, wal)
 }
 
@@ -213,7 +213,7 @@ fn after_a_failed_sync_nothing_is_acknowledged() {
     assert!(append(&wal, vec![entry(1, 1, 10)]).blocking_recv().unwrap().is_err());
     wal.fail_sync.store(false, Ordering::Relaxed);
     let refused = append(&wal, vec![entry(1, 2, 10)]).blocking_recv().unwrap().unwrap_err();
-    assert!(refused.to_string().contains("opened anew"), "{refused}");
+    assert!(refused.to_string().contains("reopened"), "{refused}");
     drop(wal);
     let (_, recovered) = open(dir.path()).unwrap();
     assert!(indexes(&recovered).starts_with(&[0]));

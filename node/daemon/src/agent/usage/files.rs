@@ -26,60 +26,60 @@ pub struct Layers(Mutex<BTreeMap<OsString, u64>>);
 
 /// The error when measuring takes too long.
 #[derive(Debug, PartialEq, Eq)]
-struct Late;
+struct DeadlineExceeded;
 
-/// The free space on the file systems of these directories, and with `until` also the size of each directory,
+/// The free space on the file systems of these directories, and with `deadline` also the size of each directory,
 /// if it can be measured by then.
 pub fn disks(
-    kept: &BTreeMap<&'static str, PathBuf>,
+    directories: &BTreeMap<&'static str, PathBuf>,
     layers: &Layers,
-    until: Option<Instant>,
+    deadline: Option<Instant>,
 ) -> Vec<pb::DiskUse> {
     let disk = |(of, path): (&&'static str, &PathBuf)| {
-        let room = rustix::fs::statvfs(path).ok()?;
-        let used_bytes = until.and_then(|until| {
-            let taken = if *of == IMAGES { images(path, layers, until) } else { taken(path, until) };
-            taken.ok()
+        let stats = rustix::fs::statvfs(path).ok()?;
+        let used_bytes = deadline.and_then(|deadline| {
+            let disk_usage = if *of == IMAGES { images(path, layers, deadline) } else { disk_usage(path, deadline) };
+            disk_usage.ok()
         });
         Some(pb::DiskUse {
             of: (*of).to_owned(),
-            total_bytes: room.f_blocks.saturating_mul(room.f_frsize),
-            free_bytes: room.f_bavail.saturating_mul(room.f_frsize),
+            total_bytes: stats.f_blocks.saturating_mul(stats.f_frsize),
+            free_bytes: stats.f_bavail.saturating_mul(stats.f_frsize),
             used_bytes,
         })
     };
-    kept.iter().filter_map(disk).collect()
+    directories.iter().filter_map(disk).collect()
 }
 
-fn images(path: &Path, known: &Layers, until: Instant) -> Result<u64, Late> {
+fn images(path: &Path, cached: &Layers, deadline: Instant) -> Result<u64, DeadlineExceeded> {
     let mut sum = 0;
     for entry in fs::read_dir(path).into_iter().flatten().flatten() {
         if entry.file_name() == LAYERS {
-            sum += known.taken(&entry.path(), until)?;
+            sum += cached.disk_usage(&entry.path(), deadline)?;
         } else {
-            sum += taken(&entry.path(), until)?;
+            sum += disk_usage(&entry.path(), deadline)?;
         }
     }
     Ok(sum)
 }
 
 impl Layers {
-    fn taken(&self, path: &Path, until: Instant) -> Result<u64, Late> {
-        let there: BTreeSet<OsString> =
+    fn disk_usage(&self, path: &Path, deadline: Instant) -> Result<u64, DeadlineExceeded> {
+        let present: BTreeSet<OsString> =
             fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.file_name()).collect();
         let mut sum = 0;
-        for name in &there {
-            let known = self.lock().get(name).copied();
-            sum += match known {
+        for name in &present {
+            let cached = self.lock().get(name).copied();
+            sum += match cached {
                 Some(bytes) => bytes,
                 None => {
-                    let bytes = taken(&path.join(name), until)?;
+                    let bytes = disk_usage(&path.join(name), deadline)?;
                     self.lock().insert(name.clone(), bytes);
                     bytes
                 }
             };
         }
-        self.lock().retain(|name, _| there.contains(name));
+        self.lock().retain(|name, _| present.contains(name));
         Ok(sum)
     }
 
@@ -88,9 +88,9 @@ impl Layers {
     }
 }
 
-/// The disk space taken by a file, or by a directory with its contents on the same file system. Files that
-/// disappear meanwhile are not counted, and a file with several names is counted once.
-fn taken(path: &Path, until: Instant) -> Result<u64, Late> {
+/// The disk space used by a file, or by a directory with its contents on the same file system. Files that
+/// disappear meanwhile are not counted, and a hard-linked file is counted once.
+fn disk_usage(path: &Path, deadline: Instant) -> Result<u64, DeadlineExceeded> {
     let Ok(root) = fs::symlink_metadata(path) else { return Ok(0) };
     let mut linked = BTreeSet::new();
     let mut sum = root.blocks() * SECTOR;
@@ -98,8 +98,8 @@ fn taken(path: &Path, until: Instant) -> Result<u64, Late> {
     while let Some(directory) = left.pop() {
         let Ok(entries) = fs::read_dir(&directory) else { continue };
         for entry in entries.map_while(io::Result::ok) {
-            if Instant::now() >= until {
-                return Err(Late);
+            if Instant::now() >= deadline {
+                return Err(DeadlineExceeded);
             }
             let Ok(found) = entry.metadata() else { continue };
             let counted = found.is_dir() || found.nlink() == 1 || linked.insert(found.ino());
@@ -127,15 +127,15 @@ mod tests {
     #[test]
     fn a_file_with_two_names_is_counted_once_and_links_lead_nowhere() {
         let dir = tempfile::tempdir().unwrap();
-        let empty = taken(dir.path(), soon()).unwrap();
+        let empty = disk_usage(dir.path(), soon()).unwrap();
         fs::create_dir(dir.path().join("a")).unwrap();
         fs::write(dir.path().join("a/one"), vec![1; 1 << 20]).unwrap();
         fs::hard_link(dir.path().join("a/one"), dir.path().join("two")).unwrap();
         std::os::unix::fs::symlink("/proc", dir.path().join("elsewhere")).unwrap();
-        let sum = taken(dir.path(), soon()).unwrap() - empty;
+        let sum = disk_usage(dir.path(), soon()).unwrap() - empty;
         assert!(((1 << 20)..(1 << 20) + (64 << 10)).contains(&sum), "{sum}");
-        assert_eq!(taken(dir.path(), Instant::now()), Err(Late));
-        assert_eq!(taken(&dir.path().join("absent"), soon()), Ok(0));
+        assert_eq!(disk_usage(dir.path(), Instant::now()), Err(DeadlineExceeded));
+        assert_eq!(disk_usage(&dir.path().join("absent"), soon()), Ok(0));
     }
 
     #[test]
@@ -144,22 +144,22 @@ mod tests {
         let layer = dir.path().join(LAYERS).join("aa");
         fs::create_dir_all(&layer).unwrap();
         fs::write(layer.join("one"), vec![1; 1 << 20]).unwrap();
-        let known = Layers::default();
-        let first = images(dir.path(), &known, soon()).unwrap();
+        let cached = Layers::default();
+        let first = images(dir.path(), &cached, soon()).unwrap();
         assert!(first >= 1 << 20, "{first}");
         // A second measurement would show the new file.
         fs::write(layer.join("two"), vec![1; 1 << 20]).unwrap();
-        assert_eq!(images(dir.path(), &known, soon()).unwrap(), first);
+        assert_eq!(images(dir.path(), &cached, soon()).unwrap(), first);
         fs::remove_dir_all(&layer).unwrap();
-        assert!(images(dir.path(), &known, soon()).unwrap() < 1 << 20);
-        assert!(known.lock().is_empty());
+        assert!(images(dir.path(), &cached, soon()).unwrap() < 1 << 20);
+        assert!(cached.lock().is_empty());
     }
 
     #[test]
     fn free_space_is_known_without_measuring_files() {
         let dir = tempfile::tempdir().unwrap();
-        let kept = [(VOLUMES, dir.path().to_path_buf())].into();
-        let disks = disks(&kept, &Layers::default(), None);
+        let directories = [(VOLUMES, dir.path().to_path_buf())].into();
+        let disks = disks(&directories, &Layers::default(), None);
         assert!(disks[0].total_bytes > disks[0].free_bytes && disks[0].used_bytes.is_none(), "{disks:?}");
     }
 }

@@ -1,5 +1,5 @@
-//! The use of processors and memory in the last hour and the last day: people ask after the incident. It is in this
-//! process's memory only, has an upper bound, and is left to the next daemon with the sockets.
+//! CPU and memory usage over the last hour and the last day, for investigating incidents afterward. The history is
+//! bounded, lives only in this process's memory, and is handed over to the next daemon with the sockets.
 
 mod rings;
 
@@ -21,22 +21,22 @@ use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 /// The time between two measurements, and their number in an hour.
-const STEP: Duration = Duration::from_secs(10);
-const HOUR: usize = 360;
-/// The measurements of which the day has one mean, and the number of means in a day.
-const TOGETHER: u64 = 30;
-const DAY: usize = 288;
-/// The name under which the history is left to the next daemon, among those of sockets.
-const LEFT: &str = "history of use";
-/// The most that is read from the previous daemon, in bytes. A thousand tasks take less than half of it.
-const LEFT_BYTES_MAX: u64 = 16 << 20;
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
+const SAMPLES_PER_HOUR: usize = 360;
+/// How many samples are averaged into one daily data point, and the number of such points in a day.
+const SAMPLES_PER_BUCKET: u64 = 30;
+const BUCKETS_PER_DAY: usize = 288;
+/// The name under which the history is handed over to the next daemon, alongside the sockets.
+const HANDOVER_NAME: &str = "history of use";
+/// The maximum size read from the previous daemon, in bytes. A thousand tasks take less than half of it.
+const HANDOVER_BYTES_MAX: u64 = 16 << 20;
 
 /// The measurements of the last hour and the last day.
 #[derive(Debug)]
-pub struct History(Mutex<Kept>);
+pub struct History(Mutex<Samples>);
 
 #[derive(Debug)]
-struct Kept {
+struct Samples {
     /// The number of this process's first step. Those of the previous daemon come before it.
     first: u64,
     hour: Rings,
@@ -45,60 +45,60 @@ struct Kept {
 
 impl Default for History {
     fn default() -> Self {
-        Self(Mutex::new(Kept { first: 0, hour: Rings::new(HOUR), day: Rings::new(DAY) }))
+        Self(Mutex::new(Samples { first: 0, hour: Rings::new(SAMPLES_PER_HOUR), day: Rings::new(BUCKETS_PER_DAY) }))
     }
 }
 
 impl History {
-    /// The history that the previous daemon has left among its sockets, or an empty one.
+    /// The history that the previous daemon handed over with its sockets, or an empty one.
     pub fn taken_from(sockets: &mut Sockets, now: Timestamp) -> Self {
-        let Some(left) = sockets.remove(LEFT) else { return Self::default() };
+        let Some(left) = sockets.remove(HANDOVER_NAME) else { return Self::default() };
         match read(left) {
-            Ok(left) => Self(Mutex::new(Kept::restored(left, now))),
+            Ok(left) => Self(Mutex::new(Samples::restored(left, now))),
             Err(error) => {
-                tracing::debug!(%error, "the use of resources before this start is not known");
+                tracing::debug!(%error, "cannot read the resource usage history from the previous daemon");
                 Self::default()
             }
         }
     }
 
-    /// Leaves the measurements to the next daemon, if there are any.
+    /// Hands the samples over to the next daemon, if there are any.
     pub fn leave(&self, sockets: &mut Sockets, now: Timestamp) {
-        let left = self.kept().left(now);
+        let left = self.samples().left(now);
         if left.hour.is_empty() {
             return;
         }
         match written(&left) {
-            Ok(file) => drop(sockets.insert(LEFT.to_owned(), file)),
-            Err(error) => tracing::debug!(%error, "the next daemon will not know the use of resources"),
+            Ok(file) => drop(sockets.insert(HANDOVER_NAME.to_owned(), file)),
+            Err(error) => tracing::debug!(%error, "cannot hand over the resource usage history to the next daemon"),
         }
     }
 
     /// The measurements of the last hour, or of the last day. `now` is the time at this moment.
     pub fn all(&self, now: Timestamp, of_day: bool) -> pb::UseHistory {
-        let kept = self.kept();
-        let step_ms = STEP.as_millis() as u64;
+        let samples = self.samples();
+        let step_ms = SAMPLE_INTERVAL.as_millis() as u64;
         let (rings, end_ms, step_ms) = if of_day {
-            let since = kept.hour.end().saturating_sub(kept.day.end() * TOGETHER);
-            (&kept.day, now.0.saturating_sub(since * step_ms), TOGETHER * step_ms)
+            let since = samples.hour.end().saturating_sub(samples.day.end() * SAMPLES_PER_BUCKET);
+            (&samples.day, now.0.saturating_sub(since * step_ms), SAMPLES_PER_BUCKET * step_ms)
         } else {
-            (&kept.hour, now.0, step_ms)
+            (&samples.hour, now.0, step_ms)
         };
         pb::UseHistory { end_ms, step_ms: step_ms as u32, series: rings.messages() }
     }
 
-    fn kept(&self) -> MutexGuard<'_, Kept> {
+    fn samples(&self) -> MutexGuard<'_, Samples> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Kept {
-    /// Adds the measurements of a step. The first one of a new part of the day completes the part before it.
+impl Samples {
+    /// Adds the samples of a step. The first sample of a new daily bucket completes the previous bucket.
     fn add(&mut self, step: u64, measured: Measured) {
         if let Some(last) = self.hour.end().checked_sub(1) {
-            let part = last / TOGETHER;
-            if step / TOGETHER > part {
-                let steps = part * TOGETHER..(part + 1) * TOGETHER;
+            let part = last / SAMPLES_PER_BUCKET;
+            if step / SAMPLES_PER_BUCKET > part {
+                let steps = part * SAMPLES_PER_BUCKET..(part + 1) * SAMPLES_PER_BUCKET;
                 self.day.add(part, self.hour.means(&steps));
             }
         }
@@ -118,14 +118,14 @@ impl Kept {
     fn restored(left: pb::UseLeft, now: Timestamp) -> Self {
         let away_ms = now.0.saturating_sub(left.at_ms);
         Self {
-            first: left.end.saturating_add(away_ms / STEP.as_millis() as u64),
-            hour: Rings::restored(HOUR, left.end, left.hour),
-            day: Rings::restored(DAY, left.day_end, left.day),
+            first: left.end.saturating_add(away_ms / SAMPLE_INTERVAL.as_millis() as u64),
+            hour: Rings::restored(SAMPLES_PER_HOUR, left.end, left.hour),
+            day: Rings::restored(BUCKETS_PER_DAY, left.day_end, left.day),
         }
     }
 }
 
-/// A file in memory with this message.
+/// Writes the message to a memfd.
 fn written(left: &pb::UseLeft) -> io::Result<OwnedFd> {
     let mut file = File::from(memfd_create("rswarm-use", MemfdFlags::CLOEXEC)?);
     file.write_all(&left.encode_to_vec())?;
@@ -135,23 +135,23 @@ fn written(left: &pb::UseLeft) -> io::Result<OwnedFd> {
 fn read(file: OwnedFd) -> io::Result<pb::UseLeft> {
     let (mut file, mut bytes) = (File::from(file), Vec::new());
     file.rewind()?;
-    file.take(LEFT_BYTES_MAX).read_to_end(&mut bytes)?;
+    file.take(HANDOVER_BYTES_MAX).read_to_end(&mut bytes)?;
     pb::UseLeft::decode(&bytes[..]).map_err(io::Error::other)
 }
 
-/// The numbers of the kernel at one time.
-struct Counted {
+/// A snapshot of the kernel's counters.
+struct CounterSnapshot {
     at: Instant,
     machine: machine_load::Ticks,
     tasks: InUse,
 }
 
-impl Counted {
+impl CounterSnapshot {
     async fn now(executor: &Executor) -> Self {
         Self { at: Instant::now(), machine: machine_load::Ticks::now(), tasks: executor.in_use().await }
     }
 
-    /// The mean use since `before`, by task.
+    /// The average usage since `before`, by task.
     fn since(&self, before: &Self) -> Measured {
         let machine = pb::Used {
             nano_cpus: self.machine.used_since(before.machine, machine::nano_cpus()),
@@ -177,19 +177,19 @@ fn rounded(used: pb::Used) -> Measurement {
 
 /// Measures until it is stopped.
 pub async fn keep(executor: Arc<Executor>, history: Arc<History>, stop: CancellationToken) {
-    let (begun, first) = (Instant::now(), history.kept().first);
-    let mut steps = interval(STEP);
+    let (begun, first) = (Instant::now(), history.samples().first);
+    let mut steps = interval(SAMPLE_INTERVAL);
     steps.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    let mut before: Option<Counted> = None;
+    let mut before: Option<CounterSnapshot> = None;
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
             _ = steps.tick() => {}
         }
-        let now = Counted::now(&executor).await;
+        let now = CounterSnapshot::now(&executor).await;
         if let Some(before) = &before {
-            let step = first.saturating_add(begun.elapsed().as_secs() / STEP.as_secs());
-            history.kept().add(step, now.since(before));
+            let step = first.saturating_add(begun.elapsed().as_secs() / SAMPLE_INTERVAL.as_secs());
+            history.samples().add(step, now.since(before));
         }
         before = Some(now);
     }
@@ -203,7 +203,7 @@ mod tests {
     fn measured(history: &History, steps: std::ops::Range<u64>) {
         for step in steps {
             let value = Measurement { milli_cpus: step as u32, memory_kib: 1 };
-            history.kept().add(step, [(String::new(), value)].into());
+            history.samples().add(step, [(String::new(), value)].into());
         }
     }
 
@@ -224,9 +224,9 @@ mod tests {
         assert_eq!(shown(&day), [14, 44]);
         assert_eq!((day.step_ms, day.end_ms), (300_000, now.0 - 67 * 10_000));
         measured(&history, 127..30 * 400);
-        assert_eq!(shown(&history.all(now, true)).len(), DAY);
+        assert_eq!(shown(&history.all(now, true)).len(), BUCKETS_PER_DAY);
         let hour = history.all(now, false);
-        assert_eq!((shown(&hour).len(), hour.step_ms, hour.end_ms), (HOUR, 10_000, now.0));
+        assert_eq!((shown(&hour).len(), hour.step_ms, hour.end_ms), (SAMPLES_PER_HOUR, 10_000, now.0));
     }
 
     #[test]
@@ -240,7 +240,7 @@ mod tests {
 
         let next = History::taken_from(&mut sockets, Timestamp(now.0 + 25_000));
         assert!(sockets.is_empty());
-        assert_eq!(next.kept().first, 102, "two steps have passed without a daemon");
+        assert_eq!(next.samples().first, 102, "two steps have passed without a daemon");
         assert_eq!(next.all(now, true), history.all(now, true));
         assert_eq!(next.all(now, false), history.all(now, false));
         measured(&next, 103..121);
@@ -253,7 +253,7 @@ mod tests {
     fn a_broken_history_is_none() {
         let mut file = File::from(memfd_create("rswarm-use", MemfdFlags::CLOEXEC).expect("a file"));
         file.write_all(b"nonsense").expect("it takes everything");
-        let mut sockets = Sockets::from([(LEFT.to_owned(), file.into())]);
+        let mut sockets = Sockets::from([(HANDOVER_NAME.to_owned(), file.into())]);
         let history = History::taken_from(&mut sockets, Timestamp(0));
         assert!(history.all(Timestamp(0), false).series.is_empty());
     }

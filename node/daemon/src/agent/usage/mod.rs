@@ -1,5 +1,5 @@
 //! Resources in use on this node: by the machine, by its tasks, and on its disks. They are measured on request; only
-//! the use of processors and memory has a [history].
+//! CPU and memory usage have a [history].
 
 mod files;
 pub mod history;
@@ -19,13 +19,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long the use of processors is measured.
-const LOOK: Duration = Duration::from_millis(500);
+/// How long CPU usage is sampled.
+const CPU_SAMPLE_DURATION: Duration = Duration::from_millis(500);
 /// How long measuring files may take.
-const FILES_MAX: Duration = Duration::from_secs(3);
+const DISK_USAGE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The services whose use of resources is measured.
-pub struct Measured {
+/// Collects the resource usage of this node.
+pub struct UsageCollector {
     executor: Arc<Executor>,
     images: Arc<Store>,
     volumes: Arc<Volumes>,
@@ -34,7 +34,7 @@ pub struct Measured {
     run_dir: PathBuf,
 }
 
-impl Measured {
+impl UsageCollector {
     /// Measures these services. `history` has the earlier measurements, and `run_dir` the gateway's sockets.
     pub fn new(
         executor: Arc<Executor>,
@@ -51,30 +51,30 @@ impl Measured {
         self.volumes.clone()
     }
 
-    /// Measures the use of resources, which takes a little more than half a second, or returns the earlier measurements
+    /// Measures resource usage, which takes a little more than half a second, or returns the history
     /// or the gateway's counts.
-    pub async fn measure(&self, ask: pb::UseRequest) -> pb::NodeUse {
-        if ask.history {
-            let history = Some(self.history.all(crate::clock::now(), ask.day));
+    pub async fn measure(&self, request: pb::UseRequest) -> pb::NodeUse {
+        if request.history {
+            let history = Some(self.history.all(crate::clock::now(), request.day));
             return pb::NodeUse { history, ..Default::default() };
         }
-        if ask.http {
+        if request.http {
             let http = Some(crate::gateway::counts(&self.run_dir).await);
             return pb::NodeUse { http, ..Default::default() };
         }
         let disks = {
-            let kept = self.kept();
+            let directories = self.directories();
             let layers = self.layers.clone();
-            let until = ask.files.then(|| Instant::now() + FILES_MAX);
+            let until = request.files.then(|| Instant::now() + DISK_USAGE_TIMEOUT);
             // The walk meets whatever an administrator has mounted in a volume.
-            let pool = if ask.files { "disk usage" } else { "free space" };
-            let measured = host_path::run(pool, move || files::disks(&kept, &layers, until));
-            crate::background::spawn(tokio::time::timeout(FILES_MAX + host_path::STALL_TIMEOUT, measured))
+            let pool = if request.files { "disk usage" } else { "free space" };
+            let measured = host_path::run(pool, move || files::disks(&directories, &layers, until));
+            crate::background::spawn(tokio::time::timeout(DISK_USAGE_TIMEOUT + host_path::STALL_TIMEOUT, measured))
         };
         let (ticks, begun, before) =
             (machine_load::Ticks::now(), Instant::now(), self.executor.in_use().await);
-        tokio::time::sleep(LOOK).await;
-        let (passed, after) = (begun.elapsed(), self.executor.in_use().await);
+        tokio::time::sleep(CPU_SAMPLE_DURATION).await;
+        let (elapsed, after) = (begun.elapsed(), self.executor.in_use().await);
         let total = pb::Used {
             nano_cpus: machine::nano_cpus(),
             memory_bytes: machine::memory_bytes(),
@@ -85,10 +85,10 @@ impl Measured {
             memory_bytes: machine_load::memory().1,
             pids: machine_load::processes().1,
         };
-        let tasks = after.all.map(|now| used(&now, before.all.as_ref(), passed));
-        let each = after.each.iter().filter(|_| ask.tasks).filter_map(|(id, now)| {
+        let tasks = after.all.map(|now| used(&now, before.all.as_ref(), elapsed));
+        let each = after.each.iter().filter(|_| request.tasks).filter_map(|(id, now)| {
             let task = task_runner::task_of(id)?;
-            Some((task.to_string(), used(now, before.each.get(id), passed)))
+            Some((task.to_string(), used(now, before.each.get(id), elapsed)))
         });
         let each = each.collect();
         let disks = match disks.await {
@@ -114,7 +114,7 @@ impl Measured {
     }
 
     /// The measured directories by name.
-    fn kept(&self) -> BTreeMap<&'static str, PathBuf> {
+    fn directories(&self) -> BTreeMap<&'static str, PathBuf> {
         [
             (files::IMAGES, self.images.directory()),
             (files::VOLUMES, self.volumes.directory()),
@@ -127,8 +127,8 @@ impl Measured {
 
 /// The resources used by a container since `before`; a container that has started since then counts from
 /// zero.
-fn used(now: &Usage, before: Option<&Usage>, passed: Duration) -> pb::Used {
+fn used(now: &Usage, before: Option<&Usage>, elapsed: Duration) -> pb::Used {
     let cpu_ns = now.cpu_ns.saturating_sub(before.map_or(0, |before| before.cpu_ns));
-    let nano_cpus = u128::from(cpu_ns) * 1_000_000_000 / passed.as_nanos().max(1);
+    let nano_cpus = u128::from(cpu_ns) * 1_000_000_000 / elapsed.as_nanos().max(1);
     pb::Used { nano_cpus: nano_cpus as u64, memory_bytes: now.memory_bytes, pids: now.pids }
 }

@@ -38,7 +38,7 @@ const WAIT_NOTICE: Duration = Duration::from_secs(2);
 
 type Assigned = BTreeMap<String, AssignedVolume>;
 
-/// The volumes of this node, with what the managers have said about them.
+/// The volumes of this node, with their assignments from the managers.
 #[derive(Clone)]
 pub struct NodeVolumes {
     store: Arc<Volumes>,

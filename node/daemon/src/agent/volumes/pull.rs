@@ -1,4 +1,4 @@
-//! The target's end of a move.
+//! The target side of a volume move.
 
 use super::super::task_runner::TaskRunner;
 use super::{Incoming, NodeVolumes, blocking, wire};
@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-/// The copy has caught up after a round that is shorter than this, or after the most rounds.
+/// The copy has caught up after a round that is shorter than this, or after the maximum number of rounds.
 const SHORT_ROUND: Duration = Duration::from_secs(2);
 /// The first round copies everything, so it says nothing about the last.
 const ROUNDS: std::ops::RangeInclusive<u32> = 2..=5;
@@ -184,7 +184,7 @@ impl Pull {
 
     fn transfer(&self) -> Result<AssignedMove> {
         let transfer = self.volumes.assigned(&self.key.0).and_then(|volume| volume.transfer);
-        transfer.filter(|transfer| transfer.generation == self.key.1).context("the move is over")
+        transfer.filter(|transfer| transfer.generation == self.key.1).context("the move is no longer in progress")
     }
 
     fn update(&self, change: impl FnOnce(&mut Incoming)) {
@@ -194,7 +194,7 @@ impl Pull {
 
 impl Connection {
     async fn receive(&mut self) -> Result<pb::PullResponse, Status> {
-        self.responses.message().await?.ok_or_else(|| Status::unavailable("it has closed the connection"))
+        self.responses.message().await?.ok_or_else(|| Status::unavailable("connection closed by the source"))
     }
 }
 

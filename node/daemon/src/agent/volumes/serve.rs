@@ -1,4 +1,4 @@
-//! The source's end of a move.
+//! The source side of a volume move.
 
 use super::{NodeVolumes, blocking, wire};
 use crate::rpc::{Reply, Sink, Stream, access, streamed};
@@ -95,7 +95,7 @@ impl Source {
                     scanner =
                         blocking(move || send_round(scanner, !round.last, &sink)).await.map_err(failed)?;
                 }
-                Some(What::Open(_)) | None => return Err(Status::invalid_argument("an unexpected message")),
+                Some(What::Open(_)) | None => return Err(Status::invalid_argument("unexpected message")),
             }
         }
         Ok(())

@@ -36,7 +36,7 @@ impl Orders {
         let is_bound =
             |it: &&Arc<Content>| acme.eab_kid.is_empty() || it.labels.get(EAB_LABEL) == Some(&acme.eab_kid);
         if let Some(secret) = secret.filter(is_bound) {
-            let stored = state.payload(secret.current().1.payload).context("the ACME account is gone")?;
+            let stored = state.payload(secret.current().1.payload).context("the stored ACME account is missing")?;
             let account = open(&stored.bytes.0, https).await?;
             if lost != Some(account.id()) {
                 return Ok(account);
@@ -64,7 +64,7 @@ impl Orders {
         let Some(secret) = secret.filter(|it| it.labels.get(EMAIL_LABEL) != Some(&acme.email)) else {
             return Ok(());
         };
-        let stored = state.payload(secret.current().1.payload).context("the ACME account is gone")?;
+        let stored = state.payload(secret.current().1.payload).context("the stored ACME account is missing")?;
         let account = open(&stored.bytes.0, &Https::new()?).await?;
         account.update_contacts(&[&format!("mailto:{}", acme.email)]).await?;
         let mut labels = secret.labels.clone();
@@ -75,7 +75,7 @@ impl Orders {
 
 async fn open(credentials: &[u8], https: &Https) -> Result<Account> {
     let credentials: AccountCredentials =
-        serde_json::from_slice(credentials).context("the ACME account is damaged")?;
+        serde_json::from_slice(credentials).context("the stored ACME account is corrupt")?;
     let builder = Account::builder_with_http(Box::new(https.clone()));
     builder.from_credentials(credentials).await.context("cannot reach the CA")
 }
@@ -97,6 +97,6 @@ fn binding(state: &State, acme: &Acme) -> Result<ExternalAccountKey> {
         .and_then(|it| super::text(state, it.current().1.payload))
         .with_context(|| format!("no such secret: {name}"))?;
     let key = URL_SAFE_NO_PAD.decode(text.trim().trim_end_matches('=').replace('+', "-").replace('/', "_"));
-    let key = key.ok().with_context(|| format!("secret {name} is not an HMAC key in base64"))?;
+    let key = key.ok().with_context(|| format!("secret {name} is not a base64-encoded HMAC key"))?;
     Ok(ExternalAccountKey::new(acme.eab_kid.clone(), &key))
 }

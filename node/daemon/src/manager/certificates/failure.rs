@@ -10,7 +10,7 @@ use std::time::Duration;
 /// The parts by which Let's Encrypt's messages name a limit of the whole account. RFC 8555 has no field for the scope.
 const ACCOUNT_LIMITS: [&str; 2] = ["new-orders-per-account", "too many new orders"];
 
-/// The setback to record; `None` for an error of the cluster itself, after which the order is simply tried again. `pause`
+/// The failure to record; `None` for an error of the cluster itself, after which the order is simply retried. `pause`
 /// is the `Retry-After` of the CA's last response.
 pub(super) fn setback(error: &anyhow::Error, pause: Option<Duration>) -> Option<Setback> {
     if error.downcast_ref::<WriteError>().is_some_and(|it| !matches!(it, WriteError::Refused(_))) {
@@ -26,7 +26,7 @@ pub(super) fn setback(error: &anyhow::Error, pause: Option<Duration>) -> Option<
         Some(Error::Api(problem)) if !is(problem, "badNonce") && !is(problem, "serverInternal") => {
             setback.is_final = true;
             if is(problem, "externalAccountRequired") {
-                setback.words += "; give --acme-eab-kid and --acme-eab-secret to `rswarm http enable`";
+                setback.words += "; pass --acme-eab-kid and --acme-eab-secret to `rswarm http enable`";
             }
         }
         Some(Error::Api(_) | Error::Other(_) | Error::Json(_)) => {

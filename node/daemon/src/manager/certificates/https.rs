@@ -1,4 +1,4 @@
-//! Requests to an authority, by which its protocol's library places orders.
+//! The HTTP client through which the ACME library talks to the CA.
 
 use anyhow::Result;
 use bytes::Bytes;
@@ -11,8 +11,8 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// The pause after a refusal for too many requests that names no time.
-const PAUSE: Duration = Duration::from_secs(3600);
+/// The backoff after a 429 response without `Retry-After`.
+const DEFAULT_RETRY_AFTER: Duration = Duration::from_secs(3600);
 
 /// The requests of one order.
 #[derive(Clone)]
@@ -22,13 +22,12 @@ pub struct Https {
 }
 
 impl Https {
-    /// Trusts the authorities that this machine trusts.
+    /// Trusts the system's root certificates.
     pub fn new() -> Result<Self> {
         Ok(Self { client: rswarm_https::Https::new()?, pause: Arc::default() })
     }
 
-    /// How long the authority does not want to be asked, if its last answer said so. The protocol's library keeps that to
-    /// itself.
+    /// The backoff that the CA requested in its last response, if any. The ACME library does not expose it.
     pub fn pause(&self) -> Option<Duration> {
         *self.pause.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -43,20 +42,20 @@ impl HttpClient for Https {
         Box::pin(async move {
             let (head, body) = request.into_parts();
             let Ok(body) = body.collect().await;
-            let answered = client.ask(Request::from_parts(head, body.to_bytes())).await;
-            let answer = answered.map_err(|error| Error::Other(format!("{error:#}").into()))?;
-            let (parts, body) = answer.into_parts();
-            *pause.lock().unwrap_or_else(PoisonError::into_inner) = asked_pause(&parts);
+            let result = client.ask(Request::from_parts(head, body.to_bytes())).await;
+            let response = result.map_err(|error| Error::Other(format!("{error:#}").into()))?;
+            let (parts, body) = response.into_parts();
+            *pause.lock().unwrap_or_else(PoisonError::into_inner) = retry_after_of(&parts);
             Ok(BytesResponse { parts, body: Box::new(body) })
         })
     }
 }
 
-/// The pause that an answer asks for.
-fn asked_pause(answer: &Parts) -> Option<Duration> {
-    let seconds = || answer.headers.get(RETRY_AFTER)?.to_str().ok()?.trim().parse().ok();
-    match answer.status {
-        StatusCode::TOO_MANY_REQUESTS => Some(seconds().map_or(PAUSE, Duration::from_secs)),
+/// The backoff that a response requests.
+fn retry_after_of(response: &Parts) -> Option<Duration> {
+    let seconds = || response.headers.get(RETRY_AFTER)?.to_str().ok()?.trim().parse().ok();
+    match response.status {
+        StatusCode::TOO_MANY_REQUESTS => Some(seconds().map_or(DEFAULT_RETRY_AFTER, Duration::from_secs)),
         StatusCode::SERVICE_UNAVAILABLE => seconds().map(Duration::from_secs),
         _ => None,
     }
@@ -70,8 +69,8 @@ mod tests {
     #[test]
     fn an_authority_can_ask_for_a_pause() {
         let asked = |status: u16, after: &str| {
-            let answer = Response::builder().status(status).header(RETRY_AFTER, after).body(());
-            asked_pause(&answer.expect("an answer").into_parts().0).map(|pause| pause.as_secs())
+            let response = Response::builder().status(status).header(RETRY_AFTER, after).body(());
+            retry_after_of(&response.expect("an answer").into_parts().0).map(|pause| pause.as_secs())
         };
         assert_eq!((asked(429, "600"), asked(429, "soon")), (Some(600), Some(3600)));
         assert_eq!((asked(503, "60"), asked(503, ""), asked(200, "3")), (Some(60), None, None));

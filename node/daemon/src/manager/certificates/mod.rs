@@ -1,5 +1,5 @@
-//! The leader's orders of certificates for the hosts of routes. `control::certificates` decides which are due; here the
-//! authority is asked, and each certificate is stored as a secret with its key, by which it reaches all gateways.
+//! Obtains certificates for the hostnames of routes, on the leader. `control::certificates` decides which are due; this
+//! module talks to the CA, and stores each certificate with its key as a secret, which distributes it to all gateways.
 
 mod account;
 mod dns;
@@ -35,16 +35,16 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The most orders at the same time.
-const AT_ONCE: usize = 10;
+/// The maximum number of concurrent orders.
+const CONCURRENT_ORDERS_MAX: usize = 10;
 /// How long an order may take.
-const ORDER: Duration = Duration::from_secs(300);
-/// The pause after a failed write, and between two looks at a state that keeps changing.
-const REST: Duration = Duration::from_millis(250);
+const ORDER_TIMEOUT: Duration = Duration::from_secs(300);
+/// The delay after a failed write, and between two polls of a state that keeps changing.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest sleep, so that a jump of the clock does no lasting harm.
 const SLEEP_MAX: Duration = Duration::from_secs(10);
 /// The pause after an error of the cluster itself.
-const RETRY: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The orders of one leader.
 #[derive(Clone)]
@@ -53,11 +53,11 @@ pub struct Orders {
     session_progress: Arc<SessionProgress>,
     tables: Arc<EditionPublisher>,
     dialer: Arc<Dialer>,
-    /// Held while the account is looked for, so that there is only one.
+    /// Held during account lookup, so that only one account is registered.
     account: Arc<Mutex<Option<account::Unstored>>>,
 }
 
-/// The names and the validity of all certificates, by their bytes.
+/// The names and validity periods of all certificates, by payload.
 #[derive(Default)]
 struct Covered(BTreeMap<PayloadId, (Vec<String>, Range<u64>)>);
 
@@ -89,7 +89,7 @@ impl Orders {
             let state = self.cluster.state();
             let current = state.cluster().map(|it| (it.settings.acme.clone(), it.settings.http.internal_ca));
             if std::mem::replace(&mut issuers, current.clone()) != current {
-                // Orders at the former CA are over. Others continue from their records.
+                // Orders at the previous CA are abandoned. Others resume from their stored state.
                 running.clear();
                 busy.clear();
             }
@@ -97,20 +97,20 @@ impl Orders {
             let due = certificates::due(&state, &covered.names(&state, wall), now, wall.since(now));
             for host in &due.gone {
                 if let Err(error) = self.forget(&state, host).await {
-                    tracing::debug!(host, "a certificate is still remembered: {error:#}");
+                    tracing::debug!(host, "cannot remove an expired certificate: {error:#}");
                 }
             }
             for host in due.hosts {
                 // A domain and its wildcard have the same DNS record, and some providers keep one value for a name.
                 let twin = host.strip_prefix("*.").map_or_else(|| format!("*.{host}"), str::to_owned);
-                if busy.len() < AT_ONCE && !busy.contains(&twin) && busy.insert(host.clone()) {
+                if busy.len() < CONCURRENT_ORDERS_MAX && !busy.contains(&twin) && busy.insert(host.clone()) {
                     running.push(self.order(host));
                 }
             }
             let now = clock::after(state.clock());
-            let nap = due.next.map_or(SLEEP_MAX, |next| next.since(now)).clamp(REST, SLEEP_MAX);
+            let nap = due.next.map_or(SLEEP_MAX, |next| next.since(now)).clamp(POLL_INTERVAL, SLEEP_MAX);
             let changed = async {
-                sleep(REST).await;
+                sleep(POLL_INTERVAL).await;
                 differs(&self.cluster, &state).await;
             };
             tokio::select! {
@@ -131,20 +131,20 @@ impl Orders {
             Issuer::Internal => self.issue(&host).await.map_err(|error| failure::setback(&error, None)),
             Issuer::Acme(acme) => {
                 let late =
-                    |_| Err(Some(Setback { words: "the CA took too long".into(), ..Setback::default() }));
-                timeout(ORDER, order::carry_out(self, acme, &host)).await.unwrap_or_else(late)
+                    |_| Err(Some(Setback { words: "timed out waiting for the CA".into(), ..Setback::default() }));
+                timeout(ORDER_TIMEOUT, order::obtain(self, acme, &host)).await.unwrap_or_else(late)
             }
         };
         match ordered {
             Ok(()) => tracing::info!(host, "obtained a certificate"),
-            Err(None) => sleep(RETRY).await,
+            Err(None) => sleep(RETRY_INTERVAL).await,
             Err(Some(setback)) => {
                 tracing::warn!(host, "cannot obtain a certificate: {}", setback.words);
                 while certificates::issuer_of(&self.cluster.state(), &host) == Some(issuer)
-                    && let Err(error) = self.record(&host, |known, now| known.fail(&setback, now)).await
+                    && let Err(error) = self.record(&host, |existing, now| existing.fail(&setback, now)).await
                 {
-                    tracing::debug!(host, "the failure is not recorded yet: {error:#}");
-                    sleep(REST).await;
+                    tracing::debug!(host, "cannot record the failure yet: {error:#}");
+                    sleep(POLL_INTERVAL).await;
                 }
             }
         }
@@ -157,7 +157,7 @@ impl Orders {
         let valid = ca::validity(&pem)?;
         let (renew_at, issuer) =
             (certificates::renewal(host, &valid, None), Issuer::Internal.id(&self.cluster.state()));
-        self.keep_certificate(host, pem, valid.end, renew_at, issuer).await
+        self.store_certificate(host, pem, valid.end, renew_at, issuer).await
     }
 
     /// Takes over certificates that an administrator has imported: they are renewed as others are.
@@ -174,21 +174,21 @@ impl Orders {
         for (host, secret, valid) in imported.collect::<Vec<_>>() {
             let renew_at = certificates::renewal(&host, &valid, None);
             let expires_at = Timestamp(valid.end.saturating_mul(1000));
-            let step = |known: HostCertificate, now| known.issue(secret, expires_at, renew_at, now);
+            let step = |existing: HostCertificate, now| existing.issue(secret, expires_at, renew_at, now);
             if let Err(error) = self.record(&host, step).await {
-                tracing::debug!(host, "an imported certificate is not taken over yet: {error:#}");
+                tracing::debug!(host, "cannot adopt an imported certificate yet: {error:#}");
             }
         }
     }
 
     /// Removes a certificate that has expired, and whose host has no route.
     async fn forget(&self, state: &State, host: &str) -> Result<()> {
-        let Some(known) = state.certificate(host) else { return Ok(()) };
-        if let Some(secret) = known.secret.filter(|secret| state.content(*secret).is_some()) {
+        let Some(existing) = state.certificate(host) else { return Ok(()) };
+        if let Some(secret) = existing.secret.filter(|secret| state.content(*secret).is_some()) {
             let remove = Request::RemoveContent { kind: ContentKind::Secret, content: secret.to_string() };
             self.cluster.admit(&remove).await?;
         }
-        let forget = Change::SetCertificate { host: host.into(), version: known.version, certificate: None };
+        let forget = Change::SetCertificate { host: host.into(), version: existing.version, certificate: None };
         self.cluster.commit(vec![forget], clock::after(state.clock())).await?;
         Ok(())
     }
@@ -201,15 +201,15 @@ impl Orders {
     ) -> Result<u64> {
         let state = self.cluster.state();
         let now = clock::after(state.clock());
-        let known = state.certificate(host).map(|known| HostCertificate::clone(known));
-        let next = step(known.unwrap_or_else(|| HostCertificate::new(host)), now).at_level(state.level());
+        let existing = state.certificate(host).map(|existing| HostCertificate::clone(existing));
+        let next = step(existing.unwrap_or_else(|| HostCertificate::new(host)), now).at_level(state.level());
         let written =
             self.cluster.commit(vec![next.change()], now).await.context("cannot record the order")?;
         written.ok_or(WriteError::Stale).context("the order has changed")
     }
 
-    /// Waits until all gateways have the answers in an entry.
-    async fn answers_reach_gateways(&self, index: u64) {
+    /// Waits until all gateways have the challenge responses from a log entry.
+    async fn await_gateways(&self, index: u64) {
         let is_heard =
             |node| self.cluster.state().node(node).is_some_and(|node| node.status == NodeStatus::Ready);
         let ready = || {
@@ -222,8 +222,8 @@ impl Orders {
         self.session_progress.settled(index, Instant::now(), is_heard).await;
     }
 
-    /// Stores a certificate with its key, by which all gateways get it.
-    async fn keep_certificate(
+    /// Stores a certificate with its key, which distributes it to all gateways.
+    async fn store_certificate(
         &self,
         host: &str,
         pem: String,
@@ -232,35 +232,35 @@ impl Orders {
         issuer: String,
     ) -> Result<()> {
         let state = self.cluster.state();
-        let known = state.certificate(host).and_then(|known| state.content(known.secret?));
+        let existing = state.certificate(host).and_then(|existing| state.content(existing.secret?));
         // A leader that was lost may have stored a certificate, and not recorded it.
-        let known = known.or_else(|| labelled(&state, ORDERED_LABEL, host));
+        let existing = existing.or_else(|| labelled(&state, ORDERED_LABEL, host));
         let labels = [(CERTIFICATE_LABEL, ""), (ORDERED_LABEL, host)];
         let labels = labels.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned()));
-        let labels = known.iter().flat_map(|known| known.labels.clone()).chain(labels).collect();
-        let stored = self.store(known, &certificates::secret_name(host), labels, pem.into_bytes()).await?;
+        let labels = existing.iter().flat_map(|existing| existing.labels.clone()).chain(labels).collect();
+        let stored = self.store(existing, &certificates::secret_name(host), labels, pem.into_bytes()).await?;
         let expires_at = Timestamp(expires_secs.saturating_mul(1000));
-        self.record(host, |known, now| HostCertificate {
+        self.record(host, |existing, now| HostCertificate {
             issuer,
-            ..known.issue(stored, expires_at, renew_at, now)
+            ..existing.issue(stored, expires_at, renew_at, now)
         })
         .await?;
         Ok(())
     }
 
-    /// Stores bytes as a new version of a secret, or as a new one with a name that begins so.
+    /// Stores bytes as a new version of a secret, or as a new secret whose name starts with `name`.
     async fn store(
         &self,
-        known: Option<&Arc<Content>>,
+        existing: Option<&Arc<Content>>,
         name: &str,
         labels: Labels,
         bytes: Vec<u8>,
     ) -> Result<rswarm_control::ContentId> {
         let (kind, payload) = (ContentKind::Secret, self.add(bytes).await?);
-        let request = match known {
-            Some(known) => Request::UpdateContent {
+        let request = match existing {
+            Some(existing) => Request::UpdateContent {
                 kind,
-                content: known.id.to_string(),
+                content: existing.id.to_string(),
                 version: None,
                 labels: Some(labels),
                 payload: Some(payload),
@@ -275,7 +275,7 @@ impl Orders {
         };
         match self.cluster.admit(&request).await?.0 {
             Answer::Content(id) => Ok(id),
-            _ => bail!("nothing was stored"),
+            _ => bail!("unexpected response while storing the secret"),
         }
     }
 
@@ -283,7 +283,7 @@ impl Orders {
     async fn add(&self, bytes: Vec<u8>) -> Result<PayloadId> {
         match self.cluster.admit(&Request::AddPayload(Opaque(bytes.into()))).await?.0 {
             Answer::Payload(id) => Ok(id),
-            _ => bail!("no bytes were added"),
+            _ => bail!("unexpected response while storing the payload"),
         }
     }
 
@@ -300,7 +300,7 @@ impl Orders {
     }
 }
 
-/// The names for which the cluster orders no certificates, because users have brought some.
+/// The names for which the cluster obtains no certificates, because users have supplied their own.
 pub fn covered(state: &State) -> BTreeSet<String> {
     Covered::default().names(state, clock::now())
 }
@@ -323,7 +323,7 @@ impl Covered {
             let (names, valid) = self.0.entry(payload).or_insert_with(|| read().unwrap_or_default());
             match content.labels.get(ORDERED_LABEL) {
                 None if valid.end > now.0 / 1000 => covered.extend(names.iter().cloned()),
-                // An imported certificate may be for several hosts, or for a domain that the cluster cannot prove. They get
+                // An imported certificate may be for several hosts, or for a domain that the cluster cannot validate. They get
                 // their own when it would be renewed.
                 Some(host) if now < certificates::renewal(host, valid, None) => {
                     let is_internal = certificates::issuer_of(state, host) == Some(Issuer::Internal);

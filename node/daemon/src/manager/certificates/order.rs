@@ -1,8 +1,8 @@
-//! One order: the authority is asked for a certificate, gets a [proof](super::proof) that the host is the cluster's, and
-//! issues it. Each step is recorded before the next, so that another leader can go on.
+//! One ACME order (RFC 8555, section 7.4): creates the order, completes a [challenge](super::proof), and finalizes it.
+//! Each step is recorded before the next, so that another leader can resume it.
 
 use super::https::Https;
-use super::proof::{patience, prove};
+use super::proof::{retry_policy, solve_challenge};
 use super::{Orders, failure, renewal_info};
 use crate::identity::ca;
 use anyhow::{Context as _, Result};
@@ -15,7 +15,7 @@ use rustls::pki_types::pem::PemObject as _;
 
 /// Obtains a certificate for a host, or continues the order that another leader has begun. The error is as for
 /// [`failure::setback`].
-pub async fn carry_out(orders: &Orders, acme: &Acme, host: &str) -> Result<(), Option<Setback>> {
+pub async fn obtain(orders: &Orders, acme: &Acme, host: &str) -> Result<(), Option<Setback>> {
     let https = Https::new().map_err(|error| failure::setback(&error, None))?;
     let obtained = async {
         let account = orders.account(acme, &https, None).await?;
@@ -23,7 +23,7 @@ pub async fn carry_out(orders: &Orders, acme: &Acme, host: &str) -> Result<(), O
             Err(error) if failure::has_lost_account(&error) => {
                 tracing::warn!("the CA no longer knows the ACME account; registering another");
                 let account = orders.account(acme, &https, Some(account.id())).await?;
-                orders.record(host, |known, _| HostCertificate { order: None, ..known }).await?;
+                orders.record(host, |existing, _| HostCertificate { order: None, ..existing }).await?;
                 attempt(orders, acme, &account, host, &https).await
             }
             other => other,
@@ -33,47 +33,47 @@ pub async fn carry_out(orders: &Orders, acme: &Acme, host: &str) -> Result<(), O
 }
 
 async fn attempt(orders: &Orders, acme: &Acme, account: &Account, host: &str, https: &Https) -> Result<()> {
-    let known = orders.cluster.state().certificate(host).cloned();
-    let begun = known.and_then(|known| known.order.clone());
+    let existing = orders.cluster.state().certificate(host).cloned();
+    let begun = existing.and_then(|existing| existing.order.clone());
     let begun =
         begun.filter(|order| !order.url.is_empty() && ["", &acme.server].contains(&order.issuer.as_str()));
     let (mut order, key) = match begun {
         Some(begun) => (account.order(begun.url).await.context("cannot continue the order")?, begun.key),
         None => {
-            let key = KeyPair::generate().context("cannot make a key")?.serialize_pem();
+            let key = KeyPair::generate().context("cannot generate a private key")?.serialize_pem();
             let key = orders.add(key.into_bytes()).await?;
-            let begin = |known: HostCertificate, now| {
-                let mut begun = known.begin(key, now);
+            let begin = |existing: HostCertificate, now| {
+                let mut begun = existing.begin(key, now);
                 begun.order.iter_mut().for_each(|order| order.issuer.clone_from(&acme.server));
                 begun
             };
             orders.record(host, begin).await?;
-            let order = place(orders, account, host, https).await?;
-            // From now on, another leader asks for no second one.
+            let order = create_order(orders, account, host, https).await?;
+            // From now on, another leader resumes this order instead of creating a second one.
             let url = order.url().to_owned();
-            orders.record(host, |known, _| known.accept(&url, Vec::new())).await?;
+            orders.record(host, |existing, _| existing.accept(&url, Vec::new())).await?;
             (order, key)
         }
     };
-    prove(orders, host, &mut order).await?;
-    let key_pem = orders.text(key).context("the key of the order is gone")?;
+    solve_challenge(orders, host, &mut order).await?;
+    let key_pem = orders.text(key).context("the order's private key is missing")?;
     if order.state().status == OrderStatus::Ready {
         order
             .finalize_csr(&request(host, &key_pem)?)
             .await
             .context("the CA did not issue the certificate")?;
     }
-    let chain = order.poll_certificate(&patience()).await.context("the CA did not issue the certificate")?;
+    let chain = order.poll_certificate(&retry_policy()).await.context("the CA did not issue the certificate")?;
     let valid = ca::validity(&chain)?;
     let window = renewal_info::fetch(account, &chain).await.map(|(window, _)| window);
     let (renew_at, pem) =
         (certificates::renewal(host, &valid, window.as_ref()), format!("{}\n{key_pem}", chain.trim_end()));
-    orders.keep_certificate(host, pem, valid.end, renew_at, acme.server.clone()).await
+    orders.store_certificate(host, pem, valid.end, renew_at, acme.server.clone()).await
 }
 
-/// Places an order. Authorities that advise about renewals learn which certificate is replaced, and do not count such an
-/// order.
-async fn place(orders: &Orders, account: &Account, host: &str, https: &Https) -> Result<Order> {
+/// Creates an order. CAs that support ARI (RFC 9773) are told which certificate it replaces, and exempt such an order
+/// from rate limits.
+async fn create_order(orders: &Orders, account: &Account, host: &str, https: &Https) -> Result<Order> {
     let names = [Identifier::Dns(host.to_owned())];
     let replaced =
         orders.certificate(host).and_then(|pem| CertificateDer::from_pem_slice(pem.as_bytes()).ok());
@@ -82,16 +82,16 @@ async fn place(orders: &Orders, account: &Account, host: &str, https: &Https) ->
         match account.new_order(&NewOrder::new(&names).replaces(replaced)).await {
             Ok(order) => return Ok(order),
             Err(error) if https.pause().is_some() => return Err(error.into()),
-            Err(error) => tracing::debug!(host, %error, "the authority takes no order that replaces another"),
+            Err(error) => tracing::debug!(host, %error, "the CA rejected the order as a replacement"),
         }
     }
     account.new_order(&NewOrder::new(&names)).await.context("the CA rejected the order")
 }
 
-/// The request for a certificate with this key.
+/// Builds the CSR for this key.
 fn request(host: &str, key_pem: &str) -> Result<Vec<u8>> {
-    let key = KeyPair::from_pem(key_pem).context("the key of the order cannot be read")?;
-    let mut params = CertificateParams::new([host.to_owned()]).context("the host is not valid")?;
+    let key = KeyPair::from_pem(key_pem).context("cannot parse the order's private key")?;
+    let mut params = CertificateParams::new([host.to_owned()]).context("invalid hostname")?;
     params.distinguished_name = DistinguishedName::new();
-    Ok(params.serialize_request(&key).context("cannot make a request")?.der().to_vec())
+    Ok(params.serialize_request(&key).context("cannot create the CSR")?.der().to_vec())
 }

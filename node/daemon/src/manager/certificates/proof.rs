@@ -1,7 +1,7 @@
-//! The proof that a host is the cluster's own: the authority says what it will look for, and looks once that is there.
+//! ACME challenges (RFC 8555, section 8): provisions the response, and then asks the CA to validate it.
 
-use super::dns::{CHANGE, Records};
-use super::{ORDER, Orders};
+use super::dns::{RECORD_CHANGE_TIMEOUT, Records};
+use super::{ORDER_TIMEOUT, Orders};
 use anyhow::{Context as _, Result, anyhow, bail};
 use instant_acme::{AuthorizationStatus, ChallengeType, Order, OrderStatus, RetryPolicy};
 use rswarm_control::certificates::{self, Proof};
@@ -9,46 +9,46 @@ use rswarm_control::model::ChallengeAnswer;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long the authority may take for each of its decisions.
-const DECISION: Duration = Duration::from_secs(90);
-/// The first pause before it is asked whether it has decided. Each further one is twice as long.
-const LOOK: Duration = Duration::from_millis(100);
+/// How long the CA may take to validate a challenge or to issue a certificate.
+const CA_TIMEOUT: Duration = Duration::from_secs(90);
+/// The initial delay before polling the order's status. It doubles with each poll.
+const INITIAL_POLL_DELAY: Duration = Duration::from_millis(100);
 
-/// How long a proof by records may take.
-const BY_RECORDS: Duration = Duration::from_secs(210);
-// An order that is given up removes nothing, and the next attempt may prove the host in another way.
-const _: () = assert!(BY_RECORDS.as_secs() + CHANGE.as_secs() < ORDER.as_secs());
+/// How long a DNS-01 challenge may take.
+const DNS01_TIMEOUT: Duration = Duration::from_secs(210);
+// An order that times out does not clean up its records, and the next attempt may use another challenge type.
+const _: () = assert!(DNS01_TIMEOUT.as_secs() + RECORD_CHANGE_TIMEOUT.as_secs() < ORDER_TIMEOUT.as_secs());
 
-/// The authority has checked a host, and has not found the answer.
+/// The CA could not validate the challenge.
 #[derive(Debug, thiserror::Error)]
 #[error("validation failed: {0}")]
 pub(super) struct Refused(String);
 
-pub(super) fn patience() -> RetryPolicy {
-    RetryPolicy::new().initial_delay(LOOK).timeout(DECISION)
+pub(super) fn retry_policy() -> RetryPolicy {
+    RetryPolicy::new().initial_delay(INITIAL_POLL_DELAY).timeout(CA_TIMEOUT)
 }
 
-/// Proves to the authority that the host leads to this cluster, unless it knows that already.
-pub(super) async fn prove(orders: &Orders, host: &str, order: &mut Order) -> Result<()> {
+/// Completes a challenge for the host, unless the CA already has a valid authorization.
+pub(super) async fn solve_challenge(orders: &Orders, host: &str, order: &mut Order) -> Result<()> {
     let proof = certificates::proof(&orders.cluster.state(), host);
-    match proof.context("no service and no secret with the label rswarm.dns is for this domain")? {
-        Proof::Dns(writer) => by_records(&Records::new(orders, host, writer).await, order).await,
-        Proof::Http => by_answers(orders, host, order, false).await,
-        Proof::Tls => by_answers(orders, host, order, true).await,
+    match proof.context("no service or secret with the rswarm.dns label covers this domain")? {
+        Proof::Dns(writer) => solve_dns01(&Records::new(orders, host, writer).await, order).await,
+        Proof::Http => solve_via_gateways(orders, host, order, false).await,
+        Proof::Tls => solve_via_gateways(orders, host, order, true).await,
     }
 }
 
-/// By records in DNS. A former leader may have left some, so they are removed in any case.
-async fn by_records(records: &Records<'_>, order: &mut Order) -> Result<()> {
+/// Completes a DNS-01 challenge. A former leader may have left records behind, so they are always removed.
+async fn solve_dns01(records: &Records<'_>, order: &mut Order) -> Result<()> {
     let mut texts = Vec::new();
-    let mut open = order.authorizations();
-    while let Some(authorization) = open.next().await {
-        let mut authorization = authorization.context("the authority does not say how to prove the host")?;
+    let mut authorizations = order.authorizations();
+    while let Some(authorization) = authorizations.next().await {
+        let mut authorization = authorization.context("cannot fetch the authorization from the CA")?;
         let is_proven = authorization.status == AuthorizationStatus::Valid;
         match authorization.challenge(ChallengeType::Dns01) {
             Some(challenge) => texts.push(challenge.key_authorization().dns_value()),
             None if is_proven => {}
-            None => bail!("the authority does not check by DNS"),
+            None => bail!("the CA does not offer a DNS-01 challenge"),
         }
     }
     let status = order.state().status;
@@ -58,32 +58,32 @@ async fn by_records(records: &Records<'_>, order: &mut Order) -> Result<()> {
                 records.write(&texts).await?;
                 check(order, &ChallengeType::Dns01).await
             };
-            let late = |_| Err(anyhow!("the proof by DNS takes longer than {} s", BY_RECORDS.as_secs()));
-            timeout(BY_RECORDS, checked).await.unwrap_or_else(late)
+            let late = |_| Err(anyhow!("the DNS-01 challenge timed out after {} s", DNS01_TIMEOUT.as_secs()));
+            timeout(DNS01_TIMEOUT, checked).await.unwrap_or_else(late)
         }
-        _ => not_refused(order).await,
+        _ => ensure_not_invalid(order).await,
     };
     records.remove(&texts).await;
     proven
 }
 
-/// By the gateways' answers, in a TLS handshake or over HTTP.
-async fn by_answers(orders: &Orders, host: &str, order: &mut Order, by_tls: bool) -> Result<()> {
-    // The authority may have given it up since the last leader asked.
-    not_refused(order).await?;
+/// Completes a TLS-ALPN-01 or HTTP-01 challenge, which the gateways serve.
+async fn solve_via_gateways(orders: &Orders, host: &str, order: &mut Order, by_tls: bool) -> Result<()> {
+    // The CA may have invalidated the order since the previous leader checked.
+    ensure_not_invalid(order).await?;
     let url = order.url().to_owned();
     let kind = if by_tls { ChallengeType::TlsAlpn01 } else { ChallengeType::Http01 };
     let mut answers = Vec::new();
     if order.state().status == OrderStatus::Pending {
-        let mut open = order.authorizations();
-        while let Some(authorization) = open.next().await {
+        let mut authorizations = order.authorizations();
+        while let Some(authorization) = authorizations.next().await {
             let mut authorization =
-                authorization.context("the authority does not say how to prove the host")?;
+                authorization.context("cannot fetch the authorization from the CA")?;
             if authorization.status == AuthorizationStatus::Valid {
                 continue;
             }
             let challenge = authorization.challenge(kind.clone());
-            let challenge = challenge.context("the authority checks neither by HTTP nor by TLS")?;
+            let challenge = challenge.context("the CA does not offer the required HTTP-01 or TLS-ALPN-01 challenge")?;
             let text = challenge.key_authorization().as_str().to_owned();
             answers.push(ChallengeAnswer { host: host.into(), token: challenge.token.clone(), text, by_tls });
         }
@@ -91,41 +91,41 @@ async fn by_answers(orders: &Orders, host: &str, order: &mut Order, by_tls: bool
     if answers.is_empty() {
         return Ok(());
     }
-    let index = orders.record(host, |known, _| known.accept(&url, answers)).await?;
-    orders.answers_reach_gateways(index).await;
+    let index = orders.record(host, |existing, _| existing.accept(&url, answers)).await?;
+    orders.await_gateways(index).await;
     check(order, &kind).await
 }
 
-/// Lets the authority look, and waits for its decision.
+/// Asks the CA to validate the challenges, and waits for the result.
 async fn check(order: &mut Order, kind: &ChallengeType) -> Result<()> {
-    let mut open = order.authorizations();
-    while let Some(authorization) = open.next().await {
+    let mut authorizations = order.authorizations();
+    while let Some(authorization) = authorizations.next().await {
         let mut authorization = authorization?;
         if authorization.status != AuthorizationStatus::Valid
             && let Some(mut challenge) = authorization.challenge(kind.clone())
         {
-            challenge.set_ready().await.context("the authority does not check the host")?;
+            challenge.set_ready().await.context("cannot ask the CA to validate the challenge")?;
         }
     }
-    order.poll_ready(&patience()).await.context("validation failed")?;
-    not_refused(order).await
+    order.poll_ready(&retry_policy()).await.context("validation failed")?;
+    ensure_not_invalid(order).await
 }
 
-async fn not_refused(order: &mut Order) -> Result<()> {
+async fn ensure_not_invalid(order: &mut Order) -> Result<()> {
     if order.state().status == OrderStatus::Invalid {
-        return Err(Refused(refusal(order).await).into());
+        return Err(Refused(failure_reason(order).await).into());
     }
     Ok(())
 }
 
-/// The reason why the authority does not believe that a host leads here.
-async fn refusal(order: &mut Order) -> String {
-    let mut open = order.authorizations();
-    while let Some(Ok(mut authorization)) = open.next().await {
+/// The CA's reason for the failed validation.
+async fn failure_reason(order: &mut Order) -> String {
+    let mut authorizations = order.authorizations();
+    while let Some(Ok(mut authorization)) = authorizations.next().await {
         let Ok(state) = authorization.refresh().await else { continue };
         let mut challenges = state.challenges.iter();
-        if let Some(words) = challenges.find_map(|challenge| challenge.error.as_ref()?.detail.clone()) {
-            return words;
+        if let Some(detail) = challenges.find_map(|challenge| challenge.error.as_ref()?.detail.clone()) {
+            return detail;
         }
     }
     "the CA gave no reason".into()

@@ -2,7 +2,7 @@
 //! forward.
 
 use super::https::Https;
-use super::{ORDER, Orders};
+use super::{ORDER_TIMEOUT, Orders};
 use crate::clock;
 use crate::identity::ca;
 use anyhow::{Context as _, Result};
@@ -17,7 +17,7 @@ use std::ops::Range;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How often the certificates and the account are looked at.
+/// How often the certificates and the account are checked.
 const TICK: Duration = Duration::from_secs(2);
 /// The bounds of the CA's `Retry-After`. The upper one also applies to a CA without renewal information.
 const POLL_INTERVAL: Range<Duration> = Duration::from_secs(60)..Duration::from_secs(6 * 3600);
@@ -72,8 +72,8 @@ impl Orders {
                 }
                 self.update_contact(acme).await.context("cannot update the contact of the ACME account")
             };
-            if let Ok(Err(error)) = timeout(ORDER, polled).await {
-                tracing::warn!("the CA is asked again in {} min: {error:#}", RETRY.as_secs() / 60);
+            if let Ok(Err(error)) = timeout(ORDER_TIMEOUT, polled).await {
+                tracing::warn!("ACME request failed, retrying in {} min: {error:#}", RETRY.as_secs() / 60);
                 failed = Some((acme.clone(), Instant::now()));
             }
         }
@@ -85,9 +85,9 @@ impl Orders {
         let account = self.account(acme, &Https::new()?, None).await?;
         let Some((window, retry_after)) = fetch(&account, &pem).await else { return Ok(POLL_INTERVAL.end) };
         let renew_at = certificates::renewal(host, &ca::validity(&pem)?, Some(&window));
-        let is_other = self.cluster.state().certificate(host).is_some_and(|known| known.renew_at != renew_at);
+        let is_other = self.cluster.state().certificate(host).is_some_and(|existing| existing.renew_at != renew_at);
         if is_other && self.certificate(host) == Some(pem) {
-            self.record(host, |known, _| HostCertificate { renew_at, ..known }).await?;
+            self.record(host, |existing, _| HostCertificate { renew_at, ..existing }).await?;
         }
         Ok(retry_after)
     }

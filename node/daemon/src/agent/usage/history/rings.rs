@@ -1,12 +1,12 @@
-//! The last measurements of the machine and of each task, in equal steps. There is an upper bound for their number.
+//! Bounded ring buffers with the latest samples of the host and of each task, at a fixed interval.
 
 use rswarm_proto::v1 as pb;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
-/// The most tasks whose use is remembered.
+/// The maximum number of tasks whose usage is retained.
 const TASKS_MAX: usize = 1_000;
-/// The value of a step without a measurement, as the message has it.
+/// The value of a step without a sample, as encoded on the wire.
 const MISSING: Measurement = Measurement { milli_cpus: u32::MAX, memory_kib: u32::MAX };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub(super) type Measured = BTreeMap<String, Measurement>;
 
 #[derive(Debug)]
 pub(super) struct Rings {
-    /// The most steps that are remembered.
+    /// The maximum number of steps retained.
     steps_max: usize,
     /// The number of the step after the last one.
     end: u64,
@@ -39,7 +39,7 @@ impl Rings {
         Self { steps_max, end: 0, series: BTreeMap::new() }
     }
 
-    /// The rings from which [`messages`](Self::messages) has made these.
+    /// Rebuilds the ring buffers from the output of [`messages`](Self::messages).
     pub(super) fn restored(steps_max: usize, end: u64, messages: Vec<pb::UseSeries>) -> Self {
         let series = messages.into_iter().take(TASKS_MAX + 1).filter_map(|message| {
             let values = message.milli_cpus.into_iter().zip(message.memory_kib).take(steps_max);
@@ -76,7 +76,7 @@ impl Rings {
             let excess = series.values.len().saturating_sub(self.steps_max);
             series.values.drain(..excess);
         }
-        // Tasks that have ended are remembered for as long as the others.
+        // Exited tasks are retained for as long as the others.
         let steps_max = self.steps_max as u64;
         self.series.retain(|_, series| series.end + steps_max > end);
         while self.series.len() > TASKS_MAX + 1 {
@@ -86,7 +86,7 @@ impl Rings {
         }
     }
 
-    /// The mean use in these steps, by task.
+    /// The average usage over these steps, by task.
     pub(super) fn means(&self, steps: &Range<u64>) -> Measured {
         let means = self.series.iter().filter_map(|(of, series)| Some((of.clone(), series.mean(steps)?)));
         means.collect()
@@ -97,7 +97,7 @@ impl Rings {
         let message = |(task, series): (&String, &Series)| {
             let behind = usize::try_from(self.end - series.end).unwrap_or(self.steps_max);
             let values = series.values.iter().copied().chain(std::iter::repeat_n(MISSING, behind));
-            // With what is missing at the end, there may be too many.
+            // Padding the end may exceed the limit.
             let values = values.skip((series.values.len() + behind).saturating_sub(self.steps_max));
             let (milli_cpus, memory_kib) = values.map(|value| (value.milli_cpus, value.memory_kib)).unzip();
             pb::UseSeries { task: task.clone(), milli_cpus, memory_kib }

@@ -1,4 +1,4 @@
-//! DNS records by Cloudflare's API. The token needs the permissions `Zone:Read` and `DNS:Edit`.
+//! Manages DNS records through Cloudflare's API. The token needs the permissions `Zone:Read` and `DNS:Edit`.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
@@ -10,9 +10,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 /// The API of Cloudflare itself.
-const SERVER: &str = "https://api.cloudflare.com/client/v4";
-/// How long name servers may keep a record, in seconds.
-const KEPT_SECS: u32 = 120;
+const DEFAULT_API_URL: &str = "https://api.cloudflare.com/client/v4";
+/// The TTL of a record, in seconds.
+const TTL_SECS: u32 = 120;
 
 pub(super) struct Cloudflare {
     https: Https,
@@ -21,17 +21,17 @@ pub(super) struct Cloudflare {
 }
 
 #[derive(Deserialize)]
-struct Answer {
-    /// The answer to a removal may lack this.
+struct ApiResponse {
+    /// The response to a deletion may lack this.
     success: Option<bool>,
     #[serde(default)]
-    errors: Vec<Fault>,
+    errors: Vec<ApiError>,
     #[serde(default)]
     result: Value,
 }
 
 #[derive(Deserialize)]
-struct Fault {
+struct ApiError {
     #[serde(default)]
     message: String,
 }
@@ -47,33 +47,33 @@ struct Entry {
 }
 
 impl Cloudflare {
-    /// The API at `server`, or at its usual place.
+    /// A client for the API at `server`, or at the default URL.
     pub(super) fn new(token: &str, server: Option<&str>) -> Result<Self> {
-        let server = server.unwrap_or(SERVER).trim_end_matches('/');
+        let server = server.unwrap_or(DEFAULT_API_URL).trim_end_matches('/');
         ensure!(
             certificates::is_url(server),
-            "the label rswarm.dns.server is `{server}`, and must begin with https://"
+            "invalid rswarm.dns.server label `{server}`: must start with https://"
         );
         Ok(Self { https: Https::new()?, server: server.to_owned(), token: token.trim().to_owned() })
     }
 
-    /// The name servers of the zone with a name.
+    /// The authoritative DNS servers of the zone that contains `name`.
     pub(super) async fn servers(&self, name: &str) -> Result<Vec<String>> {
         Ok(self.zone(name).await?.name_servers)
     }
 
-    /// Adds a text to those of a name, if it is not there yet.
+    /// Adds a TXT record, unless it already exists.
     pub(super) async fn write(&self, name: &str, text: &str) -> Result<()> {
         let zone = self.zone(name).await?.id;
         if self.records(&zone, name, text).await?.is_empty() {
             let record =
-                json!({ "type": "TXT", "name": name, "content": format!("\"{text}\""), "ttl": KEPT_SECS });
+                json!({ "type": "TXT", "name": name, "content": format!("\"{text}\""), "ttl": TTL_SECS });
             self.ask(Method::POST, &format!("/zones/{zone}/dns_records"), Some(&record)).await?;
         }
         Ok(())
     }
 
-    /// Removes a text of a name.
+    /// Removes a TXT record.
     pub(super) async fn remove(&self, name: &str, text: &str) -> Result<()> {
         let zone = self.zone(name).await?.id;
         for record in self.records(&zone, name, text).await? {
@@ -83,7 +83,7 @@ impl Cloudflare {
         Ok(())
     }
 
-    /// The records of a name with this text.
+    /// The TXT records of `name` with this value.
     async fn records(&self, zone: &str, name: &str, text: &str) -> Result<Vec<Entry>> {
         let path = format!("/zones/{zone}/dns_records?type=TXT&name={name}&per_page=100");
         let mut records = self.list(&path).await?;
@@ -91,7 +91,7 @@ impl Cloudflare {
         Ok(records)
     }
 
-    /// The closest zone above a name. There may be one for a part of a domain.
+    /// The closest zone that contains `name`. A subdomain may have its own.
     async fn zone(&self, name: &str) -> Result<Entry> {
         for domain in domains(name) {
             if let Some(zone) = self.list(&format!("/zones?name={domain}&status=active")).await?.pop() {
@@ -103,7 +103,7 @@ impl Cloudflare {
 
     async fn list(&self, path: &str) -> Result<Vec<Entry>> {
         let listed = self.ask(Method::GET, path, None).await?;
-        serde_json::from_value(listed).context("Cloudflare's answer is no list")
+        serde_json::from_value(listed).context("unexpected response from the Cloudflare API: expected a list")
     }
 
     async fn ask(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Value> {
@@ -115,31 +115,31 @@ impl Cloudflare {
             .header(CONTENT_TYPE, "application/json")
             .header(USER_AGENT, "rswarm")
             .body(Bytes::from(body))
-            .context("the token for Cloudflare is not valid")?;
-        let answered = self.https.ask(request).await?;
-        result(answered.status(), answered.body())
+            .context("invalid Cloudflare API token")?;
+        let response = self.https.ask(request).await?;
+        result(response.status(), response.body())
     }
 }
 
-/// The result in an answer.
+/// Extracts the result from an API response.
 fn result(status: StatusCode, body: &[u8]) -> Result<Value> {
-    let answer: Answer = serde_json::from_slice(body)
-        .with_context(|| format!("Cloudflare answers {status} without a reason"))?;
-    if !answer.success.unwrap_or(status.is_success()) {
-        let reasons: Vec<String> = answer.errors.into_iter().map(|fault| fault.message).collect();
-        bail!("Cloudflare refuses: {}", reasons.join("; "));
+    let response: ApiResponse = serde_json::from_slice(body)
+        .with_context(|| format!("the Cloudflare API returned {status} with no error details"))?;
+    if !response.success.unwrap_or(status.is_success()) {
+        let reasons: Vec<String> = response.errors.into_iter().map(|error| error.message).collect();
+        bail!("Cloudflare API error: {}", reasons.join("; "));
     }
-    Ok(answer.result)
+    Ok(response.result)
 }
 
 /// The domains above a name, the closest first. No zone is a single label.
 fn domains(name: &str) -> impl Iterator<Item = &str> {
-    std::iter::successors(Some(name), |domain| above(domain))
+    std::iter::successors(Some(name), |domain| parent_domain(domain))
         .filter(|domain| !domain.starts_with('_'))
         .filter(|domain| domain.contains('.'))
 }
 
-fn above(name: &str) -> Option<&str> {
+fn parent_domain(name: &str) -> Option<&str> {
     name.split_once('.').map(|(_, domain)| domain)
 }
 
@@ -157,7 +157,7 @@ mod tests {
         let read = |status, body: &str| result(status, body.as_bytes()).map_err(|error| error.to_string());
         assert_eq!(read(StatusCode::OK, r#"{"result":{"id":"r1"}}"#), Ok(json!({ "id": "r1" })));
         let refused = r#"{"success":false,"errors":[{"code":9109,"message":"no such zone"}],"result":null}"#;
-        assert_eq!(read(StatusCode::FORBIDDEN, refused), Err("Cloudflare refuses: no such zone".into()));
+        assert_eq!(read(StatusCode::FORBIDDEN, refused), Err("Cloudflare API error: no such zone".into()));
         assert!(read(StatusCode::BAD_GATEWAY, "<html>").is_err_and(|why| why.contains("502")));
     }
 

@@ -1,5 +1,5 @@
-//! A user's command that writes DNS records. It runs in a task of a service, and gets the arguments that lego gives to
-//! external programs: what to do, the name with a dot at its end, and the text.
+//! A user-supplied command that writes DNS records. It runs in a task of a service, and gets the same arguments as
+//! lego's `exec` provider: the action, the fully qualified name with a trailing dot, and the TXT value.
 
 use crate::manager::cluster::Cluster;
 use crate::rpc::dial::{Dialer, Purpose};
@@ -15,10 +15,10 @@ use rswarm_proto::v1::enter_output::What as Output;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// The most bytes of a command's output that are kept for the message about its failure.
-const SAID_MAX: usize = 4_096;
-/// How long a service gets until a task of it runs. It may be as new as the host, or as the leader.
-const RUNS_WITHIN: Duration = Duration::from_secs(30);
+/// How much of a command's output is retained for the error message, in bytes.
+const OUTPUT_BYTES_MAX: usize = 4_096;
+/// How long to wait for a running task of the service, which may be as new as the hostname or the leader.
+const TASK_START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The first argument of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub(super) enum Action {
 }
 
 impl Action {
-    pub(super) fn word(self) -> &'static str {
+    pub(super) fn as_str(self) -> &'static str {
         match self {
             Self::Present => "present",
             Self::Cleanup => "cleanup",
@@ -41,43 +41,43 @@ pub(super) async fn run(
     cluster: &Cluster,
     dialer: &Dialer,
     service: ServiceId,
-    words: Vec<String>,
+    args: Vec<String>,
 ) -> Result<()> {
     let state = cluster.state();
     let name = state.service(service).map(|service| service.spec.name.clone()).unwrap_or_default();
-    let place = timeout(RUNS_WITHIN, place(cluster, service)).await.ok().flatten();
+    let place = timeout(TASK_START_TIMEOUT, place(cluster, service)).await.ok().flatten();
     let (task, node, addr) =
-        place.with_context(|| format!("service {name} has no running task that answers"))?;
+        place.with_context(|| format!("service {name} has no running, reachable task"))?;
     let channel = dialer.live(&node.to_string(), &addr, Purpose::Bulk).await?;
-    let exec = pb::ExecDoor { args: words, ..Default::default() };
+    let exec = pb::ExecDoor { args: args, ..Default::default() };
     let open = pb::EnterOpen { task: task.to_string(), door: Some(Door::Exec(exec)) };
     let first = pb::EnterInput { what: Some(Input::Open(open)) };
-    // The stream stays open: its end would be that of the client.
+    // The stream stays open: closing it would look like a client disconnect.
     let input = stream::iter([first]).chain(stream::pending());
     let entered = AgentClient::new(channel).enter(input).await;
     let mut output =
         entered.with_context(|| format!("cannot run the command of service {name}"))?.into_inner();
-    let mut said = Vec::new();
+    let mut captured = Vec::new();
     while let Some(message) = output.message().await? {
         match message.what {
             Some(Output::Stdout(bytes) | Output::Stderr(bytes)) => {
-                said.extend_from_slice(&bytes);
-                said.drain(..said.len().saturating_sub(SAID_MAX));
+                captured.extend_from_slice(&bytes);
+                captured.drain(..captured.len().saturating_sub(OUTPUT_BYTES_MAX));
             }
             Some(Output::ExitCode(0)) => return Ok(()),
             Some(Output::ExitCode(code)) => {
-                bail!("the command of service {name} ends with exit code {code}: {}", last_line(&said))
+                bail!("the command of service {name} exited with code {code}: {}", last_line(&captured))
             }
             Some(Output::Failed(failed)) => {
-                bail!("the command of service {name} does not start: {}", failed.words)
+                bail!("the command of service {name} failed to start: {}", failed.words)
             }
             _ => {}
         }
     }
-    bail!("the connection to service {name} broke off")
+    bail!("lost the connection to service {name}")
 }
 
-/// Waits for a task in which the command of a service can run. The result also has its node, and the address of that.
+/// Waits for a task in which the service's command can run. Also returns its node and that node's address.
 async fn place(cluster: &Cluster, service: ServiceId) -> Option<(TaskId, NodeId, String)> {
     let mut watch = cluster.view().watch();
     loop {
@@ -90,11 +90,11 @@ async fn place(cluster: &Cluster, service: ServiceId) -> Option<(TaskId, NodeId,
     }
 }
 
-/// The last line of an output that is not empty.
+/// The last non-empty line of the output.
 fn last_line(output: &[u8]) -> String {
     let output = String::from_utf8_lossy(output);
     let last = output.lines().map(str::trim).rfind(|line| !line.is_empty());
-    last.unwrap_or("it says nothing").to_owned()
+    last.unwrap_or("no output").to_owned()
 }
 
 #[cfg(test)]
@@ -104,6 +104,6 @@ mod tests {
     #[test]
     fn a_failure_is_explained_by_the_last_line() {
         assert_eq!(last_line(b"trying\nno such zone\n\n"), "no such zone");
-        assert_eq!(last_line(b"\n"), "it says nothing");
+        assert_eq!(last_line(b"\n"), "no output");
     }
 }

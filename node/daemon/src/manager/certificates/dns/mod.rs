@@ -1,5 +1,5 @@
-//! The records in DNS by which the cluster proves that a domain is its own (DNS-01). Each proof writes a text at
-//! `_acme-challenge.DOMAIN` before the authority looks, and removes it afterwards. Other proofs may have texts there, too.
+//! DNS-01 challenges (RFC 8555, section 8.4). Each challenge adds a TXT record at `_acme-challenge.DOMAIN` before the
+//! CA validates it, and removes it afterward. Other challenges may have records at the same name.
 
 mod cloudflare;
 mod cname;
@@ -16,17 +16,17 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// How long a change of a record may take.
-pub(super) const CHANGE: Duration = Duration::from_secs(60);
-/// How long a provider's name servers get to learn of a record if they do not answer the cluster. The time doubles with each
+pub(super) const RECORD_CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The propagation delay to assume if the provider's DNS servers do not respond to the cluster. It doubles with each
 /// failure of the order.
-const SPREAD: Duration = Duration::from_secs(10);
-/// The longest time that they get in any case.
-const SPREAD_MAX: Duration = Duration::from_secs(80);
+const PROPAGATION_DELAY: Duration = Duration::from_secs(10);
+/// The maximum time to wait for propagation.
+const PROPAGATION_DELAY_MAX: Duration = Duration::from_secs(80);
 
 /// The records of one host or domain.
 pub(super) struct Records<'a> {
     orders: &'a Orders,
-    /// Without `*.`, since a domain and its hosts have the same records.
+    /// Without `*.`, since a domain and its wildcard use the same records.
     domain: &'a str,
     /// The name of the records.
     name: String,
@@ -38,7 +38,7 @@ pub(super) struct Records<'a> {
 impl<'a> Records<'a> {
     pub(super) async fn new(orders: &'a Orders, host: &'a str, writer: Writer) -> Self {
         let state = orders.cluster.state();
-        let failure = state.certificate(host).and_then(|known| known.failure.as_ref());
+        let failure = state.certificate(host).and_then(|existing| existing.failure.as_ref());
         let failures = failure.map_or(0, |failure| failure.count);
         let domain = host.strip_prefix("*.").unwrap_or(host);
         let mut records =
@@ -57,28 +57,28 @@ impl<'a> Records<'a> {
         self.cloudflare(name, *token, server.as_deref()).ok()?.servers(&target).await.ok().map(|_| target)
     }
 
-    /// Writes texts, and returns when the authority can see them.
+    /// Creates the TXT records, and returns once they have propagated.
     pub(super) async fn write(&self, texts: &[String]) -> Result<()> {
         for text in texts {
-            self.change(Action::Present, text).await.context("no record was written in DNS")?;
+            self.change(Action::Present, text).await.context("cannot create the DNS-01 challenge record")?;
         }
-        // A command returns when servers have the text.
+        // A command returns only after the record has propagated.
         if let Writer::Provider { name, token, server } = &self.writer {
             let servers = self.cloudflare(name, *token, server.as_deref())?.servers(&self.name).await?;
-            match timeout(SPREAD_MAX, servers::know(&servers, &self.name, texts)).await {
+            match timeout(PROPAGATION_DELAY_MAX, servers::await_propagation(&servers, &self.name, texts)).await {
                 Ok(true) => {}
-                Ok(false) => sleep(spread(self.failures)).await,
-                Err(_) => tracing::warn!(domain = self.domain, "its name servers do not know the record yet"),
+                Ok(false) => sleep(propagation_delay(self.failures)).await,
+                Err(_) => tracing::warn!(domain = self.domain, "the challenge record has not propagated to the DNS servers yet"),
             }
         }
         Ok(())
     }
 
-    /// Removes texts, if they are there.
+    /// Removes the TXT records, if they exist.
     pub(super) async fn remove(&self, texts: &[String]) {
         for text in texts {
             if let Err(error) = self.change(Action::Cleanup, text).await {
-                tracing::warn!(domain = self.domain, "a record for an authority is left in DNS: {error:#}");
+                tracing::warn!(domain = self.domain, "cannot remove the DNS-01 challenge record: {error:#}");
             }
         }
     }
@@ -86,20 +86,20 @@ impl<'a> Records<'a> {
     fn cloudflare(&self, provider: &str, token: PayloadId, server: Option<&str>) -> Result<Cloudflare> {
         ensure!(
             provider == "cloudflare",
-            "the label rswarm.dns of a secret names {provider}, and only cloudflare is known: for others, give the \
-             label to a service with a command"
+            "unsupported DNS provider {provider} in a secret's rswarm.dns label: only cloudflare is built in; for other \
+             providers, set the label on a service with a command"
         );
-        Cloudflare::new(&self.orders.text(token).context("the token for Cloudflare is gone")?, server)
+        Cloudflare::new(&self.orders.text(token).context("the Cloudflare API token is missing")?, server)
     }
 
     async fn change(&self, action: Action, text: &str) -> Result<()> {
         let name = &self.name;
         let changed = async {
             match &self.writer {
-                Writer::Command { service, words } => {
-                    let arguments = [action.word().to_owned(), format!("{name}."), text.to_owned()];
-                    let words = words.iter().cloned().chain(arguments).collect();
-                    command::run(&self.orders.cluster, &self.orders.dialer, *service, words).await
+                Writer::Command { service, words: args } => {
+                    let arguments = [action.as_str().to_owned(), format!("{name}."), text.to_owned()];
+                    let args = args.iter().cloned().chain(arguments).collect();
+                    command::run(&self.orders.cluster, &self.orders.dialer, *service, args).await
                 }
                 Writer::Provider { name: provider, token, server } => {
                     let cloudflare = self.cloudflare(provider, *token, server.as_deref())?;
@@ -110,16 +110,16 @@ impl<'a> Records<'a> {
                 }
             }
         };
-        match timeout(CHANGE, changed).await {
+        match timeout(RECORD_CHANGE_TIMEOUT, changed).await {
             Ok(changed) => changed,
-            Err(_) => bail!("no answer within {} s", CHANGE.as_secs()),
+            Err(_) => bail!("timed out after {} s", RECORD_CHANGE_TIMEOUT.as_secs()),
         }
     }
 }
 
-/// How long to wait for a provider's name servers after this number of failures.
-fn spread(failures: u32) -> Duration {
-    (SPREAD * 2_u32.pow(failures.min(8))).min(SPREAD_MAX)
+/// The propagation delay after this number of failures.
+fn propagation_delay(failures: u32) -> Duration {
+    (PROPAGATION_DELAY * 2_u32.pow(failures.min(8))).min(PROPAGATION_DELAY_MAX)
 }
 
 #[cfg(test)]
@@ -128,6 +128,6 @@ mod tests {
 
     #[test]
     fn name_servers_that_are_slow_get_more_time() {
-        assert_eq!([0, 1, 3, 1_000].map(|failures| spread(failures).as_secs()), [10, 20, 80, 80]);
+        assert_eq!([0, 1, 3, 1_000].map(|failures| propagation_delay(failures).as_secs()), [10, 20, 80, 80]);
     }
 }

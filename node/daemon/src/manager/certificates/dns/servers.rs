@@ -1,5 +1,5 @@
-//! Asks the name servers of a zone whether they know a text, so that the authority does not look too early. Their answers
-//! contain each text as it is, and are not read any further: a wrong one only costs an attempt.
+//! Checks that TXT records have propagated to a zone's authoritative DNS servers, so that the CA does not validate too
+//! early. Responses are searched for each value rather than parsed: a false match only costs an attempt.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -8,53 +8,53 @@ use tokio::net::{UdpSocket, lookup_host};
 use tokio::time::{sleep, timeout};
 
 const PORT: u16 = 53;
-/// How long a server may take to answer.
-const ANSWER: Duration = Duration::from_secs(2);
-/// The pause between two questions.
-const LOOK: Duration = Duration::from_secs(1);
-/// The longest answer without extensions is shorter.
-const ANSWER_MAX: usize = 1_024;
+/// How long a server may take to respond.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// The delay between two queries.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Larger than any response without EDNS.
+const RESPONSE_BYTES_MAX: usize = 1_024;
 
-/// Waits until all servers that answer know the texts of a name. Returns false if none answers: a firewall may let nobody
-/// but resolvers ask.
-pub(super) async fn know(servers: &[String], name: &str, texts: &[String]) -> bool {
+/// Waits until all responding servers have the TXT records. Returns false if none responds: a firewall may allow
+/// queries only from resolvers.
+pub(super) async fn await_propagation(servers: &[String], name: &str, texts: &[String]) -> bool {
     let mut addresses = Vec::new();
     for server in servers {
         let found = lookup_host((server.as_str(), PORT)).await;
         addresses.extend(found.ok().and_then(|mut found| found.find(SocketAddr::is_ipv4)));
     }
     loop {
-        let mut answers = Vec::new();
+        let mut results = Vec::new();
         for address in &addresses {
-            answers.extend(ask(*address, name, texts).await.ok());
+            results.extend(has_records(*address, name, texts).await.ok());
         }
-        if answers.is_empty() || answers.iter().all(|knows| *knows) {
-            return !answers.is_empty();
+        if results.is_empty() || results.iter().all(|knows| *knows) {
+            return !results.is_empty();
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Whether a server knows the texts of a name.
-async fn ask(server: SocketAddr, name: &str, texts: &[String]) -> io::Result<bool> {
+/// Whether a server has all of the TXT records.
+async fn has_records(server: SocketAddr, name: &str, texts: &[String]) -> io::Result<bool> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
     socket.connect(server).await?;
-    socket.send(&question(name)).await?;
-    let mut answer = [0; ANSWER_MAX];
-    let length = timeout(ANSWER, socket.recv(&mut answer)).await??;
-    let has = |text: &String| answer[..length].windows(text.len()).any(|part| part == text.as_bytes());
+    socket.send(&encode_query(name)).await?;
+    let mut response = [0; RESPONSE_BYTES_MAX];
+    let length = timeout(QUERY_TIMEOUT, socket.recv(&mut response)).await??;
+    let has = |text: &String| response[..length].windows(text.len()).any(|part| part == text.as_bytes());
     Ok(texts.iter().all(has))
 }
 
-/// The question for the texts of a name (RFC 1035).
-fn question(name: &str) -> Vec<u8> {
-    // A number, no flags, one question, and no records.
+/// Encodes a TXT query (RFC 1035).
+fn encode_query(name: &str) -> Vec<u8> {
+    // An ID, no flags, one question, and no records.
     let mut bytes = vec![b'r', b's', 0, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in name.split('.') {
         bytes.push(u8::try_from(label.len()).unwrap_or_default());
         bytes.extend_from_slice(label.as_bytes());
     }
-    // The end of the name, the type TXT, and the class of the Internet.
+    // The root label, type TXT, and class IN.
     bytes.extend([0, 0, 16, 0, 1]);
     bytes
 }
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn a_question_is_as_dig_sends_it() {
-        let bytes = question("_acme-challenge.a.test");
+        let bytes = encode_query("_acme-challenge.a.test");
         assert_eq!(&bytes[12..], b"\x0f_acme-challenge\x01a\x04test\0\0\x10\0\x01");
     }
 
@@ -77,13 +77,13 @@ mod tests {
             for text in ["an older one", "the text"] {
                 let mut asked = [0; 512];
                 let (length, client) = server.recv_from(&mut asked).await.expect("a question");
-                let answer = [&asked[..length], text.as_bytes()].concat();
-                server.send_to(&answer, client).await.expect("it is there");
+                let response = [&asked[..length], text.as_bytes()].concat();
+                server.send_to(&response, client).await.expect("it is there");
             }
         });
         let texts = ["the text".to_owned()];
-        assert!(!ask(address, "a.test", &texts).await.expect("an answer"));
-        assert!(ask(address, "a.test", &texts).await.expect("an answer"));
-        assert!(!know(&[], "a.test", &texts).await, "there is nobody to ask");
+        assert!(!has_records(address, "a.test", &texts).await.expect("an answer"));
+        assert!(has_records(address, "a.test", &texts).await.expect("an answer"));
+        assert!(!await_propagation(&[], "a.test", &texts).await, "there is nobody to ask");
     }
 }
