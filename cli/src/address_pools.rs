@@ -6,10 +6,10 @@ use rswarm_control::model::Subnet;
 /// The address pools, with Docker's option names.
 #[derive(Debug, clap::Args)]
 pub struct PoolOptions {
-    /// Range from which networks get their subnets; may be repeated
+    /// Address pool from which network subnets are allocated (repeatable)
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
     default_addr_pool: Vec<Subnet>,
-    /// Prefix length of the subnets that are cut from the pools; 24 in a new cluster
+    /// Prefix length of the subnets allocated from the pools (24 in a new cluster)
     #[arg(long, value_name = "BITS", value_parser = clap::value_parser!(u32).range(8..=29))]
     default_addr_pool_mask_length: Option<u32>,
 }

@@ -9,33 +9,33 @@ use std::io::{IsTerminal, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-/// The most bytes that are read of a file with a passphrase or a recovery key.
+/// Maximum number of bytes read from a passphrase or recovery key file.
 const SECRET_MAX: u64 = 64 << 10;
 
-/// Write the cluster's whole state, with its keys, into a sealed file
+/// Back up the cluster state, including its keys, to an encrypted file
 #[derive(Debug, clap::Args)]
 pub struct Backup {
-    /// File to write; `-` is standard output
+    /// Output file, or `-` for standard output
     #[arg(short, long, value_name = "FILE")]
     output: PathBuf,
-    /// File with a passphrase that opens the backup, in place of a recovery key that is printed once
+    /// Encrypt with the passphrase in this file instead of a recovery key that is printed once
     #[arg(long, value_name = "FILE")]
     passphrase_file: Option<PathBuf>,
 }
 
 impl Backup {
-    /// If the backup fails, no part of the file is left, and an older file of this name stays.
+    /// A failed backup leaves no partial file and preserves any existing file of the same name.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let to_stdout = self.output.as_os_str() == "-";
         if to_stdout && std::io::stdout().is_terminal() {
             let failure = Failure::usage("standard output is a terminal");
-            return Err(failure.help("name a file with --output, or pipe the backup on").into());
+            return Err(failure.help("specify a file with --output, or redirect standard output").into());
         }
         let (key, passphrase) = match &self.passphrase_file {
             Some(path) => {
-                let (key, how) = Key::from_new_passphrase(secret(path)?.as_bytes())
+                let (key, kdf) = Key::from_new_passphrase(secret(path)?.as_bytes())
                     .with_context(|| format!("cannot use {}", path.display()))?;
-                (key, Some(how))
+                (key, Some(kdf))
             }
             None => (Key::generate(), None),
         };
@@ -53,23 +53,24 @@ impl Backup {
             }
             false => write(&mut stream, &self.output, cx).await?,
         };
-        let place = if to_stdout { "standard output".into() } else { self.output.display().to_string() };
-        let text = render(&done, bytes, &place, printed.as_deref());
-        let said = if to_stdout { &mut cx.err } else { &mut cx.out };
-        Ok(said.write_all(text.as_bytes())?)
+        let destination = if to_stdout { "standard output".into() } else { self.output.display().to_string() };
+        let text = render(&done, bytes, &destination, printed.as_deref());
+        let writer = if to_stdout { &mut cx.err } else { &mut cx.out };
+        Ok(writer.write_all(text.as_bytes())?)
     }
 }
 
-fn render(done: &pb::BackupDone, bytes: u64, place: &str, key: Option<&str>) -> String {
+fn render(done: &pb::BackupDone, bytes: u64, destination: &str, key: Option<&str>) -> String {
     let pb::BackupDone { cluster_name, index, services, nodes } = done;
     let mut text = format!(
-        "Cluster {cluster_name} ({services} services, {nodes} nodes, as of index {index}) is backed up into {place}, \
+        "Backed up cluster {cluster_name} ({services} services, {nodes} nodes, as of index {index}) to {destination}, \
          {}.\n",
         units::size(bytes)
     );
     if let Some(key) = key {
         text += &format!(
-            "\nOnly this recovery key opens it. It is kept nowhere, so keep it apart from the file:\n\n    {key}\n"
+            "\nYou need this recovery key to restore. It is not stored, so save it separately from the \
+             backup:\n\n    {key}\n"
         );
     }
     text
@@ -93,7 +94,7 @@ async fn write(
     cx: &mut Context,
 ) -> Result<(pb::BackupDone, u64)> {
     let what = || format!("cannot write {}", path.display());
-    let name = path.file_name().context("--output names no file").with_context(what)?.to_string_lossy();
+    let name = path.file_name().context("--output must be a file path").with_context(what)?.to_string_lossy();
     let part = path.with_file_name(format!(".{name}.{}", std::process::id()));
     let file = File::options().write(true).create_new(true).mode(0o600).open(&part).with_context(what)?;
     let mut out = std::io::BufWriter::new(file);
@@ -124,7 +125,7 @@ async fn copy(
     let mut bytes = 0u64;
     let done = loop {
         let chunk = stream.message().await.answered().context("cannot back up")?;
-        let chunk = chunk.context("the daemon ended before the backup did")?;
+        let chunk = chunk.context("the daemon closed the connection before the backup was complete")?;
         out.write_all(&chunk.data).context("cannot write the backup")?;
         bytes += chunk.data.len() as u64;
         if let Some(done) = chunk.done {

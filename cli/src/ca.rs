@@ -7,44 +7,43 @@ use anyhow::{Context as _, Result};
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
-/// Print the cluster's root certificate, or replace it
+/// Display or rotate the cluster's root CA certificate
 ///
-/// With --rotate every node gets a certificate of a new root, and everything keeps running. First all
-/// reachable nodes trust the new root, then it signs certificates, and when the last node has one of them, the
-/// old root is no longer trusted. Join tokens are new from then on. The rotation waits for nodes that are
-/// unreachable.
+/// With --rotate, every node gets a certificate from a new root CA, without downtime. All reachable nodes first trust
+/// the new root, which then starts signing certificates. Once every node has a new certificate, the old root is no
+/// longer trusted and the join tokens change. The rotation waits for unreachable nodes.
 #[derive(Debug, clap::Args)]
 pub struct Ca {
-    /// Replace the root certificate
+    /// Rotate the root CA certificate
     #[arg(long, conflicts_with = "finish")]
     rotate: bool,
-    /// End a rotation without the unreachable nodes, which must then join again
+    /// Finish a rotation without the unreachable nodes, which must then join again
     #[arg(long)]
     finish: bool,
-    /// Return at once, without waiting
+    /// Exit immediately instead of waiting for the rotation to finish
     #[arg(short, long, requires = "rotate")]
     detach: bool,
-    /// Show nothing while waiting
+    /// Suppress progress output
     #[arg(short, long)]
     quiet: bool,
-    /// `json`, or a template such as '{{.Digest}}', in place of the certificate
+    /// `json`, or a template such as '{{.Digest}}', instead of the certificate
     #[arg(short, long, value_name = "FORMAT", conflicts_with_all = ["rotate", "finish"])]
     format: Option<String>,
-    /// Wait no longer than this
+    /// Maximum time to wait
     #[arg(long = "timeout", value_name = "DURATION", value_parser = parse_duration, default_value = "10m")]
     timeout: Duration,
 }
 
-/// The pause before another try, after the manager that reported the progress has gone.
-const AGAIN: Duration = Duration::from_millis(200);
+/// Delay before reconnecting after the manager that reported progress goes away.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 impl Ca {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
         if self.finish {
             let ended = client.control.end_rotation(pb::EndRotationRequest {}).await;
-            ended.answered().context("cannot end the rotation")?;
-            writeln!(cx.out, "The old root certificate is trusted no more.")?;
+            ended.answered().context("cannot finish the rotation")?;
+            writeln!(cx.out, "The old root certificate is no longer trusted.")?;
             return Ok(());
         }
         if !self.rotate {
@@ -85,19 +84,19 @@ impl Ca {
                             last = now;
                         }
                         Ok(Some(_)) => break 'watching,
-                        // Another manager leads now, and continues the rotation.
+                        // The leader changed, and the new one continues the rotation.
                         Ok(None) | Err(_) => break,
                     },
                     () = &mut deadline => return Err(self.timed_out(&last).into()),
                     _ = tokio::signal::ctrl_c() => {
-                        let failure = Failure::new(Exit::Interrupted, "interrupted; the rotation goes on in the background");
-                        return Err(failure.help("`rswarm ca` says how far it is").into());
+                        let failure = Failure::new(Exit::Interrupted, "interrupted; the rotation continues in the background");
+                        return Err(failure.help("run `rswarm ca` to check its progress").into());
                     }
                 }
             }
             tokio::select! {
                 () = &mut deadline => return Err(self.timed_out(&last).into()),
-                () = tokio::time::sleep(AGAIN) => {}
+                () = tokio::time::sleep(RETRY_DELAY) => {}
             }
         }
         if !self.quiet {
@@ -105,7 +104,7 @@ impl Ca {
             let took = Duration::from_millis(started.elapsed().as_millis() as u64);
             writeln!(
                 cx.err,
-                "all nodes have certificates of the new root, and the old one is trusted no more ({})",
+                "all nodes have certificates from the new root, and the old root is no longer trusted ({})",
                 duration(took)
             )?;
         }
@@ -114,10 +113,10 @@ impl Ca {
 
     fn timed_out(&self, last: &pb::RotationProgress) -> Failure {
         let waits = lines(last, now_ms()).into_iter().next_back().unwrap_or_default();
-        let words = format!("the rotation has not ended within {}: {}", duration(self.timeout), waits.trim());
-        Failure::new(Exit::TimedOut, words).help(
-            "it goes on in the background: bring back who is away, remove it with `rswarm node rm --force`, or end \
-             the rotation without it with `rswarm ca --finish`",
+        let message = format!("the rotation did not finish within {}: {}", duration(self.timeout), waits.trim());
+        Failure::new(Exit::TimedOut, message).help(
+            "it continues in the background; bring unreachable nodes back online, remove them with `rswarm node \
+             rm --force`, or finish without them with `rswarm ca --finish`",
         )
     }
 }
@@ -151,13 +150,13 @@ fn view(cluster: &pb::GetClusterResponse) -> Value {
         .into()
 }
 
-/// The progress of the rotation, for people.
+/// Human-readable rotation progress.
 fn lines(progress: &pb::RotationProgress, now_ms: u64) -> Vec<String> {
     let pb::RotationProgress { digest, signs, nodes, trusting, moved, awaited, awaited_count, .. } = progress;
     let mut lines = vec![
-        format!("next root certificate: {digest}"),
-        format!("trust it: {trusting} of {nodes} nodes"),
-        format!("have a certificate of it: {moved} of {nodes} nodes"),
+        format!("new root certificate: {digest}"),
+        format!("trusted by: {trusting} of {nodes} nodes"),
+        format!("rotated certificates: {moved} of {nodes} nodes"),
     ];
     let names = awaited.iter().map(|node| {
         let ready = node.status() == pb::NodeStatus::Ready;
@@ -170,8 +169,8 @@ fn lines(progress: &pb::RotationProgress, now_ms: u64) -> Vec<String> {
     let more = (*awaited_count as usize).saturating_sub(names.len());
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     if !names.is_empty() {
-        let until = if *signs { "the end" } else { "the new root signs" };
-        lines.push(format!("before {until} it waits for {}{more}", names.join(", ")));
+        let until = if *signs { "finishing" } else { "signing with the new root" };
+        lines.push(format!("before {until}, waiting for {}{more}", names.join(", ")));
     }
     lines
 }
@@ -202,10 +201,10 @@ mod tests {
         assert_eq!(
             lines(&progress, 70_000),
             [
-                "next root certificate: d1",
-                "trust it: 4 of 5 nodes",
-                "have a certificate of it: 2 of 5 nodes",
-                "before the end it waits for w1, w2 (down since 10 seconds ago) and 1 more",
+                "new root certificate: d1",
+                "trusted by: 4 of 5 nodes",
+                "rotated certificates: 2 of 5 nodes",
+                "before finishing, waiting for w1, w2 (down since 10 seconds ago) and 1 more",
             ]
         );
     }

@@ -6,7 +6,7 @@ use crate::Context;
 use anyhow::Result;
 use clap_complete::Shell;
 
-/// Print a script that completes commands in a shell
+/// Generate a shell completion script
 #[derive(Debug, clap::Args)]
 pub struct Completion {
     /// Shell; for bash: source <(rswarm completion bash)
@@ -14,7 +14,7 @@ pub struct Completion {
     shell: Shell,
 }
 
-/// Completes names in bash. Other words are left to the script before it.
+/// Completes object names in bash. The generated script before it completes everything else.
 const BASH: &str = r#"
 _rswarm_names() {
     _rswarm "$@"
@@ -27,7 +27,7 @@ _rswarm_names() {
 complete -F _rswarm_names -o bashdefault -o default rswarm
 "#;
 
-/// Completes names in zsh. Other words are left to the script before it.
+/// Completes object names in zsh. The generated script before it completes everything else.
 const ZSH: &str = r#"
 _rswarm_names() {
     local -a names
@@ -41,7 +41,7 @@ _rswarm_names() {
 compdef _rswarm_names rswarm
 "#;
 
-/// Completes names in fish, beside the words of the script before it.
+/// Completes object names in fish, in addition to the generated script before it.
 const FISH: &str = r#"
 complete -c rswarm -f -a '(rswarm candidates -- (commandline -opc) "$(commandline -ct)" 2>/dev/null)'
 "#;

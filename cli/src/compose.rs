@@ -11,7 +11,7 @@ use anyhow::Result;
 use rswarm_control::model::Task;
 use std::io::IsTerminal as _;
 
-/// Work with the Compose project of this directory; `compose up`, `down`, `restart`, `config` and `ls` work too
+/// Manage the Compose project in this directory (also `compose up`, `down`, `restart`, `config` and `ls`)
 #[derive(Debug, clap::Args)]
 pub struct Compose {
     #[command(flatten)]
@@ -29,16 +29,16 @@ enum Command {
         /// Services [default: all]
         #[arg(value_name = "SERVICE")]
         services: Vec<String>,
-        /// Also list tasks that have ended
+        /// Include stopped tasks
         #[arg(short, long)]
         all: bool,
-        /// Print only the names of the services that have such tasks
+        /// Only display the names of the services that have matching tasks
         #[arg(long = "services")]
         names: bool,
         #[command(flatten)]
         options: PsOptions,
     },
-    /// Print the output of the project's tasks
+    /// Fetch the logs of the project's tasks
     Logs {
         /// Services [default: all]
         #[arg(value_name = "SERVICE")]
@@ -46,18 +46,18 @@ enum Command {
         #[command(flatten)]
         options: LogOptions,
     },
-    /// Run a command in a service's task, with standard input, and with a terminal if there is one
+    /// Run a command in a service's task, interactively and with a TTY if available
     Exec {
-        /// Give the command no terminal
+        /// Do not allocate a pseudo-TTY
         #[arg(short = 'T', long, alias = "no-TTY")]
         no_tty: bool,
-        /// Accepted for compatibility: it is the default
+        /// Accepted for compatibility (this is the default)
         #[arg(short, long, hide = true)]
         interactive: bool,
-        /// Accepted for compatibility: it is the default
+        /// Accepted for compatibility (this is the default)
         #[arg(short, long, hide = true)]
         tty: bool,
-        /// Slot of the task [default: the first that runs]
+        /// Slot of the task [default: the first running task]
         #[arg(long, value_name = "SLOT")]
         index: Option<u32>,
         #[command(flatten)]

@@ -17,7 +17,7 @@ use std::sync::PoisonError;
 pub struct Context {
     /// The daemon's socket.
     pub socket: PathBuf,
-    /// Set if answers may be old; holds the age of the oldest.
+    /// Set if stale reads are allowed; holds the age of the oldest response.
     pub stale: Option<Ages>,
     /// Results.
     pub out: Output,
@@ -25,11 +25,11 @@ pub struct Context {
     pub err: Output,
     /// Whether `err` is a terminal, whose lines can be redrawn.
     pub live: bool,
-    /// Whether `err` shows colours.
+    /// Whether `err` uses colors.
     pub colours: bool,
-    /// Characters in a line of `err`.
+    /// Width of `err` in characters.
     pub width: usize,
-    /// Describes all commands of the program, for `completion`.
+    /// Builds the full command tree, for `completion`.
     pub program: fn() -> clap::Command,
     /// Checks this machine in this process, for `doctor` without a daemon.
     pub check_machine: CheckMachine,
@@ -92,29 +92,29 @@ impl Context {
         crate::output::units::now_ms().saturating_add_signed(offset)
     }
 
-    /// The age of the oldest answer so far, if answers may be old.
+    /// The age of the oldest response so far, if stale reads are allowed.
     pub fn age(&self) -> Option<Age> {
         *self.stale.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Prints how old the answers may be.
-    pub fn tell_age(&mut self) -> io::Result<()> {
+    /// Prints how stale the responses may be.
+    pub fn print_staleness(&mut self) -> io::Result<()> {
         let Some(Age { index, unheard }) = self.age() else { return Ok(()) };
         let since = match unheard {
             Some(unheard) => format!("{:.1} s ago", unheard.as_secs_f64()),
-            None => "not since the daemon started".into(),
+            None => "never since the daemon started".into(),
         };
         writeln!(
             self.err,
-            "Stale: this is what this manager knows as of entry {index}; the cluster last confirmed it {since}"
+            "Stale: showing this manager's state as of log entry {index}; last confirmed by the cluster: {since}"
         )
     }
 
     /// Asks whether to remove `what`.
     pub fn confirms_removal(&mut self, what: &str) -> Result<bool> {
         if !io::stdin().is_terminal() {
-            let failure = Failure::usage("standard input is no terminal, so nobody can be asked");
-            return Err(failure.help("say --force").into());
+            let failure = Failure::usage("cannot prompt for confirmation: standard input is not a terminal");
+            return Err(failure.help("use --force to skip the prompt").into());
         }
         writeln!(self.err, "WARNING! This will remove {what}")?;
         write!(self.err, "Are you sure you want to continue? [y/N] ")?;
@@ -124,20 +124,20 @@ impl Context {
         Ok(matches!(line.trim(), "y" | "Y" | "yes"))
     }
 
-    /// A display of progress.
+    /// Creates a progress display.
     pub fn progress(&self) -> Progress {
         Progress::new(self.live, self.width)
     }
 
-    /// `text` with its first `part` in colour, if colours are shown.
-    pub fn paint(&self, colour: Color, part: &str, text: &str) -> String {
+    /// Returns `text` with the first occurrence of `part` colored, if colors are enabled.
+    pub fn paint(&self, color: Color, part: &str, text: &str) -> String {
         match self.colours {
-            true => text.replacen(part, &colour.paint(part), 1),
+            true => text.replacen(part, &color.paint(part), 1),
             false => text.into(),
         }
     }
 
-    /// Prints the warnings in a manager's answer.
+    /// Prints the warnings from a manager's response.
     pub fn warn(&mut self, warnings: &[String]) -> io::Result<()> {
         for warning in warnings {
             let line = self.paint(Color::Yellow, "Warning:", &format!("Warning: {warning}"));
@@ -146,7 +146,7 @@ impl Context {
         Ok(())
     }
 
-    /// Keeps the error with which a command ends that goes on after errors, and prints the one before it.
+    /// For commands that continue after errors: stores `error` as the final error and prints the previous one.
     pub fn keep(
         &mut self,
         last: &mut Option<anyhow::Error>,
@@ -158,22 +158,22 @@ impl Context {
         }
     }
 
-    /// Does something for each object that a command names. If that fails for one, the others still get their turn.
+    /// Runs `act` for each object, continuing after failures.
     ///
     /// # Errors
-    /// The last one; those before it are printed.
+    /// Returns the last error and prints the earlier ones.
     pub async fn each<T>(
         &mut self,
         objects: &[T],
         mut act: impl AsyncFnMut(&mut Self, &T) -> Result<()>,
     ) -> Result<()> {
-        let mut wrong = None;
+        let mut last_error = None;
         for object in objects {
             if let Err(error) = act(self, object).await {
-                self.keep(&mut wrong, error)?;
+                self.keep(&mut last_error, error)?;
             }
         }
         self.out.flush()?;
-        wrong.map_or(Ok(()), Err)
+        last_error.map_or(Ok(()), Err)
     }
 }

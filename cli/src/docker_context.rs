@@ -9,13 +9,13 @@ use std::io;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-/// Let other programs find this node
+/// Configure other clients to connect to this node
 #[derive(Debug, Subcommand)]
 pub enum ContextCommand {
     Docker(Docker),
 }
 
-/// Make a context of the docker command, with which it works on this node
+/// Create a Docker CLI context for this node
 #[derive(Debug, clap::Args)]
 pub struct Docker {
     /// Name of the context
@@ -23,7 +23,7 @@ pub struct Docker {
     name: String,
 }
 
-/// The name of the socket for Docker's clients, beside that of the daemon.
+/// File name of the Docker API socket, next to the daemon's socket.
 const SOCKET: &str = "docker.sock";
 
 impl ContextCommand {
@@ -37,18 +37,18 @@ impl ContextCommand {
 impl Docker {
     pub fn run(self, cx: &mut Context) -> Result<()> {
         if !is_name(&self.name) {
-            let failure = Failure::usage(format!("`{}` is not the name of a context", self.name));
-            return Err(failure.help("use letters, digits and `_.+-`, and not `default`").into());
+            let failure = Failure::usage(format!("invalid context name `{}`", self.name));
+            return Err(failure.help("use letters, digits and `_.+-`; the name `default` is reserved").into());
         }
         let socket = std::path::absolute(cx.socket.with_file_name(SOCKET));
-        let socket = socket.context("there is no current directory")?;
+        let socket = socket.context("cannot determine the current directory")?;
         let file = write(&directory()?, &self.name, &socket).context("cannot write the context")?;
-        writeln!(cx.out, "Wrote {}. Now the docker command works on this node:\n", file.display())?;
+        writeln!(cx.out, "Wrote {}. To use the Docker CLI with this node, run:\n", file.display())?;
         writeln!(cx.out, "    docker --context {0} ps\n    docker context use {0}", self.name)?;
         if !socket.exists() {
             writeln!(
                 cx.err,
-                "Note: there is no {} yet; the daemon makes it when it starts",
+                "Note: {} does not exist yet; the daemon creates it on startup",
                 socket.display()
             )?;
         }
@@ -64,7 +64,7 @@ fn is_name(name: &str) -> bool {
         && name.chars().all(is_part)
 }
 
-/// The directory with the settings of the docker command.
+/// The Docker CLI's configuration directory.
 fn directory() -> Result<PathBuf> {
     let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let directory = set("DOCKER_CONFIG").or_else(|| Some(set("HOME")?.join(".docker")));

@@ -15,12 +15,12 @@ use std::path::PathBuf;
 /// Runs the checks in this process, with this egress target.
 pub type CheckMachine = fn(String) -> LocalBoxFuture<'static, Result<pb::MachineChecks>>;
 
-/// Check whether this machine can work as a node, before or after it joins
+/// Check that this machine can run as a node, before or after it joins
 #[derive(Debug, clap::Args)]
 pub struct Doctor {
     #[command(flatten)]
     probe: ProbeOptions,
-    /// Also write a support archive (.tar.gz) with the results, the status and the daemon's log, without secrets
+    /// Also write a support archive (.tar.gz) with the results, status and daemon log, without secrets
     #[arg(long, value_name = "FILE")]
     bundle: Option<PathBuf>,
     /// `json`, or a template such as '{{.Name}} {{.Result}}'
@@ -31,7 +31,7 @@ pub struct Doctor {
 /// The options of the egress probe.
 #[derive(Debug, clap::Args)]
 pub struct ProbeOptions {
-    /// Where the egress check sends its packet, or `none`; by default the host's DNS server, or another node
+    /// Target of the egress check, or `none` (default: the host's DNS server or another node)
     #[arg(long, env = "RSWARM_EGRESS_TARGET", value_name = "HOST:PORT")]
     egress_target: Option<String>,
 }
@@ -72,7 +72,7 @@ impl Doctor {
         }
     }
 
-    /// The daemon has the settings and the privileges, so it is asked if there is one.
+    /// Prefers a running daemon, which has the configuration and the privileges.
     async fn check(&self, cx: &mut Context) -> Result<pb::MachineChecks> {
         let mut client = match rswarm_client::connect(&cx.socket, None).await {
             Ok(client) => client,
@@ -84,7 +84,7 @@ impl Doctor {
         match client.local.doctor(pb::MachineChecksRequest { egress_target: self.probe.target() }).await {
             Ok(report) => Ok(report.into_inner()),
             Err(status) if status.code() == tonic::Code::Unimplemented => {
-                let failure = crate::Failure::failed("the running daemon is of an earlier version");
+                let failure = crate::Failure::failed("the running daemon is an older version");
                 Err(failure
                     .help("restart it with `systemctl restart rswarm`; containers keep running")
                     .into())

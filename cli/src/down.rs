@@ -8,14 +8,14 @@ use crate::up::ProjectOptions;
 use crate::{Answered, Context, Failure, pb};
 use anyhow::Result;
 
-/// Remove the Compose project of this directory; volumes stay, unless --volumes is set
+/// Remove the Compose project in this directory, keeping its volumes unless --volumes is set
 #[derive(Debug, clap::Args)]
 pub struct Down {
     #[command(flatten)]
     project: ProjectOptions,
     #[command(flatten)]
     source: FileOptions,
-    /// Also remove the project's volumes with their files from all nodes, and name those that are off
+    /// Also delete the project's volumes and their data on all nodes, and report nodes that are offline
     #[arg(short, long)]
     volumes: bool,
     /// Accepted for compatibility: all objects of the project are removed
@@ -28,7 +28,7 @@ pub struct Down {
 impl Down {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         if self.volumes && self.wait.is_detached() {
-            let why = "--volumes has to wait until the tasks have stopped, so --detach is not possible";
+            let why = "--volumes cannot be used with --detach: it must wait for the tasks to stop";
             return Err(Failure::usage(why).into());
         }
         let name = self.project.name(cx, &self.source)?;

@@ -7,26 +7,25 @@ use crate::{Answered, Failure, pb};
 use anyhow::{Context as _, Result};
 use std::io::Write as _;
 
-/// Show the events of the cluster: services, nodes, networks, secrets, configs, tasks and their containers
+/// Show cluster events for services, nodes, networks, secrets, configs, tasks and containers
 #[derive(Debug, clap::Args)]
 pub struct Events {
-    /// Only events since this time: a moment, or how long ago, such as 10m
+    /// Show events since a timestamp or a relative time such as 10m
     #[arg(long, value_name = "TIME")]
     since: Option<String>,
-    /// Only events until this time
+    /// Show events until this time
     #[arg(long, value_name = "TIME")]
     until: Option<String>,
-    /// Only events that match: type, event, service, node, network, secret, config, container, task or scope; may be
-    /// repeated
+    /// Filter by type, event, service, node, network, secret, config, container, task or scope (repeatable)
     #[arg(long = "filter", value_name = "KEY=VALUE")]
     filters: Vec<Filter>,
     /// `json`, or a template such as '{{json .}}'
     #[arg(long, value_name = "FORMAT")]
     format: Option<String>,
-    /// Continue with new events
+    /// Keep streaming new events
     #[arg(short, long)]
     follow: bool,
-    /// Further filters, because Docker's -f is not --follow but --filter
+    /// Additional filters, because Docker's -f means --filter rather than --follow
     #[arg(value_name = "KEY=VALUE", hide = true)]
     more: Vec<Filter>,
 }
@@ -51,7 +50,7 @@ const TYPES: [&str; 13] = [
     "volume",
 ];
 
-/// Refuses conditions that no event could fulfil. Nobody would notice them in a command that waits for events.
+/// Rejects filters that can never match. The mistake would go unnoticed in a command that waits for events.
 fn check(filters: &[Filter]) -> Result<()> {
     filter::known(filters, &FILTERS)?;
     filter::one_of(filters, "type", &TYPES)?;
@@ -77,7 +76,7 @@ impl Events {
         while let Some(batch) = stream.message().await.answered()? {
             if batch.forgotten != 0 {
                 let text = format!(
-                    "Note: what happened up to log entry {} is no longer remembered",
+                    "Note: events up to log entry {} are no longer retained",
                     batch.forgotten
                 );
                 writeln!(cx.err, "{}", cx.paint(Color::Yellow, "Note:", &text))?;

@@ -5,19 +5,19 @@ use std::fmt;
 /// The meaning of exit codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// The request was refused, or failed.
+    /// The request was rejected or failed.
     Failed = 1,
     /// The command line is invalid.
     Usage = 2,
-    /// The service does not run as specified, and this will not change without a new request.
+    /// The service did not converge, and will not without a new request.
     NotConverged = 3,
-    /// The service went back to its previous spec.
+    /// The service was rolled back to its previous spec.
     RolledBack = 4,
     /// The update of the service is paused.
     Paused = 5,
     /// The command timed out; the cluster continues to work on the request.
     TimedOut = 6,
-    /// Another change replaced the one of this command before it had finished.
+    /// Another change superseded this one before it finished.
     Superseded = 8,
     /// The command was interrupted; the cluster continues to work on the request.
     Interrupted = 130,
@@ -68,7 +68,7 @@ impl From<rswarm_client::Error> for Failure {
     }
 }
 
-/// An exit code that is the command's result: that of a remote program, or the answer to a question.
+/// An exit code that is the command's result: that of a remote process, or a yes/no result.
 /// Everything has been printed already.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("exit code {0}")]
@@ -99,7 +99,7 @@ pub fn exit_code(error: &anyhow::Error) -> u8 {
     exit as u8
 }
 
-/// A result of a call to the daemon.
+/// Converts the result of an RPC to the daemon.
 pub trait Answered {
     /// The message in a successful result.
     type Message;

@@ -1,11 +1,11 @@
 //! Groups of commands, such as `rswarm service`.
 
-/// Declares the commands of a group for clap, and a function that carries out the one that was chosen.
+/// Declares a group's subcommands for clap, and a function that runs the selected one.
 macro_rules! group {
     ($(#[$($about:tt)*])* $group:ident { $($(#[$($meta:tt)*])* $command:ident($module:ident::$args:ident),)+ }) => {
         $(#[$($about)*])*
         #[derive(Debug, clap::Subcommand)]
-        #[allow(clippy::large_enum_variant, reason = "there is one")]
+        #[allow(clippy::large_enum_variant, reason = "only one value ever exists")]
         pub enum $group {
             $($(#[$($meta)*])* $command($module::$args),)+
         }

@@ -9,10 +9,10 @@ use anyhow::{Context as _, Result};
 use rswarm_control::level;
 use std::fmt::Write as _;
 
-/// Start a cluster on this machine
+/// Initialize a cluster on this machine
 #[derive(Debug, clap::Args)]
 pub struct Init {
-    /// Address or interface at which other nodes reach this one; needed if the machine has several
+    /// Address or interface advertised to other nodes; required if the machine has several
     #[arg(long, value_name = "IP|INTERFACE[:PORT]")]
     advertise_addr: Option<String>,
     /// Address or interface to listen on
@@ -21,10 +21,10 @@ pub struct Init {
     /// Name of the cluster
     #[arg(long, default_value = "default")]
     name: String,
-    /// After the loss of most managers: continue with this manager alone, from its state
+    /// Recover from quorum loss: continue from this manager's state, as the only manager
     #[arg(long, conflicts_with_all = ["name", "availability", "listen_addr", "default_addr_pool", "default_addr_pool_mask_length"])]
     force_new_cluster: bool,
-    /// Whether this node may be given tasks
+    /// Availability of the node
     #[arg(long, value_enum, default_value_t)]
     availability: AvailabilityArg,
     #[command(flatten)]
@@ -50,46 +50,46 @@ impl Init {
         let mut client = cx.client().await?;
         if request.address_pools.is_some() && client.brief_status().await?.level_max < level::ADDRESS_POOLS {
             let failure =
-                Failure::failed("the running daemon is of an earlier version, which has no address pools");
+                Failure::failed("the running daemon is an older version that does not support address pools");
             return Err(failure.help("restart it with `systemctl restart rswarm`").into());
         }
-        let answer = client.local.init(request).await;
-        if answer.is_err() {
+        let response = client.local.init(request).await;
+        if response.is_err() {
             started.undo(&mut client).await;
         }
         let (what, render): (_, fn(&pb::InitResponse) -> String) = match self.force_new_cluster {
-            true => ("cannot start the cluster anew", render_anew),
-            false => ("cannot start a cluster", render),
+            true => ("cannot force a new cluster", render_recovered),
+            false => ("cannot initialize the cluster", render),
         };
-        let answer = answer.answered().context(what)?;
-        doctor::warn(cx, &answer.warnings)?;
-        cx.print(&render(&answer))
+        let response = response.answered().context(what)?;
+        doctor::warn(cx, &response.warnings)?;
+        cx.print(&render(&response))
     }
 }
 
-fn render(answer: &pb::InitResponse) -> String {
-    let mut text = format!("Cluster initialized: this node ({}) is now a manager.\n\n", answer.node_id);
+fn render(response: &pb::InitResponse) -> String {
+    let mut text = format!("Cluster initialized: this node ({}) is now a manager.\n\n", response.node_id);
     text += "To add a worker to this cluster, run the following command:\n\n";
-    write!(text, "    {}\n\n", join_command(&answer.worker_token, &answer.addr))
-        .expect("a string takes everything");
+    write!(text, "    {}\n\n", join_command(&response.worker_token, &response.addr))
+        .expect("writing to a String cannot fail");
     text +=
         "To add a manager to this cluster, run `rswarm join-token manager` and follow the instructions.\n";
     text
 }
 
-fn render_anew(answer: &pb::InitResponse) -> String {
+fn render_recovered(response: &pb::InitResponse) -> String {
     format!(
-        "The cluster goes on from the state of this manager ({}), which is now its only one, as incarnation {}.\n\n\
-         On each old manager that comes back, run:\n\n    rswarm rejoin\n\n\
-         Remove those that never will with `rswarm node rm --force NODE`, and add managers in their place:\n\n    {}\n\n\
-         Then take a new backup with `rswarm backup`.\n",
-        answer.node_id,
-        rswarm_raft::Incarnation(answer.incarnation),
-        join_command(&answer.manager_token, &answer.addr)
+        "Cluster recovered from the state of this manager ({}), which is now the only manager, in epoch \
+         {}.\n\nOn each former manager that comes back, run:\n\n    rswarm rejoin\n\nRemove permanently lost \
+         managers with `rswarm node rm --force NODE`, and add replacements:\n\n    {}\n\nThen take a new backup \
+         with `rswarm backup`.\n",
+        response.node_id,
+        rswarm_raft::Incarnation(response.incarnation),
+        join_command(&response.manager_token, &response.addr)
     )
 }
 
-/// The command to type on a machine that joins.
+/// The command to run on a joining machine.
 pub fn join_command(token: &str, addr: &str) -> String {
     format!("rswarm join --token {token} {addr}")
 }
@@ -114,7 +114,7 @@ mod tests {
 
             Then take a new backup with `rswarm backup`.
         "]]
-        .assert_eq(&render_anew(&pb::InitResponse {
+        .assert_eq(&render_recovered(&pb::InitResponse {
             node_id: "0abc000000001".into(),
             manager_token: "RSWTKN-1-d-m".into(),
             addr: "10.0.0.1:2377".into(),

@@ -1,6 +1,6 @@
 //! `rswarm inspect web.1`
 //!
-//! An object of any kind, by its name. A whole name or id wins over the beginning of another object's id.
+//! Inspects an object of any type by name. An exact name or ID takes precedence over another object's ID prefix.
 
 use crate::output::{Value, inspect};
 use crate::{Context, Failure, node, pb, view, volume};
@@ -11,13 +11,13 @@ use rswarm_control::model::{Content, Network, Service, Task};
 use rswarm_formats::docker::task::task;
 use tonic::Code;
 
-/// Show all details of objects of any kind
+/// Display detailed information on objects of any type
 #[derive(Debug, clap::Args)]
 pub struct Inspect {
-    /// Names, ids, or beginnings of ids
+    /// Names, IDs or ID prefixes
     #[arg(required = true, value_name = "TASK|SERVICE|NODE|NETWORK|VOLUME|SECRET|CONFIG|IMAGE")]
     objects: Vec<String>,
-    /// Kind of the objects, if several have this name
+    /// Object type, if the name is ambiguous
     #[arg(long = "type", value_enum, value_name = "TYPE")]
     kind: Option<Kind>,
     /// `json`, or a template such as '{{.ID}}'
@@ -39,10 +39,10 @@ enum Kind {
     Image,
 }
 
-/// An object that a name may mean.
+/// An object that matches a name.
 struct Found {
     view: Value,
-    /// The name is the whole name or id of the object.
+    /// Whether the name is the object's full name or ID.
     is_exact: bool,
 }
 
@@ -59,21 +59,21 @@ impl Inspect {
 }
 
 async fn find(client: &mut Client, only: Option<Kind>, name: &str) -> Result<Value> {
-    let (mut begins, mut refused) = (None, None);
+    let (mut prefix_match, mut first_error) = (None, None);
     let kinds = Kind::value_variants().iter().filter(|kind| only.is_none_or(|only| only == **kind));
     for kind in kinds {
         match kind.find(client, name).await {
             Ok(Some(found)) if found.is_exact => return Ok(found.view),
-            Ok(found) => begins = begins.or(found),
+            Ok(found) => prefix_match = prefix_match.or(found),
             // Without a cluster there still are images and volumes.
-            Err(error) if is_about_kind(&error) => refused = refused.or(Some(error)),
+            Err(error) if is_about_kind(&error) => first_error = first_error.or(Some(error)),
             Err(error) => return Err(error),
         }
     }
-    match (begins, refused) {
+    match (prefix_match, first_error) {
         (Some(found), _) => Ok(found.view),
         (None, Some(error)) => Err(error),
-        (None, None) => Err(Failure::failed(format!("there is no object `{name}`")).into()),
+        (None, None) => Err(Failure::failed(format!("no such object: `{name}`")).into()),
     }
 }
 
@@ -84,7 +84,7 @@ fn is_about_kind(error: &anyhow::Error) -> bool {
 }
 
 impl Kind {
-    /// The object of this kind that the name may mean.
+    /// Finds the object of this kind that matches the name.
     async fn find(self, client: &mut Client, name: &str) -> Result<Option<Found>> {
         match self.ask(client, name).await {
             Err(error) if error.downcast_ref::<Error>().is_some_and(|error| error.code == Code::NotFound) => {
@@ -111,18 +111,18 @@ impl Kind {
             }
             Self::Service => {
                 let services: Vec<Service> = checked(client.services(&names).await?.services)?;
-                let shown =
+                let inspected =
                     |of: &Service| found(view::service::service(of), of.id.to_string(), &of.spec.name);
-                services.first().map(shown)
+                services.first().map(inspected)
             }
             Self::Node => {
-                let shown = node::inspect::shown(client, name).await?;
-                shown.map(|(view, is_exact)| Found { view, is_exact })
+                let inspected = node::inspect::find_view(client, name).await?;
+                inspected.map(|(view, is_exact)| Found { view, is_exact })
             }
             Self::Network => {
                 let networks: Vec<Network> = checked(client.networks(&names).await?)?;
-                let shown = |of: &Network| found(view::network::network(of), of.id.to_string(), &of.name);
-                networks.first().map(shown)
+                let inspected = |of: &Network| found(view::network::network(of), of.id.to_string(), &of.name);
+                networks.first().map(inspected)
             }
             Self::Volume => {
                 let request = pb::ListVolumesRequest::default();
@@ -136,19 +136,19 @@ impl Kind {
                     if self == Self::Secret { pb::ContentKind::Secret } else { pb::ContentKind::Config };
                 let request =
                     pb::ListContentsRequest { kind: kind.into(), contents: names, with_bytes: true };
-                let answer = client.control.list_contents(request).await.map_err(Error::from)?.into_inner();
-                let contents: Vec<Content> = checked(answer.contents)?;
-                let bytes = answer.bytes.first().map(|bytes| &bytes[..]);
-                let shown =
+                let response = client.control.list_contents(request).await.map_err(Error::from)?.into_inner();
+                let contents: Vec<Content> = checked(response.contents)?;
+                let bytes = response.bytes.first().map(|bytes| &bytes[..]);
+                let inspected =
                     |of: &Content| found(view::content::content(of, bytes), of.id.to_string(), &of.name);
-                contents.first().map(shown)
+                contents.first().map(inspected)
             }
             Self::Image => {
                 let request = pb::InspectImagesRequest { names };
                 let images = match client.local.inspect_images(request).await {
-                    // This is how a daemon says that there is none.
+                    // This is how the daemon reports a missing image.
                     Err(status) if status.code() == Code::FailedPrecondition => return Ok(None),
-                    answer => answer.map_err(Error::from)?.into_inner().images,
+                    response => response.map_err(Error::from)?.into_inner().images,
                 };
                 let Some(image) = images.first() else { return Ok(None) };
                 let id = image.image.as_ref().map_or("", |image| image.id.as_str());
@@ -162,7 +162,7 @@ impl Kind {
 /// A task with its service and its networks, as far as they still exist.
 async fn of_task(client: &mut Client, of: &Task) -> Result<Value> {
     let owner = client.services(&[of.service.to_string()]).await.ok();
-    let owner = owner.and_then(|answer| answer.services.into_iter().next());
+    let owner = owner.and_then(|response| response.services.into_iter().next());
     let owner: Option<Service> = owner.map(one).transpose()?;
     let networks: Vec<Network> = checked(client.networks(&[]).await?)?;
     let networks = networks.into_iter().map(|network| (network.id, network)).collect();

@@ -7,22 +7,22 @@ use crate::{Answered, Context, Failure, pb};
 use anyhow::{Context as _, Result};
 use std::io::Write as _;
 
-/// Make this machine part of a cluster
+/// Join a cluster as a worker or manager
 #[derive(Debug, clap::Args)]
 pub struct Join {
-    /// Addresses of managers; the first that answers is asked
+    /// Manager addresses; the first one that responds is used
     #[arg(required = true, value_name = "HOST:PORT")]
     addrs: Vec<String>,
-    /// Join token, as `rswarm join-token` prints it on a manager
+    /// Join token, as printed by `rswarm join-token` on a manager
     #[arg(long, env = "RSWARM_TOKEN", hide_env_values = true)]
     token: String,
-    /// Address or interface at which other nodes reach this one
+    /// Address or interface advertised to other nodes
     #[arg(long, value_name = "IP|INTERFACE[:PORT]")]
     advertise_addr: Option<String>,
     /// Address or interface to listen on
     #[arg(long, value_name = "IP|INTERFACE[:PORT]", default_value = "")]
     listen_addr: String,
-    /// Whether this node may be given tasks
+    /// Availability of the node
     #[arg(long, value_enum, default_value_t)]
     availability: AvailabilityArg,
     #[command(flatten)]
@@ -44,28 +44,28 @@ impl Join {
             egress_target: self.probe.target(),
         };
         let mut client = cx.client().await?;
-        let answer = client.local.join(request).await;
-        if answer.is_err() {
+        let response = client.local.join(request).await;
+        if response.is_err() {
             started.undo(&mut client).await;
         }
-        let answer = answer.answered().context("cannot join the cluster")?;
-        doctor::warn(cx, &answer.warnings)?;
-        let role = if answer.role() == pb::Role::Manager { "manager" } else { "worker" };
+        let response = response.answered().context("cannot join the cluster")?;
+        doctor::warn(cx, &response.warnings)?;
+        let role = if response.role() == pb::Role::Manager { "manager" } else { "worker" };
         writeln!(cx.out, "This node joined a cluster as a {role}.")?;
         Ok(())
     }
 }
 
-/// Refuses a token that was cut off while copying, before a daemon is started.
+/// Rejects a token that was truncated while copying, before a daemon is started.
 fn check_token(token: &str) -> Result<(), Failure> {
     let parts: Vec<&str> = token.split('-').collect();
     match parts.as_slice() {
         ["RSWTKN", "1", digest, secret] if !digest.is_empty() && !secret.is_empty() => Ok(()),
         ["RSWTKN", version, ..] if *version != "1" && parts.len() == 4 => {
-            Err(Failure::failed(format!("the token is of version {version}, which is not known here"))
+            Err(Failure::failed(format!("unsupported join token version {version}"))
                 .help("install the version of rswarm that the cluster runs"))
         }
-        _ => Err(Failure::failed("this is not a whole join token; one looks like RSWTKN-1-DIGEST-SECRET")
+        _ => Err(Failure::failed("invalid or incomplete join token: expected RSWTKN-1-DIGEST-SECRET")
             .help("print it on a manager with `rswarm join-token worker`")),
     }
 }
@@ -92,9 +92,9 @@ mod tests {
         assert!(check_token("RSWTKN-1-abc-def").is_ok());
         for token in ["", "RSWTKN-1-abc", "RSWTKN-1-abc-", "SWMTKN-1-abc-def", "hello"] {
             let error = check_token(token).expect_err(token);
-            assert!(error.to_string().contains("not a whole join token"), "{error}");
+            assert!(error.to_string().contains("invalid or incomplete join token"), "{error}");
         }
-        assert!(check_token("RSWTKN-2-abc-def").expect_err("2").to_string().contains("of version 2"));
+        assert!(check_token("RSWTKN-2-abc-def").expect_err("2").to_string().contains("token version 2"));
     }
 
     #[test]

@@ -6,16 +6,16 @@ use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
 use std::io::Write as _;
 
-/// Print the command with which another machine joins, or replace its token
+/// Display the join command, or rotate the join token
 #[derive(Debug, clap::Args)]
 pub struct JoinToken {
-    /// Role of the other machine
+    /// Role of the joining node
     #[arg(value_enum)]
     role: RoleArg,
-    /// Make a new token; the old one is no longer accepted
+    /// Rotate the token, invalidating the old one
     #[arg(long)]
     rotate: bool,
-    /// Print only the token
+    /// Only display the token
     #[arg(short, long)]
     quiet: bool,
 }

@@ -6,10 +6,10 @@ use anyhow::{Context as _, Result};
 use std::io::IsTerminal as _;
 use std::io::Write as _;
 
-/// Take this machine out of its cluster
+/// Leave the cluster
 #[derive(Debug, clap::Args)]
 pub struct Leave {
-    /// Leave even if this node is a manager, has volumes that services need, or no manager can be told
+    /// Leave even if this node is a manager, has volumes that services need, or cannot reach a manager
     #[arg(short, long)]
     force: bool,
     /// With --force, let services wait for the node's volumes instead of starting with empty ones
@@ -24,11 +24,11 @@ impl Leave {
             && matches!(cluster::list_if_known(cx).await, Ok(None))
             && client.brief_status().await?.quorum
         {
-            anyhow::bail!("--keep-volumes needs managers of this version; upgrade them first");
+            anyhow::bail!("--keep-volumes is not supported by the managers' version; upgrade them first");
         }
         if force && !keep_volumes && std::io::stdin().is_terminal() {
             let node = client.brief_status().await?.node_id;
-            anyhow::ensure!(cluster::confirms_abandoning(cx, &node).await?, "the node has not left");
+            anyhow::ensure!(cluster::confirms_abandoning(cx, &node).await?, "canceled; the node is still in the cluster");
         }
         let left = client.local.leave(pb::LeaveRequest { force, keep_volumes }).await;
         cx.warn(&left.answered().context("cannot leave the cluster")?.warnings)?;

@@ -76,7 +76,7 @@ use std::process::ExitCode;
 
 /// The commands that talk to a daemon.
 #[derive(Debug, Subcommand)]
-#[allow(missing_docs, clippy::large_enum_variant, reason = "each is described by its type, and there is one")]
+#[allow(missing_docs, clippy::large_enum_variant, reason = "each variant is documented by its type, and only one value ever exists")]
 pub enum Command {
     Init(init::Init),
     Join(join::Join),
@@ -126,10 +126,10 @@ pub enum Command {
     PortForward(task::port_forward::PortForward),
     #[command(subcommand)]
     Volume(volume::VolumeCommand),
-    /// Manage the secrets of the cluster: files that only the containers that need them see
+    /// Manage secrets: sensitive files visible only to the containers that use them
     #[command(subcommand, mut_subcommands(content::of_secrets))]
     Secret(content::ContentCommand),
-    /// Manage the configs of the cluster: files for containers
+    /// Manage configs: configuration files for containers
     #[command(subcommand, mut_subcommands(content::of_configs))]
     Config(content::ContentCommand),
     Login(login::Login),
@@ -168,10 +168,10 @@ impl Command {
         }
     }
 
-    /// Carries the command out.
+    /// Runs the command.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         // Each command's future has a box of its own, so that this one does not contain the code of all.
-        let carried_out: LocalBoxFuture<'_, Result<()>> = match self {
+        let future: LocalBoxFuture<'_, Result<()>> = match self {
             Self::Init(command) => Box::pin(command.run(cx)),
             Self::Join(command) => Box::pin(command.run(cx)),
             Self::Leave(command) => Box::pin(command.run(cx)),
@@ -221,7 +221,7 @@ impl Command {
             Self::Completion(command) => return command.run(cx),
             Self::Candidates(command) => Box::pin(command.run(cx)),
         };
-        carried_out.await
+        future.await
     }
 }
 
@@ -239,22 +239,22 @@ fn user_name(id: Uid) -> String {
     if id.is_root() { "root".into() } else { id.to_string() }
 }
 
-/// Carries out a command that talks to a daemon, and returns the exit code. Prints the error, if there is one.
+/// Runs a command that talks to a daemon, prints any error, and returns the exit code.
 pub fn run_with_daemon(command: Command, mut cx: Context) -> ExitCode {
     if cx.stale.is_some() && !command.only_reads() {
-        let why = "--stale is for what lists or inspects nodes, services, tasks, networks, secrets, configs and stacks";
+        let why = "--stale only applies to listing or inspecting nodes, services, tasks, networks, secrets, configs and \
+         stacks";
         return ExitCode::from(report_error(Err(Failure::usage(why).into()), &mut cx));
     }
     let done = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime.block_on(command.run(&mut cx)),
         Err(error) => Err(anyhow::Error::new(error).context("cannot start")),
     };
-    let done = done.and_then(|()| Ok(cx.tell_age()?));
+    let done = done.and_then(|()| Ok(cx.print_staleness()?));
     ExitCode::from(report_error(done, &mut cx))
 }
 
-/// Carries out a command that needs no daemon and writes to standard output. Returns its exit code, and prints
-/// the error, if there is one.
+/// Runs a command that needs no daemon and writes to standard output. Prints any error and returns the exit code.
 pub fn run_without_daemon(run: impl FnOnce(&mut StdoutLock<'static>) -> Result<ExitCode>) -> ExitCode {
     run(&mut std::io::stdout().lock()).unwrap_or_else(|error| {
         if is_broken_pipe(&error) {

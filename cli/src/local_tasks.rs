@@ -1,4 +1,4 @@
-//! Reaches the tasks of this node through its daemon alone, when the managers cannot be asked: without a quorum, and on
+//! Accesses this node's tasks through the local daemon when the managers are unavailable: without quorum, and on
 //! workers.
 
 use crate::{Answered, Client, pb};
@@ -8,7 +8,7 @@ use pb::container::State;
 use rswarm_proto::errors::IS_WORKER;
 use tonic::{Code, Status};
 
-/// Whether the error only says that no leader could be asked.
+/// Whether the error only means that no leader is reachable.
 pub(crate) fn is_without_leader(status: &Status) -> bool {
     // Daemons of earlier versions mark the error on a worker only by its text.
     status.code() == Code::Unavailable || status.message().starts_with(IS_WORKER)
@@ -39,7 +39,7 @@ pub(crate) async fn logs(
     if chosen.is_empty() {
         chosen.extend(named(&containers, &request.of).into_iter().max_by_key(|one| one.created_at_ms));
     } else {
-        let text = format!("no leader can be asked from here, so these are only the tasks on {hostname}");
+        let text = format!("no leader is reachable from this node; showing only the tasks on {hostname}");
         note = Some(Ok(pb::LogLine { note: text, ..Default::default() }));
     }
     if chosen.is_empty() {

@@ -7,25 +7,25 @@ use anyhow::{Context as _, Result};
 use std::io::Read as _;
 use std::io::Write as _;
 
-/// The most bytes that are read of a password.
+/// Maximum number of bytes read for a password.
 const PASSWORD_MAX: u64 = 64 << 10;
 
-/// Store credentials for a registry on this node
+/// Log in to a registry on this node
 #[derive(Debug, clap::Args)]
 pub struct Login {
-    /// Host of the registry, with its port if it has one; Docker Hub if left out
+    /// Registry host and optional port (default: Docker Hub)
     #[arg(value_name = "SERVER", default_value = "docker.io", hide_default_value = true)]
     registry: String,
-    /// User name
+    /// Username
     #[arg(short, long)]
     username: Option<String>,
-    /// Password or token; other users of this machine can see it
+    /// Password or token (visible to other users of this machine)
     #[arg(short, long, conflicts_with = "password_stdin")]
     password: Option<String>,
     /// Read the password from standard input
     #[arg(long, requires = "username")]
     password_stdin: bool,
-    /// Also store the credentials in the cluster, so that nodes on which nobody has logged in can pull
+    /// Also store the credentials in the cluster, so that all nodes can pull without logging in
     #[arg(long)]
     cluster: bool,
     /// With --cluster: only list the registries for which the cluster has credentials
@@ -43,7 +43,7 @@ impl Login {
         }
         let username = match &self.username {
             Some(username) => username.clone(),
-            None => ask(cx, "Username: ", false, INSTEAD)?,
+            None => ask(cx, "Username: ", false, NO_TERMINAL_HINT)?,
         };
         let password = match &self.password {
             Some(password) => {
@@ -56,7 +56,7 @@ impl Login {
                 read.context("cannot read the password")?;
                 password.trim_end_matches(['\r', '\n']).to_owned()
             }
-            None => ask(cx, "Password: ", true, INSTEAD)?,
+            None => ask(cx, "Password: ", true, NO_TERMINAL_HINT)?,
         };
         let request = pb::LoginRequest {
             registry: self.registry,
@@ -67,7 +67,7 @@ impl Login {
         let registry = client.local.login(request).await.answered()?.registry;
         if self.cluster {
             let stored = credential::store(&mut client, &registry, &username, &password).await;
-            stored.context("this node is logged in, but the cluster has not stored the credentials")?;
+            stored.context("logged in on this node, but cannot store the credentials in the cluster")?;
         }
         writeln!(cx.out, "Login Succeeded")?;
         tracing::debug!(registry, "logged in");
@@ -75,4 +75,4 @@ impl Login {
     }
 }
 
-const INSTEAD: &str = "say --username, and pass the password with --password-stdin";
+const NO_TERMINAL_HINT: &str = "use --username and --password-stdin";

@@ -5,10 +5,10 @@ use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
 use std::io::Write as _;
 
-/// Remove the credentials for a registry from this node
+/// Log out from a registry on this node
 #[derive(Debug, clap::Args)]
 pub struct Logout {
-    /// Host of the registry, with its port if it has one; Docker Hub if left out
+    /// Registry host and optional port (default: Docker Hub)
     #[arg(value_name = "SERVER", default_value = "docker.io", hide_default_value = true)]
     registry: String,
     /// Also remove the credentials that `rswarm login --cluster` stored in the cluster
@@ -21,8 +21,8 @@ impl Logout {
         let request = pb::LogoutRequest { registry: self.registry.clone() };
         let what = || format!("cannot log out of `{}`", self.registry);
         let mut client = cx.client().await?;
-        let answer = client.local.logout(request).await.answered();
-        let pb::LogoutResponse { registry, mut known } = answer.with_context(what)?;
+        let response = client.local.logout(request).await.answered();
+        let pb::LogoutResponse { registry, mut known } = response.with_context(what)?;
         if self.cluster {
             known |= credential::remove(&mut client, &registry).await.with_context(what)?;
         }

@@ -5,10 +5,10 @@ use crate::service::logs::LogOptions;
 use crate::stack::short_names;
 use anyhow::Result;
 
-/// Print the output of a service's tasks, or of one task
+/// Fetch the logs of a service or task
 #[derive(Debug, clap::Args)]
 pub struct Logs {
-    /// Service or task; in a project's directory also by its short name
+    /// Service or task; short names work in a project directory
     #[arg(value_name = "SERVICE|TASK")]
     of: String,
     #[command(flatten)]

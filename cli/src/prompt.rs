@@ -1,4 +1,4 @@
-//! Questions to the user of a terminal.
+//! Interactive prompts.
 
 use crate::{Context, Failure};
 use anyhow::{Context as _, Result};
@@ -6,22 +6,22 @@ use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr
 use std::io::Write as _;
 use std::io::{BufRead as _, IsTerminal as _, Read as _, Stdin};
 
-/// The most bytes that are read of an answer.
+/// Maximum number of bytes read for an answer.
 const ANSWER_MAX: u64 = 64 << 10;
 
-/// Asks on the terminal. A secret answer is not shown.
+/// Prompts on the terminal. Secret input is not echoed.
 ///
 /// # Errors
-/// Without a terminal, with the advice `instead`.
-pub fn ask(cx: &mut Context, question: &str, secret: bool, instead: &str) -> Result<String> {
+/// Without a terminal, with the advice `hint`.
+pub fn ask(cx: &mut Context, question: &str, secret: bool, hint: &str) -> Result<String> {
     let stdin = std::io::stdin();
     if !stdin.is_terminal() {
-        let failure = Failure::usage("standard input is no terminal, so nobody can be asked");
-        return Err(failure.help(instead).into());
+        let failure = Failure::usage("cannot prompt for input: standard input is not a terminal");
+        return Err(failure.help(hint).into());
     }
     write!(cx.err, "{question}")?;
     cx.err.flush()?;
-    let quiet = if secret { Some(Quiet::new(&stdin)?) } else { None };
+    let quiet = if secret { Some(NoEcho::new(&stdin)?) } else { None };
     let mut line = String::new();
     stdin.lock().take(ANSWER_MAX).read_line(&mut line).context("cannot read the answer")?;
     if quiet.is_some() {
@@ -30,20 +30,20 @@ pub fn ask(cx: &mut Context, question: &str, secret: bool, instead: &str) -> Res
     Ok(line.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-/// A terminal that does not show typed characters, until this value is dropped.
-struct Quiet<'a>(&'a Stdin, Termios);
+/// Disables terminal echo until dropped.
+struct NoEcho<'a>(&'a Stdin, Termios);
 
-impl<'a> Quiet<'a> {
+impl<'a> NoEcho<'a> {
     fn new(stdin: &'a Stdin) -> Result<Self> {
-        let before = tcgetattr(stdin).context("cannot silence the terminal")?;
-        let mut silent = before.clone();
-        silent.local_modes -= LocalModes::ECHO;
-        tcsetattr(stdin, OptionalActions::Flush, &silent).context("cannot silence the terminal")?;
+        let before = tcgetattr(stdin).context("cannot disable terminal echo")?;
+        let mut no_echo = before.clone();
+        no_echo.local_modes -= LocalModes::ECHO;
+        tcsetattr(stdin, OptionalActions::Flush, &no_echo).context("cannot disable terminal echo")?;
         Ok(Self(stdin, before))
     }
 }
 
-impl Drop for Quiet<'_> {
+impl Drop for NoEcho<'_> {
     fn drop(&mut self) {
         // If the terminal has gone, there is nothing to restore.
         let _ = tcsetattr(self.0, OptionalActions::Flush, &self.1);

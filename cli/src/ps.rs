@@ -16,10 +16,10 @@ use std::time::Duration;
 pub struct Ps {
     #[command(flatten)]
     list: Options,
-    /// List containers that have ended or not started too
+    /// Show all containers, including stopped and not yet started ones
     #[arg(short, long)]
     all: bool,
-    /// Print commands in full
+    /// Do not truncate commands
     #[arg(long)]
     no_trunc: bool,
 }
@@ -127,7 +127,7 @@ fn labels(task: &Task) -> Labels {
     labels
 }
 
-/// The state in Docker's words.
+/// The state as Docker names it.
 fn state(task: &Task) -> &'static str {
     match task.observed {
         Observed::Starting | Observed::Running => "running",
@@ -136,7 +136,7 @@ fn state(task: &Task) -> &'static str {
     }
 }
 
-/// The health in Docker's words.
+/// The health status as Docker names it.
 fn health(task: &Task) -> &'static str {
     match health_text(task) {
         Some("(health: starting)") => "starting",

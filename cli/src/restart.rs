@@ -10,10 +10,10 @@ use anyhow::{Context as _, Result};
 use std::io::Write as _;
 use std::sync::Arc;
 
-/// Replace the tasks of services as a rolling update, without applying changes in the files
+/// Restart services with a rolling update, without applying changes from the Compose files
 #[derive(Debug, clap::Args)]
 pub struct Restart {
-    /// Services, by their names in the cluster or in the project [default: all of the project]
+    /// Services, by full or project-relative name [default: all in the project]
     #[arg(value_name = "SERVICE")]
     services: Vec<String>,
     #[command(flatten)]
@@ -38,7 +38,7 @@ impl Restart {
                 names.push(short_names::expand(&mut client, name).await);
             }
         }
-        // A wrong name restarts nothing.
+        // Resolve all names first, so that an invalid one restarts nothing.
         let mut services = std::collections::BTreeMap::new();
         for name in &names {
             let service =

@@ -18,26 +18,25 @@ use tokio_stream::wrappers::ReceiverStream;
 
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Start a cluster on this machine from a backup
+/// Restore a cluster on this machine from a backup
 #[derive(Debug, clap::Args)]
 pub struct Restore {
-    /// File that `rswarm backup` wrote; `-` is standard input
+    /// Backup file from `rswarm backup`, or `-` for standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// File with the recovery key that was printed with the backup; without it, the command asks on the
-    /// terminal
+    /// File with the recovery key that was printed with the backup (default: prompt for it)
     #[arg(long, value_name = "FILE", conflicts_with = "passphrase_file")]
     recovery_key_file: Option<PathBuf>,
-    /// File with the passphrase of the backup; without it, the command asks on the terminal
+    /// File with the backup's passphrase (default: prompt for it)
     #[arg(long, value_name = "FILE")]
     passphrase_file: Option<PathBuf>,
-    /// Address or interface at which other nodes reach this one; needed if the machine has several
+    /// Address or interface advertised to other nodes; required if the machine has several
     #[arg(long, value_name = "IP|INTERFACE[:PORT]", default_value = "")]
     advertise_addr: String,
     /// Address or interface to listen on
     #[arg(long, value_name = "IP|INTERFACE[:PORT]", default_value = "")]
     listen_addr: String,
-    /// Whether this node may be given tasks
+    /// Availability of the node
     #[arg(long, value_enum, default_value_t)]
     availability: AvailabilityArg,
     #[command(flatten)]
@@ -71,8 +70,8 @@ impl Restore {
         if restored.is_err() {
             started.undo(&mut client).await;
         }
-        let answer = match restored {
-            Ok(answer) => answer.into_inner(),
+        let response = match restored {
+            Ok(response) => response.into_inner(),
             Err(status) => {
                 // An error while reading comes first, because the daemon only saw the file end early.
                 if feeder.is_finished()
@@ -83,35 +82,35 @@ impl Restore {
                 return Err(refused(&status)).with_context(what);
             }
         };
-        cx.print(&render(&answer, units::now_ms()))
+        cx.print(&render(&response, units::now_ms()))
     }
 
     fn key(&self, cx: &mut Context, header: &BackupHeader) -> Result<Key> {
         match &header.passphrase {
-            Some(how) => {
+            Some(kdf) => {
                 if self.recovery_key_file.is_some() {
                     let failure =
                         Failure::usage("the backup was made with a passphrase, not with a recovery key");
-                    return Err(failure.help("name a file that holds it with --passphrase-file").into());
+                    return Err(failure.help("provide the passphrase with --passphrase-file").into());
                 }
                 let passphrase = match &self.passphrase_file {
                     Some(path) => secret(path)?,
                     None => {
-                        ask(cx, "Passphrase: ", true, "name a file that holds it with --passphrase-file")?
+                        ask(cx, "Passphrase: ", true, "provide the passphrase with --passphrase-file")?
                     }
                 };
-                Key::from_passphrase(passphrase.as_bytes(), how)
+                Key::from_passphrase(passphrase.as_bytes(), kdf)
             }
             None => {
                 if self.passphrase_file.is_some() {
                     let failure =
                         Failure::usage("the backup was made with a recovery key, not with a passphrase");
-                    return Err(failure.help("name a file that holds it with --recovery-key-file").into());
+                    return Err(failure.help("provide the key with --recovery-key-file").into());
                 }
                 let key = match &self.recovery_key_file {
                     Some(path) => secret(path)?,
                     None => {
-                        ask(cx, "Recovery key: ", true, "name a file that holds it with --recovery-key-file")?
+                        ask(cx, "Recovery key: ", true, "provide the key with --recovery-key-file")?
                     }
                 };
                 Ok(key.parse()?)
@@ -127,7 +126,7 @@ fn feed(
     to: &mpsc::Sender<pb::RestoreChunk>,
 ) -> std::io::Result<()> {
     let mut chunk = pb::RestoreChunk { head: Some(settings), data: bytes::Bytes::new() };
-    // A failure means that the daemon accepts no more data; its answer says why.
+    // A failure means that the daemon accepts no more data; its response says why.
     while to.blocking_send(chunk).is_ok() {
         let mut data = Vec::with_capacity(CHUNK_BYTES);
         from.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut data)?;
@@ -139,27 +138,27 @@ fn feed(
     Ok(())
 }
 
-fn render(answer: &pb::RestoreResponse, now_ms: u64) -> String {
-    let ago = units::ago(answer.made_at_ms, now_ms);
+fn render(response: &pb::RestoreResponse, now_ms: u64) -> String {
+    let ago = units::ago(response.made_at_ms, now_ms);
     let mut text = format!(
-        "Cluster {} is restored as it was {ago}, with {} services: this node ({}) is its only manager, and it goes \
-         on as incarnation {}.\n",
-        answer.cluster_name,
-        answer.services,
-        answer.node_id,
-        rswarm_raft::Incarnation(answer.incarnation),
+        "Restored cluster {} to its state of {ago}, with {} services. This node ({}) is its only manager, in \
+         epoch {}.\n",
+        response.cluster_name,
+        response.services,
+        response.node_id,
+        rswarm_raft::Incarnation(response.incarnation),
     );
-    if !answer.nodes.is_empty() {
+    if !response.nodes.is_empty() {
         text += &format!(
-            "\nOf the nodes of then ({}), run on each that still exists:\n\n    rswarm rejoin {}\n\n\
-             and remove the others with `rswarm node rm --force NODE`.\n",
-            answer.nodes.join(", "),
-            answer.addr
+            "\nOn each node from the backup ({}) that still exists, run:\n\n    rswarm rejoin {}\n\nRemove the \
+             others with `rswarm node rm --force NODE`.\n",
+            response.nodes.join(", "),
+            response.addr
         );
     }
     text += &format!(
         "\nTo add a manager to this cluster, run the following command:\n\n    {}\n",
-        join_command(&answer.manager_token, &answer.addr)
+        join_command(&response.manager_token, &response.addr)
     );
     text
 }

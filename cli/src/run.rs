@@ -1,4 +1,4 @@
-//! `rswarm run -it alpine sh`: one container, started by hand, on any node of the cluster.
+//! `rswarm run -it alpine sh`: runs a standalone container on any node of the cluster.
 
 use super::context::{Color, Context};
 use super::failure::{Answered, Ended, Exit, Failure, refused, report};
@@ -18,35 +18,34 @@ use std::io::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Run one container to its end, and show its output
+/// Run a container to completion and show its output
 ///
-/// It runs on any node with room for it, as a job of one task, which is removed when it has ended. The command
-/// ends with the exit code of the container.
+/// The container runs on any node with enough capacity, as a single-task job that is removed when it exits. The command
+/// exits with the container's exit code.
 #[derive(Debug, clap::Args)]
 #[command(mut_args(for_services_only))]
 pub struct Run {
-    /// Leave the container running, and print its id
+    /// Run the container in the background and print its ID
     #[arg(short, long)]
     detach: bool,
-    /// Remove the container when it has ended, as always without --detach
+    /// Remove the container when it exits (always the case without --detach)
     #[arg(long, conflicts_with = "detach", hide = true)]
     rm: bool,
-    /// Accepted as in Docker: nothing is printed about the image
+    /// Accepted for compatibility: pull output is never printed
     #[arg(short, long, hide = true)]
     quiet: bool,
     /// Forward signals to the container
     #[arg(long, num_args = 0..=1, default_value = "true", default_missing_value = "true", require_equals = true,
           action = clap::ArgAction::Set, hide = true)]
     sig_proxy: bool,
-    /// Keys that end this command and leave the container running; they only work if standard input is a
-    /// terminal
+    /// Key sequence for detaching from the container (requires a terminal on standard input)
     #[arg(long, value_name = "KEYS", default_value = "ctrl-p,ctrl-q")]
     detach_keys: Keys,
-    /// Mount a volume or a directory of the node; Docker's short form of --mount
+    /// Mount a volume or a host directory; Docker's short form of --mount
     #[arg(short, long = "volume", value_name = "[SOURCE:]TARGET[:ro]", value_parser = short::volume,
           hide = true)]
     volumes: Vec<Mount>,
-    /// Mount memory; Docker's short form of --mount
+    /// Mount a tmpfs; Docker's short form of --mount
     #[arg(long, value_name = "TARGET[:size=BYTES]", value_parser = short::tmpfs, hide = true)]
     tmpfs: Vec<Mount>,
     #[command(flatten)]
@@ -68,31 +67,31 @@ fn as_in_docker(arg: Arg) -> Arg {
     }
 }
 
-/// Hides and refuses the options of `service create` about the number of tasks and their replacement.
+/// Hides and rejects the options of `service create` about the number of tasks and their replacement.
 fn for_services_only(arg: Arg) -> Arg {
-    const WORDS: &str = "it is for services: see `rswarm service create`";
+    const SERVICES_ONLY: &str = "this option only applies to services; see `rswarm service create`";
     const GROUPS: [&str; 3] = ["update_", "rollback_", "restart_"];
     const OTHERS: [&str; 5] = ["replicas", "max_concurrent", "job_deadline", "on_node_loss", "endpoint_mode"];
     let arg = as_in_docker(arg);
     let id = arg.get_id().as_str();
     if id == "mode" {
-        let usual = |mode| if mode == ModeArg::Replicated { Ok(mode) } else { Err(WORDS) };
-        return arg.hide(true).value_parser(EnumValueParser::<ModeArg>::new().try_map(usual));
+        let default_value = |mode| if mode == ModeArg::Replicated { Ok(mode) } else { Err(SERVICES_ONLY) };
+        return arg.hide(true).value_parser(EnumValueParser::<ModeArg>::new().try_map(default_value));
     }
     if !GROUPS.iter().any(|group| id.starts_with(group)) && !OTHERS.contains(&id) {
         return arg;
     }
-    arg.hide(true).value_parser(|_: &str| Err::<String, _>(WORDS))
+    arg.hide(true).value_parser(|_: &str| Err::<String, _>(SERVICES_ONLY))
 }
 
 impl Run {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let networks = self.what.networks().to_vec();
-        let mut spec = by_hand(self.what.spec()?, !self.detach);
+        let mut spec = standalone_job(self.what.spec()?, !self.detach);
         main(Arc::make_mut(&mut spec.task)).mounts.extend(self.volumes.into_iter().chain(self.tmpfs));
         let (name, stdin) = (spec.name.clone(), spec.task.containers.iter().any(|c| c.profile.stdin));
         let mut client = cx.client().await?;
-        let request = create::asked(&mut client, spec, networks).await?;
+        let request = create::build_request(&mut client, spec, networks).await?;
         let created = create::created(cx, &mut client, &name, request).await?;
         if self.detach {
             writeln!(cx.out, "{}", created.id)?;
@@ -116,12 +115,12 @@ impl Run {
 }
 
 /// Makes the spec a job of one task that runs once.
-fn by_hand(mut spec: ServiceSpec, is_listened_to: bool) -> ServiceSpec {
+fn standalone_job(mut spec: ServiceSpec, is_attached: bool) -> ServiceSpec {
     spec.mode = Mode::ReplicatedJob { completions: 1, max_concurrent: 0, deadline: Duration::ZERO };
     let task = Arc::make_mut(&mut spec.task);
     task.restart.condition = RestartCondition::None;
     let profile = &mut main(task).profile;
-    (profile.standalone, profile.awaits_listener) = (true, is_listened_to);
+    (profile.standalone, profile.awaits_listener) = (true, is_attached);
     spec
 }
 
@@ -156,11 +155,11 @@ async fn started(
         }
     };
     progress.clear(&mut cx.err)?;
-    let words = if last.words.is_empty() { "nobody has heard how" } else { &last.words };
-    let failure = Failure::failed(format!("the container did not run: {words}"));
+    let reason = if last.words.is_empty() { "reason unknown" } else { &last.words };
+    let failure = Failure::failed(format!("the container did not run: {reason}"));
     // The exit codes of a shell: 126 for a file that cannot be executed, 127 for one that does not exist.
     let request = pb::ListTasksRequest { tasks: vec![last.failing_task_id], ..Default::default() };
-    let tasks = client.tasks(request).await.map(|answer| answer.tasks).unwrap_or_default();
+    let tasks = client.tasks(request).await.map(|response| response.tasks).unwrap_or_default();
     let code = tasks.first().and_then(|task| task.status.as_ref()?.exit_code);
     match code.and_then(|code| u8::try_from(code).ok()) {
         Some(code @ 1..) => {
@@ -177,8 +176,8 @@ mod tests {
     use super::*;
     use crate::parser::arguments;
 
-    fn parsed(words: &[&str]) -> Result<Run, clap::Error> {
-        arguments(["run"].iter().chain(words))
+    fn parsed(message: &[&str]) -> Result<Run, clap::Error> {
+        arguments(["run"].iter().chain(message))
     }
 
     #[test]
@@ -186,7 +185,7 @@ mod tests {
         let run = parsed(&["--rm", "-it", "-e", "A=1", "--network", "back", "alpine", "sh", "-c", "exit 3"]);
         let run = run.expect("it parses");
         assert_eq!(run.what.networks().len(), 1);
-        let spec = by_hand(run.what.spec().expect("it makes sense"), true);
+        let spec = standalone_job(run.what.spec().expect("it makes sense"), true);
         assert_eq!(spec.mode.name(), "replicated-job");
         assert_eq!(spec.task.restart.condition, RestartCondition::None);
         let container = &spec.task.containers[0];
@@ -197,7 +196,7 @@ mod tests {
 
     #[test]
     fn options_have_dockers_names_too() {
-        let words = [
+        let message = [
             "-m",
             "64m",
             "--cpus=1.5",
@@ -214,7 +213,7 @@ mod tests {
             "--tmpfs=/run",
             "i",
         ];
-        let run = parsed(&words).expect("it parses");
+        let run = parsed(&message).expect("it parses");
         assert_eq!((run.what.networks().len(), run.sig_proxy), (1, false));
         assert_eq!((run.volumes.len(), run.tmpfs.len()), (1, 1));
         let limits = run.what.spec().expect("it makes sense").task.resources.limits;
@@ -223,16 +222,16 @@ mod tests {
 
     #[test]
     fn options_for_services_are_refused() {
-        for words in [
+        for message in [
             &["--replicas", "2", "i"][..],
             &["--restart-condition=any", "i"],
             &["--update-delay", "1s", "i"],
             &["--mode", "global", "i"],
             &["--rm", "-d", "i"],
         ] {
-            parsed(words).expect_err("it has no meaning here");
+            parsed(message).expect_err("it has no meaning here");
         }
         let error = parsed(&["--replicas", "2", "i"]).expect_err("one container").to_string();
-        assert!(error.contains("it is for services: see `rswarm service create`"), "{error}");
+        assert!(error.contains("this option only applies to services; see `rswarm service create`"), "{error}");
     }
 }

@@ -18,11 +18,11 @@ use std::time::{Duration, Instant};
 /// The default state directory of a daemon.
 pub const STATE_DIR: &str = "/var/lib/rswarm";
 
-/// How long a daemon may take until its socket answers.
-const DEADLINE: Duration = Duration::from_secs(20);
+/// Timeout for a new daemon to start listening on its socket.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long a daemon may take to stop.
-const STOP_DEADLINE: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The options of commands that start the daemon.
 #[derive(Debug, Default, clap::Args)]
@@ -35,15 +35,15 @@ pub struct DaemonOptions {
     no_systemd: bool,
 }
 
-/// The way in which the daemon was started.
+/// How the daemon was started.
 #[derive(Debug)]
 pub enum Started {
-    /// The daemon ran already.
-    Before,
+    /// The daemon was already running.
+    AlreadyRunning,
     /// Systemd has started the daemon.
     BySystemd(unit::Setup),
     /// The daemon is a child of this process, and outlives it.
-    Here(Child),
+    AsChild(Child),
 }
 
 impl Started {
@@ -55,17 +55,17 @@ impl Started {
             return;
         }
         match self {
-            Self::Before => {}
+            Self::AlreadyRunning => {}
             Self::BySystemd(setup) => setup.undo(),
-            Self::Here(child) => stop(child),
+            Self::AsChild(child) => stop(child),
         }
     }
 }
 
-/// Makes sure that a daemon answers at `socket`, and returns how it was started.
+/// Ensures that a daemon is listening on `socket`, and returns how it was started.
 ///
 /// # Errors
-/// If the daemon cannot be started, or does not answer in time. The error quotes the end of its log.
+/// If the daemon cannot be started, or does not respond in time. The error quotes the end of its log.
 pub fn ensure_daemon(socket: &Path, options: &DaemonOptions, err: &mut dyn Write) -> Result<Started> {
     let state_dir = options.state_dir.as_deref();
     // The unit runs a daemon with the default paths.
@@ -75,10 +75,10 @@ pub fn ensure_daemon(socket: &Path, options: &DaemonOptions, err: &mut dyn Write
         if uses_systemd {
             unit::enable_running(err)?;
         }
-        return Ok(Started::Before);
+        return Ok(Started::AlreadyRunning);
     }
     if uses_systemd && let Some(setup) = unit::Setup::run(err)? {
-        let help = "read its log with `journalctl -u rswarm`";
+        let help = "check its log with `journalctl -u rswarm`";
         if let Err(error) = wait(socket, &mut None, Path::new(STATE_DIR), help, &String::new) {
             setup.undo();
             return Err(error);
@@ -89,14 +89,14 @@ pub fn ensure_daemon(socket: &Path, options: &DaemonOptions, err: &mut dyn Write
     let log = open_log(state_dir)?;
     writeln!(err, "Starting the daemon (log: {})", log.path.display())?;
     let mut child = Some(spawn(socket, state_dir, &log.file)?);
-    let help = format!("its log is {}", log.path.display());
-    wait(socket, &mut child, state_dir, &help, &|| log.last_words())?;
+    let help = format!("check its log at {}", log.path.display());
+    wait(socket, &mut child, state_dir, &help, &|| log.log_tail())?;
     writeln!(
         err,
-        "Warning: nothing starts this daemon after a reboot; have the init system run `rswarm daemon` at boot and \
-         `rswarm prepare-shutdown` at shutdown"
+        "Warning: this daemon will not start after a reboot; configure the init system to run `rswarm daemon` \
+         at boot and `rswarm prepare-shutdown` at shutdown"
     )?;
-    Ok(child.map_or(Started::Before, Started::Here))
+    Ok(child.map_or(Started::AlreadyRunning, Started::AsChild))
 }
 
 /// The daemon's log, and the position at which this start begins.
@@ -107,8 +107,8 @@ struct Log {
 }
 
 fn open_log(state_dir: &Path) -> Result<Log> {
-    let shown = state_dir.display();
-    fs::create_dir_all(state_dir).with_context(|| format!("cannot make the state directory {shown}"))?;
+    let rendered = state_dir.display();
+    fs::create_dir_all(state_dir).with_context(|| format!("cannot create the state directory {rendered}"))?;
     let path = state_dir.join("daemon.log");
     let file = File::options().create(true).append(true).open(&path);
     let file = file.with_context(|| format!("cannot write the daemon's log {}", path.display()))?;
@@ -118,7 +118,7 @@ fn open_log(state_dir: &Path) -> Result<Log> {
 
 impl Log {
     /// The last lines that the daemon wrote since this start.
-    fn last_words(&self) -> String {
+    fn log_tail(&self) -> String {
         const BYTES_MAX: u64 = 4096;
         let mut text = Vec::new();
         let read = File::open(&self.path).and_then(|mut file| {
@@ -147,15 +147,15 @@ fn spawn(socket: &Path, state_dir: &Path, log: &File) -> Result<Child> {
     command.spawn().context("cannot start the daemon")
 }
 
-/// Waits until the socket answers, the child ends, or the deadline has passed.
+/// Waits until the socket accepts connections, the child exits, or the deadline passes.
 fn wait(
     socket: &Path,
     child: &mut Option<Child>,
     log_dir: &Path,
     help: &str,
-    last_words: &dyn Fn() -> String,
+    log_tail: &dyn Fn() -> String,
 ) -> Result<()> {
-    let deadline = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + START_TIMEOUT;
     loop {
         if UnixStream::connect(socket).is_ok() {
             return Ok(());
@@ -163,9 +163,9 @@ fn wait(
         let ended =
             child.as_mut().map(Child::try_wait).transpose().context("cannot watch the daemon")?.flatten();
         let what = match ended {
-            Some(status) => format!("the daemon ended at once ({status})"),
+            Some(status) => format!("the daemon exited during startup ({status})"),
             None if Instant::now() > deadline => {
-                format!("the daemon does not answer at {} after {} s", socket.display(), DEADLINE.as_secs())
+                format!("the daemon is not responding at {} after {} s", socket.display(), START_TIMEOUT.as_secs())
             }
             None => {
                 std::thread::sleep(Duration::from_millis(20));
@@ -175,34 +175,34 @@ fn wait(
         if ended.is_none() {
             child.take().into_iter().for_each(stop);
         }
-        let words = last_words();
-        if let Some(full) = full_disk(log_dir).filter(|_| words.is_empty()) {
-            return Err(Failure::failed(format!("{what}: {full}")).help("make room there").into());
+        let message = log_tail();
+        if let Some(full) = full_disk(log_dir).filter(|_| message.is_empty()) {
+            return Err(Failure::failed(format!("{what}: {full}")).help("free up disk space").into());
         }
-        let what = if words.is_empty() { what } else { format!("{what}; its last words:\n  {words}\n") };
+        let what = if message.is_empty() { what } else { format!("{what}; last log lines:\n  {message}\n") };
         return Err(Failure::failed(what.trim_end()).help(help).into());
     }
 }
 
 /// An error message if the disk of `dir` is full, because the daemon could not write its own to the log.
 fn full_disk(dir: &Path) -> Option<String> {
-    const ROOM_MIN: u64 = 64 << 10;
-    let room = rustix::fs::statvfs(dir).ok()?;
-    let left = room.f_bavail.saturating_mul(room.f_frsize);
-    (left < ROOM_MIN).then(|| format!("the disk is full where {} lies", dir.display()))
+    const FREE_BYTES_MIN: u64 = 64 << 10;
+    let stats = rustix::fs::statvfs(dir).ok()?;
+    let left = stats.f_bavail.saturating_mul(stats.f_frsize);
+    (left < FREE_BYTES_MIN).then(|| format!("no space left on the disk that contains {}", dir.display()))
 }
 
 fn stop(mut child: Child) {
     let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
-    let asked = pid.is_some_and(|pid| kill_process(pid, Signal::TERM).is_ok());
-    let deadline = Instant::now() + STOP_DEADLINE;
-    while asked && Instant::now() < deadline {
+    let signaled = pid.is_some_and(|pid| kill_process(pid, Signal::TERM).is_ok());
+    let deadline = Instant::now() + STOP_TIMEOUT;
+    while signaled && Instant::now() < deadline {
         if !matches!(child.try_wait(), Ok(None)) {
             return;
         }
         std::thread::sleep(Duration::from_millis(20));
     }
-    // The daemon did not stop when asked. It is no error if it has ended by now.
+    // The daemon ignored SIGTERM. It is not an error if it has exited by now.
     let _ = child.kill().and_then(|()| child.wait());
 }
 
@@ -218,7 +218,7 @@ mod tests {
         let _listener = UnixListener::bind(&socket).expect("a socket");
         let mut err = Vec::new();
         let started = ensure_daemon(&socket, &DaemonOptions::default(), &mut err).expect("it answers");
-        assert!(matches!(started, Started::Before));
+        assert!(matches!(started, Started::AlreadyRunning));
         assert!(err.is_empty());
     }
 
@@ -228,7 +228,7 @@ mod tests {
         command.args(["-c", "exec sleep 60"]).stdin(Stdio::null());
         let began = Instant::now();
         stop(command.spawn().expect("a shell"));
-        assert!(began.elapsed() < STOP_DEADLINE, "it heeds SIGTERM");
+        assert!(began.elapsed() < STOP_TIMEOUT, "it heeds SIGTERM");
     }
 
     #[test]
@@ -240,7 +240,7 @@ mod tests {
         command.stdout(log.file.try_clone().expect("a file")).stderr(log.file.try_clone().expect("a file"));
         let child = command.spawn().expect("a shell");
         let socket = dir.path().join("s");
-        let error = wait(&socket, &mut Some(child), dir.path(), "its log is L", &|| log.last_words())
+        let error = wait(&socket, &mut Some(child), dir.path(), "check its log at L", &|| log.log_tail())
             .expect_err("it ended");
         expect_test::expect![[r"
             Error: the daemon ended at once (exit status: 1); its last words:

@@ -15,13 +15,13 @@ use std::fmt::Write as _;
 use std::io::Write as _;
 use std::time::Duration;
 
-/// Show the state of the cluster: its leader, missing nodes and problems
+/// Show the cluster status, including its leader, missing nodes and problems
 #[derive(Debug, clap::Args)]
 pub struct StatusArgs {
     /// `json`, or a template such as '{{.State}}'
     #[arg(short, long, value_name = "FORMAT")]
     format: Option<String>,
-    /// Exit with 1 if there is a problem of this severity or worse, or if the node is in no cluster
+    /// Exit with 1 if there is a problem of this severity or worse, or if the node is not in a cluster
     #[arg(long, value_name = "SEVERITY", num_args = 0..=1, require_equals = true, default_missing_value = "warning")]
     check: Option<SeverityArg>,
 }
@@ -31,22 +31,22 @@ pub struct StatusArgs {
 enum SeverityArg {
     /// Any problem
     Warning,
-    /// Something works less well, or with less redundancy
+    /// Reduced performance or redundancy
     Degraded,
-    /// A service or the cluster does not work
+    /// A service or the cluster is down
     Outage,
 }
 
 /// Whether the status passes `--check`.
-fn is_healthy(status: &pb::StatusResponse, least: SeverityArg) -> bool {
-    let least = match least {
+fn is_healthy(status: &pb::StatusResponse, min_severity: SeverityArg) -> bool {
+    let min_severity = match min_severity {
         SeverityArg::Warning => Severity::Warning,
         SeverityArg::Degraded => Severity::Degraded,
         SeverityArg::Outage => Severity::Outage,
     };
     let counts =
-        |problem: &pb::Trouble| Severity::of(&problem.severity).is_none_or(|severity| severity <= least);
-    // Daemons of the first release send only sentences.
+        |problem: &pb::Trouble| Severity::of(&problem.severity).is_none_or(|severity| severity <= min_severity);
+    // Daemons of the first release send only unstructured messages.
     let has_problem =
         status.troubles.iter().any(counts) || (status.troubles.is_empty() && !status.problems.is_empty());
     status.state() == pb::status_response::State::Active && status.quorum && !has_problem
@@ -54,7 +54,7 @@ fn is_healthy(status: &pb::StatusResponse, least: SeverityArg) -> bool {
 
 /// Warns about ports that nodes cannot open or that their firewalls block, after a service has published some.
 pub(crate) async fn warn_about_ports(cx: &mut Context, client: &mut Client) -> Result<()> {
-    // The service runs, so a failure to ask is no failure of the command.
+    // The service is running, so a failed status request does not fail the command.
     let Ok(status) = client.status_without_headroom().await else { return Ok(()) };
     let is_about_ports =
         |problem: &&pb::Trouble| matches!(Kind::of(&problem.kind), Some(Kind::Port | Kind::Firewall));
@@ -72,7 +72,7 @@ impl StatusArgs {
         };
         cx.print(&text)?;
         cx.out.flush()?;
-        match self.check.is_none_or(|least| is_healthy(&status, least)) {
+        match self.check.is_none_or(|min_severity| is_healthy(&status, min_severity)) {
             true => Ok(()),
             false => Err(Ended(1).into()),
         }
@@ -103,15 +103,14 @@ fn render(status: &pb::StatusResponse, now_ms: u64) -> Result<String> {
             Ok(text)
         }
         State::Error if !status.cures.is_empty() => {
-            let mut text = "This node does not take part in its cluster.\n".to_owned();
+            let mut text = "This node is not participating in its cluster.\n".to_owned();
             list(&mut text, "What is wrong", &status.problems);
             list(&mut text, "What to do", &status.cures);
             Ok(text)
         }
         State::Error | State::Unspecified => Ok(format!(
-            "This node has failed: {}\n\n\
-             If that cannot be mended, give the membership up with `rswarm leave --force`.\n",
-            if status.error.is_empty() { "the daemon does not say why; see its log" } else { &status.error }
+            "This node has failed: {}\n\nIf this cannot be fixed, leave the cluster with `rswarm leave --force`.\n",
+            if status.error.is_empty() { "no reason reported; check the daemon log" } else { &status.error }
         )),
     }
 }
@@ -149,7 +148,7 @@ fn active(status: &pb::StatusResponse, now_ms: u64) -> Result<String> {
             writeln!(text, "Spare\t{spare}")?;
         }
     } else {
-        // A worker knows the managers' addresses, and whether a manager answers it.
+        // A worker knows the managers' addresses, and whether a manager responds.
         let addrs: Vec<&str> = status.managers.iter().map(|manager| manager.addr.as_str()).collect();
         writeln!(
             text,
@@ -159,7 +158,7 @@ fn active(status: &pb::StatusResponse, now_ms: u64) -> Result<String> {
         writeln!(
             text,
             "Contact\t{}",
-            if status.quorum { "yes" } else { "LOST: no leader answers this node" }
+            if status.quorum { "yes" } else { "LOST: this node cannot reach a leader" }
         )?;
     }
     let role = if status.role() == pb::Role::Manager { "manager" } else { "worker" };
@@ -175,13 +174,13 @@ fn active(status: &pb::StatusResponse, now_ms: u64) -> Result<String> {
         text.push_str(&node_table(status, &nodes, now_ms)?);
     }
     match status.troubles.as_slice() {
-        // Daemons of the first release send only sentences.
+        // Daemons of the first release send only unstructured messages.
         [] => list(&mut text, "What is wrong", &status.problems),
         _ => problems::list(&mut text, status, now_ms),
     }
     list(&mut text, "What to do", &status.cures);
-    if let Some(told) = others {
-        headroom::details(&mut text, told);
+    if let Some(capacity) = others {
+        headroom::details(&mut text, capacity);
     }
     Ok(text)
 }
@@ -203,14 +202,14 @@ fn quorum(status: &pb::StatusResponse) -> String {
     let needed = voters / 2 + 1;
     if !status.quorum {
         return format!(
-            "LOST: fewer than {needed} of {voters} managers reach each other; changes are refused"
+            "LOST: fewer than {needed} of {voters} managers can reach each other; changes are rejected"
         );
     }
     let spare = reachable.saturating_sub(needed);
     let spare = match spare {
-        0 => "none may fail".into(),
-        1 => "1 more may fail".into(),
-        spare => format!("{spare} more may fail"),
+        0 => "no failures tolerated".into(),
+        1 => "tolerates 1 failure".into(),
+        spare => format!("tolerates {spare} failures"),
     };
     format!("{reachable} of {voters} managers reachable, {spare}")
 }
@@ -296,7 +295,7 @@ fn view(status: &pb::StatusResponse) -> Result<Value> {
         .with("Error", &status.error)
         .with("StartedAt", Value::time_ms(status.started_at_ms))
         .with("StateDir", &status.state_dir)
-        .with("Swarm", in_dockers_words(status))
+        .with("Swarm", docker_swarm_info(status))
         .into())
 }
 
@@ -305,7 +304,7 @@ fn local_tasks(tasks: &pb::LocalTasks) -> Value {
 }
 
 /// The membership of this node under the names that `docker info` has for it.
-fn in_dockers_words(status: &pb::StatusResponse) -> Struct {
+fn docker_swarm_info(status: &pb::StatusResponse) -> Struct {
     let is_manager =
         status.role() == pb::Role::Manager && status.state() == pb::status_response::State::Active;
     Struct::new("swarm")
@@ -386,7 +385,7 @@ mod tests {
     fn the_check_fails_for_problems_of_the_given_severity_and_outside_a_cluster() {
         let verdicts = |status: &pb::StatusResponse| {
             [SeverityArg::Warning, SeverityArg::Degraded, SeverityArg::Outage]
-                .map(|least| is_healthy(status, least))
+                .map(|min_severity| is_healthy(status, min_severity))
         };
         let mut status = pb::StatusResponse { problems: Vec::new(), ..response() };
         assert_eq!(verdicts(&status), [true; 3]);
@@ -403,7 +402,7 @@ mod tests {
         let mut lost = response();
         lost.quorum = false;
         lost.managers[1].reachable = false;
-        assert_eq!(quorum(&lost), "LOST: fewer than 2 of 3 managers reach each other; changes are refused");
+        assert_eq!(quorum(&lost), "LOST: fewer than 2 of 3 managers can reach each other; changes are rejected");
         assert!(render(&lost, samples::NOW).expect("it renders").contains("LAST KNOWN STATUS"));
     }
 

@@ -11,7 +11,7 @@ use rswarm_formats::compose::service_name;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Deploy the Compose project of this directory, and wait until it runs
+/// Deploy the Compose project in this directory and wait until it is running
 #[derive(Debug, clap::Args)]
 pub struct Up {
     /// Services to deploy, with their dependencies [default: all]
@@ -19,22 +19,22 @@ pub struct Up {
     services: Vec<String>,
     #[command(flatten)]
     project: ProjectOptions,
-    /// Neither deploy the services' dependencies, nor wait for them
+    /// Do not deploy or wait for the services' dependencies
     #[arg(long)]
     no_deps: bool,
     /// Replace the services' tasks even if nothing has changed
     #[arg(long)]
     force_recreate: bool,
-    /// Wait although --detach is set
+    /// Wait even if --detach is set
     #[arg(long = "wait")]
     waits: bool,
     /// Like --wait, for at most this many seconds
     #[arg(long, value_name = "SECONDS")]
     wait_timeout: Option<u32>,
-    /// Remove objects of the project that the files no longer name
+    /// Remove project objects that are no longer in the files
     #[arg(long, visible_alias = "prune")]
     remove_orphans: bool,
-    /// Restart the services with new anonymous volumes, instead of passing theirs on
+    /// Recreate anonymous volumes instead of reusing those of the previous tasks
     #[arg(short = 'V', long)]
     renew_anon_volumes: bool,
     #[command(flatten)]
@@ -45,7 +45,7 @@ pub struct Up {
 #[derive(Debug, clap::Args)]
 pub struct ProjectOptions {
     /// Compose file, or `-` for standard input; several are merged [default: COMPOSE_FILE, or compose.yaml and
-    /// compose.override.yaml, here or above]
+    /// compose.override.yaml, in this or a parent directory]
     #[arg(short = 'f', long = "file", value_name = "FILE")]
     files: Vec<PathBuf>,
     /// Name of the project [default: COMPOSE_PROJECT_NAME, `name:` in the file, or the name of its directory]
@@ -104,9 +104,9 @@ impl ProjectOptions {
             opened => opened?,
         };
         let declared = source.read(name)?;
-        // A refused key does not matter here, but files that cannot be read may name any volume.
+        // A rejected key does not matter here, but files that cannot be read may name any volume.
         if declared.name.is_none() {
-            source.tell(cx, &declared.remarks)?;
+            source.print_diagnostics(cx, &declared.remarks)?;
         }
         let external = declared.external.into_iter();
         Ok(external.filter(|(kind, _)| *kind == "volume").map(|(_, name)| name).collect())

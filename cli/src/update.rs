@@ -6,29 +6,28 @@ use anyhow::{Context as _, Result};
 use clap::ValueEnum;
 use std::io::Write as _;
 
-/// Change the settings of the cluster
+/// Update the cluster settings
 #[derive(Debug, clap::Args)]
 pub struct Update {
-    /// Choice between equally good nodes, for services that have no setting of their own
+    /// Default placement strategy among equally suitable nodes
     #[arg(long, value_enum)]
-    placement: Option<FillingArg>,
-    /// Ended tasks that are kept for each slot
+    placement: Option<StrategyArg>,
+    /// Number of stopped tasks to retain per slot
     #[arg(long, value_name = "N")]
     task_history_limit: Option<u32>,
-    /// A minute after a node has come back, move tasks to the nodes where they would be placed then: one at a
-    /// time, as `rswarm service rebalance` does. Off by default
+    /// Rebalance tasks one at a time, like `rswarm service rebalance`, a minute after a node returns (off by default)
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     rebalance_on_return: Option<bool>,
     #[command(flatten)]
     pools: PoolOptions,
 }
 
-/// The choice between equally good nodes, as an option's value.
+/// The placement strategy, as an option's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum FillingArg {
-    /// The node with the fewest tasks first
+enum StrategyArg {
+    /// Prefer the node with the fewest tasks
     Spread,
-    /// The node with the most reservations first
+    /// Prefer the node with the most reservations
     Binpack,
 }
 
@@ -41,11 +40,11 @@ impl Update {
             && self.rebalance_on_return.is_none()
         {
             let failure = Failure::failed("nothing to change");
-            return Err(failure.help("`rswarm update --help` shows what can be changed").into());
+            return Err(failure.help("see `rswarm update --help` for the available options").into());
         }
         let placement = self.placement.map(|filling| match filling {
-            FillingArg::Spread => pb::Filling::Spread.into(),
-            FillingArg::Binpack => pb::Filling::BinPack.into(),
+            StrategyArg::Spread => pb::Filling::Spread.into(),
+            StrategyArg::Binpack => pb::Filling::BinPack.into(),
         });
         let (task_history_limit, rebalance_on_return) = (self.task_history_limit, self.rebalance_on_return);
         let request = pb::UpdateClusterRequest {

@@ -11,12 +11,12 @@ use std::collections::BTreeMap;
 
 /// The columns of the list of nodes for which the sizes of files are measured.
 const OF_FILES: [&str; 3] = ["ImagesDisk", "VolumesDisk", "ContainersDisk"];
-/// The file system that is shown if there is room for only one.
+/// The filesystem to show where only one fits.
 const MAIN_DISK: &str = "images";
 /// The text for an unknown value.
 const UNKNOWN: &str = "--";
 
-/// The use of nodes, by node id.
+/// Resource usage by node ID.
 #[derive(Debug, Default)]
 pub struct Usages {
     /// The reservations of tasks that have not ended.
@@ -44,26 +44,26 @@ pub fn of_files(format: Option<&str>) -> bool {
 pub async fn measure(
     client: &mut Client,
     nodes: Vec<String>,
-    ask: pb::UseRequest,
+    query: pb::UseRequest,
 ) -> BTreeMap<String, pb::NodeUsage> {
-    let request = pb::UsageRequest { nodes: nodes.clone(), ask: Some(ask) };
+    let request = pb::UsageRequest { nodes: nodes.clone(), ask: Some(query) };
     match client.insight.usage(request).await {
-        Ok(answer) => {
-            answer.into_inner().nodes.into_iter().map(|usage| (usage.node.clone(), usage)).collect()
+        Ok(response) => {
+            response.into_inner().nodes.into_iter().map(|usage| (usage.node.clone(), usage)).collect()
         }
         Err(status) => {
-            let trouble = match status.code() {
-                tonic::Code::Unimplemented => "the managers are of an older version that cannot ask",
+            let error = match status.code() {
+                tonic::Code::Unimplemented => "the managers run an older version that does not report usage",
                 _ => status.message(),
             };
-            let unknown = |node: String| pb::NodeUsage { node, trouble: trouble.to_owned(), r#use: None };
+            let unknown = |node: String| pb::NodeUsage { node, trouble: error.to_owned(), r#use: None };
             nodes.into_iter().map(|node| (node.clone(), unknown(node))).collect()
         }
     }
 }
 
 impl Usages {
-    /// The use of nodes, from their tasks' reservations and from measurements.
+    /// Combines task reservations with measured usage.
     pub fn new(tasks: &[pb::Task], measured: BTreeMap<String, pb::NodeUsage>) -> Self {
         let mut reserved: BTreeMap<String, Resources> = BTreeMap::new();
         for task in tasks.iter().filter(|task| task.observed() <= pb::Observed::Running) {
@@ -152,15 +152,15 @@ impl Usages {
         )
     }
 
-    /// The use of a node for people, one fact per line.
-    pub fn told(&self, node: &Node) -> Vec<(&'static str, String)> {
+    /// A node's usage for `--pretty`, one item per line.
+    pub fn pretty_lines(&self, node: &Node) -> Vec<(&'static str, String)> {
         let Some(measured) = self.measured.get(&node.id.to_string()) else { return Vec::new() };
-        let Some(used) = &measured.r#use else { return vec![("Trouble", measured.trouble.clone())] };
+        let Some(used) = &measured.r#use else { return vec![("Error", measured.trouble.clone())] };
         let tasks =
             |text: fn(pb::Used) -> String| used.tasks.map(|tasks| format!(" ({} by tasks)", text(tasks)));
         let (machine, total) = (used.machine.unwrap_or_default(), used.total.unwrap_or_default());
-        let with = |words: String, by_tasks: Option<String>| words + &by_tasks.unwrap_or_default();
-        let mut told = vec![
+        let with = |total_text: String, by_tasks: Option<String>| total_text + &by_tasks.unwrap_or_default();
+        let mut lines = vec![
             (
                 "CPUs",
                 with(
@@ -187,19 +187,19 @@ impl Usages {
                 _ => "Containers",
             };
             let taken = disk.used_bytes.map_or(UNKNOWN.to_owned(), size);
-            let room = format!("{} of {} free", size(disk.free_bytes), size(disk.total_bytes));
-            told.push((name, format!("{taken}, {room}")));
+            let free = format!("{} of {} free", size(disk.free_bytes), size(disk.total_bytes));
+            lines.push((name, format!("{taken}, {free}")));
         }
         for pages in used.huge_pages.iter().filter(|pages| pages.total_bytes > 0) {
             let used = memory(pages.total_bytes.saturating_sub(pages.free_bytes));
             let (total, size) = (memory(pages.total_bytes), huge_pages::name(pages.page_bytes));
-            told.push(("Huge Pages", format!("{used} of {total} in pages of {size}")));
+            lines.push(("Huge Pages", format!("{used} of {total} in pages of {size}")));
         }
-        told
+        lines
     }
 }
 
-/// Processors, rounded to a hundredth, because the value is a measurement.
+/// CPUs, rounded to a hundredth because the value is a measurement.
 pub fn rounded(nanos: u64) -> String {
     const HUNDREDTH: u64 = 10_000_000;
     cpus(nanos.saturating_add(HUNDREDTH / 2) / HUNDREDTH * HUNDREDTH)
@@ -237,9 +237,9 @@ pub(crate) mod tests {
             }],
             history: None,
         };
-        let usage = |id: u64, trouble: &str, known: Option<pb::NodeUse>| {
+        let usage = |id: u64, error: &str, known: Option<pb::NodeUse>| {
             let node = samples::node("n", id).id.to_string();
-            (node.clone(), pb::NodeUsage { node, trouble: trouble.into(), r#use: known })
+            (node.clone(), pb::NodeUsage { node, trouble: error.into(), r#use: known })
         };
         let measured = [usage(1, "", Some(known)), usage(2, "it is down", None)].into();
         Usages::new(&[], measured)

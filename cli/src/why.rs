@@ -8,20 +8,19 @@ use rswarm_proto::v1::explanation::{Choice, Criterion, Past, Wait};
 use std::fmt::Write as _;
 use std::time::Duration;
 
-/// Explain the state of a task, a service or a node: the reason why it waits, why it is on its node, and its
-/// history
+/// Explain the state of a task, service or node: what it is waiting for, its placement and its history
 #[derive(Debug, clap::Args)]
 pub struct Why {
-    /// Task, service or node: a name such as `web.1`, an id, or the beginning of one
+    /// Task, service or node: a name such as `web.1`, an ID or an ID prefix
     #[arg(value_name = "TASK|SERVICE|NODE")]
     of: String,
-    /// Kind of the object, if several have this name: `task`, `service` or `node`
+    /// Object type, if the name is ambiguous: `task`, `service` or `node`
     #[arg(long = "type", value_name = "TYPE", default_value = "", hide_default_value = true)]
     kind: String,
     /// `json`, or a template such as '{{.Summary}}'
     #[arg(short, long, value_name = "FORMAT")]
     format: Option<String>,
-    /// Print reasons and ids in full
+    /// Do not truncate reasons or IDs
     #[arg(long)]
     no_trunc: bool,
 }
@@ -38,56 +37,56 @@ impl Why {
         };
         let of = client.node(&of).await?;
         let request = pb::WhyRequest { of, r#type: self.kind };
-        let mut told = client.insight.why(request.clone()).await;
+        let mut explanation = client.insight.why(request.clone()).await;
         // The leader may have changed during the call.
-        if told
+        if explanation
             .as_ref()
             .is_err_and(|status| matches!(status.code(), tonic::Code::Unavailable | tonic::Code::Unknown))
         {
-            told = client.insight.why(request).await;
+            explanation = client.insight.why(request).await;
         }
-        let told = told.answered().with_context(|| format!("cannot explain `{}`", self.of))?;
+        let explanation = explanation.answered().with_context(|| format!("cannot explain `{}`", self.of))?;
         let text = match self.format {
-            Some(format) => inspect::print(&[view(&told)], Some(&format))?,
-            None => render(&told, cx.cluster_now_ms().await, self.no_trunc)?,
+            Some(format) => inspect::print(&[view(&explanation)], Some(&format))?,
+            None => render(&explanation, cx.cluster_now_ms().await, self.no_trunc)?,
         };
         cx.print(&text)
     }
 }
 
-/// The explanation for people. `whole` prints reasons and ids in full.
-pub(crate) fn render(told: &pb::Explanation, now_ms: u64, whole: bool) -> Result<String> {
-    let mut text = format!("{} {} {}.\n\n", table::titled(&told.r#type), told.name, told.summary);
-    let mut facts = format!("Id\t{}\n", told.id);
-    for fact in &told.facts {
+/// The human-readable explanation. `no_trunc` disables truncation of reasons and IDs.
+pub(crate) fn render(explanation: &pb::Explanation, now_ms: u64, no_trunc: bool) -> Result<String> {
+    let mut text = format!("{} {} {}.\n\n", table::titled(&explanation.r#type), explanation.name, explanation.summary);
+    let mut facts = format!("Id\t{}\n", explanation.id);
+    for fact in &explanation.facts {
         writeln!(facts, "{}\t{}", fact.name, fact.text)?;
     }
     text += &table::align(&facts);
-    if !told.waits.is_empty() {
+    if !explanation.waits.is_empty() {
         text += "\nWaiting\n";
-        for wait in &told.waits {
+        for wait in &explanation.waits {
             writeln!(text, "  {}", waiting(wait, now_ms))?;
         }
     }
-    if !told.refusals.is_empty() {
-        text += "\nRefused\n";
-        for refusal in &told.refusals {
+    if !explanation.refusals.is_empty() {
+        text += "\nRejected\n";
+        for refusal in &explanation.refusals {
             writeln!(text, "  {}", refusal.reason)?;
         }
-        if !told.nearest.is_empty() {
-            writeln!(text, "  nearest: {}", told.nearest)?;
+        if !explanation.nearest.is_empty() {
+            writeln!(text, "  closest match: {}", explanation.nearest)?;
         }
     }
-    if let Some(choice) = &told.choice {
+    if let Some(choice) = &explanation.choice {
         text += &chosen(choice)?;
     }
-    if !told.past.is_empty() {
+    if !explanation.past.is_empty() {
         text += "\nHistory\n";
         let mut lines = "AT\tINDEX\tWHO\tWHAT\tBY\tWHY\n".to_owned();
-        for past in &told.past {
+        for past in &explanation.past {
             let index = if past.index == 0 { "-".to_owned() } else { past.index.to_string() };
-            let why = if whole { past.why.clone() } else { cut(&past.why, REASON_CHARS) };
-            let whom = if whole { past.whom.clone() } else { cut(&past.whom, 12) };
+            let why = if no_trunc { past.why.clone() } else { cut(&past.why, REASON_CHARS) };
+            let whom = if no_trunc { past.whom.clone() } else { cut(&past.whom, 12) };
             writeln!(lines, "{}\t{index}\t{whom}\t{}\t{}\t{why}", moment(past.at_ms), past.what, past.by)?;
         }
         text += &table::align(&lines);
@@ -96,7 +95,7 @@ pub(crate) fn render(told: &pb::Explanation, now_ms: u64, whole: bool) -> Result
 }
 
 fn waiting(wait: &Wait, now_ms: u64) -> String {
-    let mut text = format!("{} waits for {}", wait.who, wait.what);
+    let mut text = format!("{} is waiting for {}", wait.who, wait.what);
     if wait.since_ms != 0 {
         let ago = Duration::from_millis(now_ms.saturating_sub(wait.since_ms));
         text += &format!(", since {} ({} ago)", clock(wait.since_ms), rough(ago).to_lowercase());
@@ -109,19 +108,19 @@ fn waiting(wait: &Wait, now_ms: u64) -> String {
 }
 
 fn chosen(choice: &Choice) -> Result<String> {
-    let mut text = "\nPlacement, were it chosen now\n".to_owned();
+    let mut text = "\nPlacement if scheduled now\n".to_owned();
     if !choice.refused.is_empty() {
-        writeln!(text, "  its node could not be given it: {}", choice.refused)?;
+        writeln!(text, "  its node is no longer eligible: {}", choice.refused)?;
         if !choice.other.is_empty() {
             writeln!(text, "  the best of {} other nodes is {}", choice.of, choice.other)?;
         }
         return Ok(text);
     }
     if choice.other.is_empty() {
-        writeln!(text, "  no other node could be given it")?;
+        writeln!(text, "  no other node is eligible")?;
         return Ok(text);
     }
-    writeln!(text, "  its node is number {} of {}", choice.rank, choice.of)?;
+    writeln!(text, "  its node ranks {} of {}", choice.rank, choice.of)?;
     let mut lines = format!("  \tITS NODE\t{}\n", choice.other);
     for Criterion { what, here, there, decides } in &choice.criteria {
         let mark = if *decides { " ←" } else { "" };
@@ -149,15 +148,15 @@ fn clock(ms: u64) -> String {
 }
 
 /// The explanation as `--format json` prints it.
-pub(crate) fn view(told: &pb::Explanation) -> Value {
+pub(crate) fn view(explanation: &pb::Explanation) -> Value {
     let time = |ms: u64| if ms == 0 { Value::from("") } else { Value::time_ms(ms) };
-    let facts = told
+    let facts = explanation
         .facts
         .iter()
         .fold(Struct::new("facts"), |facts, fact| facts.with(fact.name.replace(' ', ""), fact.text.as_str()));
     let wait = |wait: &Wait| -> Value {
-        let whole = Struct::new("wait").with("Who", wait.who.as_str()).with("What", wait.what.as_str());
-        whole.with("Since", time(wait.since_ms)).with("Next", time(wait.next_ms)).into()
+        let object = Struct::new("wait").with("Who", wait.who.as_str()).with("What", wait.what.as_str());
+        object.with("Since", time(wait.since_ms)).with("Next", time(wait.next_ms)).into()
     };
     let refusal = |refusal: &pb::explanation::Refusal| -> Value {
         Struct::new("refusal").with("Reason", refusal.reason.as_str()).with("Nodes", refusal.nodes).into()
@@ -167,20 +166,20 @@ pub(crate) fn view(told: &pb::Explanation) -> Value {
         let what = what.with("Who", past.whom.as_str()).with("What", past.what.as_str());
         what.with("By", past.by.as_str()).with("Why", past.why.as_str()).into()
     };
-    let whole = Struct::new("explanation")
-        .with("Type", told.r#type.as_str())
-        .with("ID", told.id.as_str())
-        .with("Name", told.name.as_str())
-        .with("Summary", told.summary.as_str())
+    let object = Struct::new("explanation")
+        .with("Type", explanation.r#type.as_str())
+        .with("ID", explanation.id.as_str())
+        .with("Name", explanation.name.as_str())
+        .with("Summary", explanation.summary.as_str())
         .with("Facts", facts)
-        .with("Waits", Value::List(told.waits.iter().map(wait).collect()))
-        .with("Refusals", Value::List(told.refusals.iter().map(refusal).collect()))
-        .with("Nearest", told.nearest.as_str());
-    let whole = match &told.choice {
-        None => whole,
-        Some(choice) => whole.with("Placement", placement(choice)),
+        .with("Waits", Value::List(explanation.waits.iter().map(wait).collect()))
+        .with("Refusals", Value::List(explanation.refusals.iter().map(refusal).collect()))
+        .with("Nearest", explanation.nearest.as_str());
+    let object = match &explanation.choice {
+        None => object,
+        Some(choice) => object.with("Placement", placement(choice)),
     };
-    whole.with("History", Value::List(told.past.iter().map(past).collect())).into()
+    object.with("History", Value::List(explanation.past.iter().map(past).collect())).into()
 }
 
 fn placement(choice: &Choice) -> Struct {
@@ -205,7 +204,7 @@ mod tests {
     fn a_waiting_task_shows_the_reason_and_the_time() {
         use pb::explanation::{Fact, Refusal};
         let at = 1_795_216_027_500;
-        let told = pb::Explanation {
+        let explanation = pb::Explanation {
             r#type: "task".into(),
             id: "0000000000001".into(),
             name: "web.1".into(),
@@ -229,18 +228,18 @@ mod tests {
                 why: "for revision 1 by ann@n1".into(),
             }],
         };
-        let text = render(&told, at + 60_000, false).expect("it renders");
+        let text = render(&explanation, at + 60_000, false).expect("it renders");
         for part in [
             "Task web.1 waits for a node.\n",
-            "  web.1 waits for a node, since ",
+            "  web.1 is waiting for a node, since ",
             "(about a minute ago)",
             "(in 30.0 s)",
-            "  insufficient memory on 3 nodes\n  nearest: n3 lacks 200 MiB\n",
+            "  insufficient memory on 3 nodes\n  closest match: n3 lacks 200 MiB\n",
             "for revision 1 by ann@n1",
         ] {
             assert!(text.contains(part), "{part} is not in {text}");
         }
-        assert!(view(&told).to_json().contains("\"Nearest\":\"n3 lacks 200 MiB\""));
+        assert!(view(&explanation).to_json().contains("\"Nearest\":\"n3 lacks 200 MiB\""));
     }
 
     #[test]
@@ -262,6 +261,6 @@ mod tests {
             refused: String::new(),
         };
         let text = chosen(&choice).expect("it renders");
-        assert!(text.contains("its node is number 1 of 3") && text.contains("4 ←"), "{text}");
+        assert!(text.contains("its node ranks 1 of 3") && text.contains("4 ←"), "{text}");
     }
 }

@@ -1,5 +1,5 @@
-//! The names of objects, such as services and nodes, that can stand at the end of a command line. The scripts of
-//! `rswarm completion` ask for them.
+//! Completion candidates for object names, such as services and nodes. The scripts from `rswarm completion` call this
+//! command.
 
 use crate::parser::translated;
 use crate::{Context, pb};
@@ -11,29 +11,29 @@ use std::ffi::OsString;
 use std::io::Write as _;
 use std::time::Duration;
 
-/// Print the names that can stand at the end of a command line
+/// Print the object names that can complete a command line
 #[derive(Debug, clap::Args)]
 #[command(hide = true)]
 pub struct Candidates {
-    /// Words of the command line up to the one to complete, the program's name first
+    /// Command line up to the word to complete, starting with the binary name
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     words: Vec<OsString>,
 }
 
-/// The longest wait for the daemon. A shell shows nothing in the meantime.
-const WAIT: Duration = Duration::from_secs(3);
+/// Timeout for the daemon. The shell shows nothing while it waits.
+const DAEMON_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Candidates {
-    /// Carries the command out. Without a daemon or a leader there are no names.
+    /// Runs the command. Prints no names without a daemon or a leader.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let mut program = (cx.program)();
-        program.build();
-        let mut words = translated(&program, self.words);
-        let option = split_option(&mut words);
-        let (Some(kinds), Some(last)) = (expected(&program, &words), words.last()) else { return Ok(()) };
+        let mut root = (cx.program)();
+        root.build();
+        let mut args = translated(&root, self.words);
+        let option = split_option(&mut args);
+        let (Some(kinds), Some(last)) = (expected(&root, &args), args.last()) else { return Ok(()) };
         let mut names = BTreeSet::new();
-        // If the daemon is slow or refuses, the names that have come before are still of use.
-        let _ = tokio::time::timeout(WAIT, find(cx, &kinds, &mut names)).await;
+        // If the daemon is slow or returns an error, the names received so far are still useful.
+        let _ = tokio::time::timeout(DAEMON_TIMEOUT, find(cx, &kinds, &mut names)).await;
         let begin = last.to_string_lossy();
         for name in names.iter().filter(|name| name.starts_with(&*begin)) {
             writeln!(cx.out, "{option}{name}")?;
@@ -42,34 +42,34 @@ impl Candidates {
     }
 }
 
-/// Takes the last word apart if it is an option with the beginning of its value: `--network=ba`. Returns the part
-/// before the value.
-fn split_option(words: &mut Vec<OsString>) -> String {
-    let last = words.pop().unwrap_or_default().to_string_lossy().into_owned();
+/// Splits the last word if it is an option with a partial value, such as `--network=ba`. Returns the part before the
+/// value.
+fn split_option(args: &mut Vec<OsString>) -> String {
+    let last = args.pop().unwrap_or_default().to_string_lossy().into_owned();
     match last.split_once('=') {
         Some((option, value)) if option.starts_with("--") => {
-            words.extend([OsString::from(option), OsString::from(value)]);
+            args.extend([OsString::from(option), OsString::from(value)]);
             format!("{option}=")
         }
         _ => {
-            words.push(last.into());
+            args.push(last.into());
             String::new()
         }
     }
 }
 
-/// The description of the value that the last word is or begins: `SERVICE`, `TASK|SERVICE|NODE`.
-fn expected(program: &Command, words: &[OsString]) -> Option<String> {
-    let (last, before) = words.get(1..)?.split_last()?;
-    let (mut command, mut position, mut option) = (program, 0, None);
-    // Bash makes words of their own of `=` and `:`, and of what follows them.
-    let mut goes_on = false;
+/// The value name of the argument being completed: `SERVICE`, `TASK|SERVICE|NODE`.
+fn expected(root: &Command, args: &[OsString]) -> Option<String> {
+    let (last, before) = args.get(1..)?.split_last()?;
+    let (mut command, mut position, mut option) = (root, 0, None);
+    // Bash treats `=`, `:` and whatever follows them as separate words.
+    let mut continues = false;
     for word in before.iter().map(|word| word.to_string_lossy()) {
         if word == "=" || word == ":" {
-            goes_on = true;
+            continues = true;
             continue;
         }
-        let is_rest = std::mem::take(&mut goes_on) && option.is_none();
+        let is_rest = std::mem::take(&mut continues) && option.is_none();
         if is_rest || option.take().is_some() {
             continue;
         }
@@ -86,7 +86,7 @@ fn expected(program: &Command, words: &[OsString]) -> Option<String> {
     }
     let arg = match option {
         Some(option) => option,
-        None if goes_on => return None,
+        None if continues => return None,
         None if last.to_string_lossy().starts_with('-') => return None,
         None => command.get_positionals().nth(position).or_else(|| {
             let last = command.get_positionals().last()?;
@@ -107,7 +107,7 @@ fn option_before_value<'a>(command: &'a Command, word: &str) -> Option<&'a Arg> 
     command.get_arguments().filter(has_value).find(is_it)
 }
 
-/// Finds the names of the objects that the description of a value mentions.
+/// Collects the names of the object kinds that a value name mentions.
 async fn find(cx: &Context, kinds: &str, names: &mut BTreeSet<String>) -> Result<()> {
     let mut client = cx.client().await?;
     // This node's own objects come first, because they need no leader.
@@ -160,20 +160,20 @@ mod tests {
 
     #[test]
     fn a_value_may_follow_its_option_in_one_word() {
-        let mut words = ["rswarm", "--network=ba"].map(OsString::from).to_vec();
-        assert_eq!(split_option(&mut words), "--network=");
-        assert_eq!(words, ["rswarm", "--network", "ba"]);
-        assert_eq!(split_option(&mut words), "");
-        assert_eq!(words, ["rswarm", "--network", "ba"]);
+        let mut args = ["rswarm", "--network=ba"].map(OsString::from).to_vec();
+        assert_eq!(split_option(&mut args), "--network=");
+        assert_eq!(args, ["rswarm", "--network", "ba"]);
+        assert_eq!(split_option(&mut args), "");
+        assert_eq!(args, ["rswarm", "--network", "ba"]);
     }
 
     #[test]
     fn the_place_in_the_command_line_says_what_is_expected() {
-        let mut program = Program::command();
-        program.build();
+        let mut root = Program::command();
+        root.build();
         let expected = |line: &str| {
-            let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-            expected(&program, &words).unwrap_or_default()
+            let args: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+            expected(&root, &args).unwrap_or_default()
         };
         for (line, kinds) in [
             ("rswarm service rm ", "SERVICE"),

@@ -8,18 +8,18 @@ use rswarm_formats::short;
 use std::io::Write as _;
 use std::path::PathBuf;
 
-/// Store a file under a name
+/// Create a secret or config from a file or standard input
 #[derive(Debug, clap::Args)]
 pub struct Create {
     /// Name: at most 64 letters, digits, dots, dashes and underscores
     name: String,
-    /// File to store; - is standard input
+    /// File to read, or - for standard input
     #[arg(value_name = "FILE|-")]
     file: PathBuf,
     /// Set a label
     #[arg(short, long = "label", value_name = "KEY[=VALUE]", value_parser = short::label)]
     labels: Vec<(String, String)>,
-    /// Fill in placeholders such as {{.Node.Hostname}} for each task; the only driver is golang
+    /// Template driver that expands placeholders such as {{.Node.Hostname}} for each task (only golang)
     #[arg(long, value_name = "DRIVER", value_parser = ["golang"])]
     template_driver: Option<String>,
 }

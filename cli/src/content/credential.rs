@@ -1,5 +1,5 @@
-//! Credentials for registries that the cluster stores, so that nodes on which nobody has logged in can pull. The
-//! registry's host is their name.
+//! Registry credentials stored in the cluster, so that nodes can pull without a local login. They are named after the
+//! registry host.
 
 use super::list;
 use crate::{Answered, Client, pb};
@@ -17,7 +17,7 @@ pub async fn registries(client: &mut Client) -> Result<Vec<String>> {
     Ok(names)
 }
 
-/// Stores a name and a password in the cluster, in place of earlier ones.
+/// Stores a username and password in the cluster, replacing any existing ones.
 pub async fn store(client: &mut Client, registry: &str, username: &str, password: &str) -> Result<()> {
     let credentials = json!({ "username": username, "password": password }).to_string();
     let payload = client.add_payload(credentials.into()).await?;

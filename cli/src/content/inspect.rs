@@ -8,16 +8,16 @@ use rswarm_control::Timestamp;
 use rswarm_control::model::{Content, ContentKind};
 use std::fmt::Write as _;
 
-/// Show all details
+/// Display detailed information on secrets or configs
 #[derive(Debug, clap::Args)]
 pub struct Inspect {
-    /// Ids, beginnings of ids, or names
+    /// Names, IDs or ID prefixes
     #[arg(required = true)]
     contents: Vec<String>,
     /// `json`, or a template such as '{{.Spec.Name}}'
     #[arg(short, long, value_name = "FORMAT", conflicts_with = "pretty")]
     format: Option<String>,
-    /// Print text for people
+    /// Print in a human-readable format
     #[arg(long)]
     pretty: bool,
 }
@@ -32,15 +32,15 @@ impl Inspect {
                 found.map(|(content, bytes)| pretty(content, bytes)).collect();
             texts?.join("\n")
         } else {
-            let shown = found.map(|(content, bytes)| view::content::content(content, bytes));
-            let views: Vec<_> = shown.map(|content| inspect::dated(content, cx.age())).collect();
+            let rendered = found.map(|(content, bytes)| view::content::content(content, bytes));
+            let views: Vec<_> = rendered.map(|content| inspect::dated(content, cx.age())).collect();
             inspect::print(&views, self.format.as_deref())?
         };
         cx.print(&text)
     }
 }
 
-/// An object as text for people, in Docker's form. The bytes are those of a config.
+/// Formats an object for `--pretty`, as Docker does. Only configs have `bytes`.
 fn pretty(content: &Content, bytes: Option<&[u8]>) -> Result<String, std::fmt::Error> {
     let time = |at: Timestamp| long_time(at.0.saturating_mul(1_000_000));
     let mut text = String::new();

@@ -6,7 +6,7 @@ use crate::output::{Listing, Options, Struct, filter, natural};
 use anyhow::Result;
 use rswarm_control::model::{Content, ContentKind};
 
-/// List all
+/// List secrets or configs
 #[derive(Debug, clap::Args)]
 pub struct Ls {
     #[command(flatten)]

@@ -1,5 +1,5 @@
-//! `rswarm secret` and `rswarm config`: files that the cluster stores and gives to containers. The two differ in one
-//! word, and in that the bytes of a secret never come back.
+//! `rswarm secret` and `rswarm config`: files that the cluster stores and mounts into containers. They differ only in
+//! name, and in that a secret's data cannot be read back.
 
 pub mod create;
 pub mod credential;
@@ -28,7 +28,7 @@ pub enum ContentCommand {
 }
 
 impl ContentCommand {
-    /// Carries the command out for secrets or for configs.
+    /// Runs the command for secrets or configs.
     pub async fn run(self, kind: ContentKind, cx: &mut Context) -> Result<()> {
         match self {
             Self::Create(command) => command.run(kind, cx).await,
@@ -40,7 +40,7 @@ impl ContentCommand {
     }
 }
 
-/// Names the objects of a command for secrets, in its help and for the completion of names.
+/// Sets the value name of a secret command's arguments, for help and completion.
 pub fn of_secrets(command: Command) -> Command {
     command.mut_args(|arg| named(arg, "SECRET"))
 }
@@ -57,7 +57,7 @@ fn named(arg: Arg, kind: &'static str) -> Arg {
     }
 }
 
-/// The objects of a kind with these names, or all. Configs come with their bytes, if they are wanted.
+/// Lists the objects of a kind with these names, or all of them. Configs include their data if `with_bytes` is set.
 pub async fn list(
     client: &mut Client,
     kind: ContentKind,

@@ -5,10 +5,10 @@ use anyhow::{Context as _, Result};
 use rswarm_control::model::ContentKind;
 use std::io::Write as _;
 
-/// Remove what no service uses
+/// Remove unused secrets or configs
 #[derive(Debug, clap::Args)]
 pub struct Rm {
-    /// Ids, beginnings of ids, or names
+    /// Names, IDs or ID prefixes
     #[arg(required = true)]
     contents: Vec<String>,
 }

@@ -15,9 +15,9 @@ use std::path::PathBuf;
 /// Store a new version, and update the services that use it
 #[derive(Debug, clap::Args)]
 pub struct Update {
-    /// Id, beginning of an id, or name
+    /// Name, ID or ID prefix
     content: String,
-    /// File with the new version; - is standard input. Without a file, only labels change
+    /// File with the new version, or - for standard input; omit it to change only labels
     #[arg(value_name = "FILE|-")]
     file: Option<PathBuf>,
     /// Add or replace a label
@@ -33,7 +33,7 @@ pub struct Update {
 }
 
 impl Update {
-    /// Carries the command out, and waits for the services that use the object.
+    /// Runs the command and waits for the services that use the object.
     pub async fn run(self, kind: ContentKind, cx: &mut Context) -> Result<()> {
         let Self { content: name, file, label_add, label_rm, dry, wait } = self;
         let what = || format!("cannot update {kind} `{name}`");
@@ -42,18 +42,18 @@ impl Update {
             Some(file) => Some(input::read(cx, kind, &name, file).with_context(what)?),
             None if replace_labels => None,
             None => {
-                let failure = Failure::usage(format!("nothing is to change in {kind} `{name}`"));
-                return Err(failure.help("name a file with the new version, or - for standard input").into());
+                let failure = Failure::usage(format!("nothing to update in {kind} `{name}`"));
+                return Err(failure.help("specify a file with the new version, or - for standard input").into());
             }
         };
         let mut client = cx.client().await?;
         let mut found =
             list(&mut client, kind, std::slice::from_ref(&name), false).await.with_context(what)?;
         let Some((before, _)) = found.pop() else {
-            return Err(Failure::failed(format!("there is no {kind} `{name}`")).into());
+            return Err(Failure::failed(format!("no such {kind}: `{name}`")).into());
         };
         let absent = label_rm.iter().filter(|key| !before.labels.contains_key(*key));
-        let absent = absent.map(|key| format!("--label-rm {key} removes nothing: there is no such label"));
+        let absent = absent.map(|key| format!("--label-rm {key} has no effect: no such label"));
         cx.warn(&absent.collect::<Vec<_>>())?;
         let mut labels = before.labels;
         labels.retain(|key, _| !label_rm.contains(key));
@@ -65,27 +65,28 @@ impl Update {
         let request = pb::UpdateContentRequest {
             kind: pb::ContentKind::from(kind).into(),
             content: before.id.to_string(),
-            // Labels that somebody else has changed meanwhile are not overwritten.
+            // Do not overwrite concurrent label changes.
             version: if replace_labels { before.meta.version } else { 0 },
             labels,
             replace_labels,
             payload,
             author: crate::author(),
         };
-        if dry.is_asked() {
+        if dry.is_enabled() {
             return dry.rehearse(cx, &mut client, What::UpdateContent(request)).await.with_context(what);
         }
         let updated = client.control.update_content(request).await.answered().with_context(what)?;
         if let Some(declaration) = before.declaration.filter(|_| file.is_some() && updated.changed) {
             cx.warn(&[format!(
-                "{kind} {name} belongs to the stack {}; deployments keep this value until its file changes, so put it there too",
+                "{kind} {name} belongs to stack {}; this value lasts only until the stack's file for it \
+                 changes, so update that file too",
                 declaration.owner
             )])?;
         }
         writeln!(cx.out, "{name}")?;
         cx.out.flush()?;
         if !updated.changed {
-            return wait.tell(cx, &[format!("{kind} {name} is as it was")]);
+            return wait.print_notes(cx, &[format!("{kind} {name} is unchanged")]);
         }
         follow(cx, &mut client, &updated.services, &wait).await
     }

@@ -14,7 +14,7 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::Command;
 
-/// Each entry keeps its last so many bytes.
+/// Each entry is truncated to this many trailing bytes.
 const ENTRY_BYTES_MAX: usize = 4 << 20;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -29,7 +29,7 @@ const RSWARM: [(&str, &[&str]); 8] = [
     ("networks.txt", &["--stale", "network", "ls"]),
     ("network-doctor.txt", &["network", "doctor"]),
 ];
-/// Other programs. The entry of one that is not installed says so.
+/// External commands. If one is not installed, its entry says so.
 const PROGRAMS: [(&str, &str, &[&str]); 5] = [
     ("journal.txt", "journalctl", &["--unit", "rswarm*", "--lines", "5000", "--no-pager"]),
     ("addresses.txt", "ip", &["address"]),

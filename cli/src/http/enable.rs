@@ -6,36 +6,36 @@ use crate::{Context, Failure, pb};
 use anyhow::Result;
 use std::io::Write as _;
 
-/// Route requests by the Traefik labels of services, and obtain certificates
+/// Enable routing by Traefik labels, and automatic certificates
 ///
-/// Options that you leave out keep their values.
+/// Omitted options keep their current values.
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("certificates").multiple(true))]
 pub struct Enable {
-    /// Show which routes would be public, and change nothing
+    /// Show which routes would become public, without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// Obtain certificates for the hosts of all routes, and accept the CA's terms. This is the account's contact address
+    /// ACME account email; obtains certificates for all route hostnames and accepts the CA's terms of service
     #[arg(long, value_name = "ADDRESS", group = "certificates")]
     acme_email: Option<String>,
-    /// ACME directory of the CA, if that is not Let's Encrypt
+    /// ACME directory URL (default: Let's Encrypt)
     #[arg(long, value_name = "URL", requires = "acme_email")]
     acme_server: Option<String>,
-    /// Key id for external account binding, which CAs such as ZeroSSL require
+    /// Key ID for external account binding, which CAs such as ZeroSSL require
     #[arg(long, value_name = "ID", requires_all = ["acme_email", "acme_eab_secret"])]
     acme_eab_kid: Option<String>,
     /// Secret that holds the HMAC key for external account binding
     #[arg(long, value_name = "SECRET", requires = "acme_eab_kid")]
     acme_eab_secret: Option<String>,
-    /// Issue certificates for private names such as app.internal from the cluster's own CA [default: unless --acme-server
-    /// names a CA that may serve them]
+    /// Issue certificates for private names such as app.internal from the cluster's internal CA [default: true, unless
+    /// --acme-server names a CA that may issue them]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(group = "certificates")]
     internal_ca: Option<bool>,
     /// Redirect HTTP to HTTPS on all routes
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     redirect_https: Option<bool>,
-    /// Change nothing about Traefik's labels
+    /// Leave the Traefik label settings unchanged
     #[arg(long, requires = "certificates", conflicts_with = "LabelOptions")]
     no_labels: bool,
     #[command(flatten)]
@@ -45,7 +45,7 @@ pub struct Enable {
 /// The counterparts of Traefik's static configuration.
 #[derive(Debug, Default, PartialEq, clap::Args)]
 struct LabelOptions {
-    /// Whether services without the label traefik.enable=true are routed; false is recommended [default: true]
+    /// Route services that lack the label traefik.enable=true; false is recommended [default: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     exposed_by_default: Option<bool>,
     /// Route only services whose labels match, as in 'Label(`tier`,`public`)'; empty for all
@@ -57,12 +57,12 @@ struct LabelOptions {
     /// Run these middlewares before those of each router; empty for none
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     default_middlewares: Option<Vec<String>>,
-    /// Serve routers with these tls.options, which you know not to require client certificates; empty for none
+    /// Serve routers that use these tls.options, which must not require client certificates; empty for none
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     ignore_tls_options: Option<Vec<String>>,
 }
 
-/// Stop reading Traefik's labels, and obtain no more certificates
+/// Disable Traefik labels and automatic certificates
 #[derive(Debug, clap::Args)]
 pub struct Disable {}
 
@@ -85,14 +85,14 @@ impl Enable {
                 )?;
             }
             if self.acme_email.is_some() || self.internal_ca == Some(true) {
-                writeln!(cx.out, "The hosts of routes get certificates. `rswarm http ls` shows them.")?;
+                writeln!(cx.out, "Automatic certificates are enabled. `rswarm http ls` shows them.")?;
             }
         }
         let mut warnings: Vec<String> = preview.warnings.into_iter().map(|warning| warning.text).collect();
         warnings.dedup();
         if cluster.http.is_none() && !self.no_labels {
             warnings.push(
-                "some nodes run an earlier version; run this command again when all are upgraded".into(),
+                "some nodes run an older version; run this command again after upgrading them".into(),
             );
         }
         cx.warn(&warnings)?;

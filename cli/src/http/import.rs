@@ -1,4 +1,4 @@
-//! `rswarm http import acme.json`: takes over the certificates of Traefik, so that moving house orders none.
+//! `rswarm http import acme.json`: imports Traefik's certificates, so that a migration need not obtain new ones.
 
 use crate::{Context, Failure, pb, refused};
 use anyhow::{Context as _, Result};
@@ -12,12 +12,12 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use tonic::Code;
 
-/// Take over the certificates of Traefik
+/// Import certificates from Traefik
 ///
-/// The cluster renews them once it orders certificates, see `rswarm http enable`.
+/// The cluster renews them once automatic certificates are enabled; see `rswarm http enable`.
 #[derive(Debug, clap::Args)]
 pub struct Import {
-    /// File in which Traefik keeps them, usually called acme.json
+    /// Traefik's certificate storage file, usually acme.json
     file: PathBuf,
 }
 
@@ -28,7 +28,7 @@ struct Resolver {
     certificates: Option<Vec<Stored>>,
 }
 
-/// A certificate and its key, both in PEM, and that in Base64.
+/// A certificate and its key, both Base64-encoded PEM.
 #[derive(Deserialize)]
 struct Stored {
     domain: Domain,
@@ -48,13 +48,13 @@ impl Import {
         let text =
             std::fs::read(&self.file).with_context(|| format!("cannot read {}", self.file.display()))?;
         let found = read(&text).map_err(|why| {
-            Failure::failed(format!("{} has no certificates of Traefik: {why}", self.file.display()))
+            Failure::failed(format!("{} is not a Traefik certificate file: {why}", self.file.display()))
         })?;
         let mut client = cx.client().await?;
         let mut rejected = Vec::new();
         for (host, pem) in found {
             let Some(pem) = pem else {
-                writeln!(cx.out, "{host}: rejected: its certificate or key is not PEM in Base64")?;
+                writeln!(cx.out, "{host}: rejected: the certificate or key is not Base64-encoded PEM")?;
                 rejected.push(host);
                 continue;
             };
@@ -67,17 +67,17 @@ impl Import {
             };
             match client.control.create_content(request).await {
                 Ok(_) if host.starts_with("*.") => {
-                    writeln!(cx.out, "{host}: taken over; renewing it needs the DNS-01 challenge")?;
+                    writeln!(cx.out, "{host}: imported; renewal requires the DNS-01 challenge")?;
                 }
-                Ok(_) => writeln!(cx.out, "{host}: taken over")?,
+                Ok(_) => writeln!(cx.out, "{host}: imported")?,
                 Err(status) if status.code() == Code::AlreadyExists => {
-                    writeln!(cx.out, "{host}: has a certificate already")?;
+                    writeln!(cx.out, "{host}: already has a certificate")?;
                 }
                 Err(status) if status.code() == Code::InvalidArgument => {
                     writeln!(cx.out, "{host}: rejected: {}", status.message())?;
                     rejected.push(host);
                 }
-                Err(status) => return Err(refused(&status)).context(format!("cannot store that of {host}")),
+                Err(status) => return Err(refused(&status)).context(format!("cannot store the certificate for {host}")),
             }
         }
         if rejected.is_empty() {

@@ -6,7 +6,7 @@ use crate::{Answered, Client, Context, pb};
 use anyhow::Result;
 use rswarm_proto::v1::route_status::Certificate;
 
-/// List all routes, with their certificates and their problems
+/// List routes with their certificates and problems
 #[derive(Debug, clap::Args)]
 pub struct Ls {
     #[command(flatten)]

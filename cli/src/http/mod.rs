@@ -1,4 +1,4 @@
-//! `rswarm http`: which service answers which requests.
+//! `rswarm http`: routing of HTTP requests to services.
 
 pub mod ca;
 pub mod enable;
@@ -43,14 +43,14 @@ async fn services(client: &mut Client) -> Result<Vec<Service>> {
     Ok(checked(client.services(&[]).await?.services)?)
 }
 
-/// Warnings about services that keep a port of HTTP for themselves.
+/// Warnings about services that publish an HTTP port themselves.
 fn taken(services: &[Service]) -> Vec<String> {
     let mut warnings = Vec::new();
     for service in services {
         let ports = service.endpoint.ports.iter().filter(|port| port.protocol == Protocol::Tcp);
         for port in ports.filter(|port| PORTS.contains(&port.published)) {
             let (name, port) = (&service.spec.name, port.published);
-            warnings.push(format!("service {name} publishes port {port}, so no route is served there"));
+            warnings.push(format!("service {name} publishes port {port}, so no routes are served on that port"));
         }
     }
     warnings

@@ -1,26 +1,26 @@
-//! The nodes that answer requests: all, unless an administrator leaves some out.
+//! The nodes that serve HTTP: all of them, unless an administrator excludes some.
 
 use anyhow::Result;
 use rswarm_client::{Client, checked};
 use rswarm_control::http::has_gateway;
 use rswarm_control::model::{Node, NodeStatus};
 
-/// A warning that names the nodes that answer, if some do not.
+/// A warning that lists the nodes that serve HTTP, if some do not.
 pub(super) async fn warning(client: &mut Client) -> Result<Option<String>> {
     let nodes: Vec<Node> = checked(client.nodes().await?.nodes)?;
-    Ok(words(&nodes))
+    Ok(render_warning(&nodes))
 }
 
-fn words(nodes: &[Node]) -> Option<String> {
+fn render_warning(nodes: &[Node]) -> Option<String> {
     let members = nodes.iter().filter(|node| node.status != NodeStatus::Left);
-    let (answering, silent): (Vec<&Node>, Vec<&Node>) = members.partition(|node| has_gateway(node));
+    let (serving, excluded): (Vec<&Node>, Vec<&Node>) = members.partition(|node| has_gateway(node));
     let names = |nodes: &[&Node]| {
         let mut names: Vec<&str> = nodes.iter().map(|node| node.hostname.as_str()).collect();
         names.sort_unstable();
         if names.is_empty() { "no node".to_owned() } else { names.join(", ") }
     };
-    let told = || format!("{} left out: requests are answered by {}", names(&silent), names(&answering));
-    (!silent.is_empty()).then(told)
+    let warning = || format!("HTTP is disabled on {}: requests are served by {}", names(&excluded), names(&serving));
+    (!excluded.is_empty()).then(warning)
 }
 
 #[cfg(test)]
@@ -34,8 +34,8 @@ mod tests {
     fn nodes_that_are_left_out_are_named() {
         let mut nodes = ["n3", "n2", "n1"].map(|name| samples::node(name, 1));
         nodes.iter_mut().for_each(|node| node.description.level = level::LATEST);
-        assert_eq!(words(&nodes), None);
+        assert_eq!(render_warning(&nodes), None);
         nodes[1].labels.insert(HTTP_LABEL.into(), "false".into());
-        assert_eq!(words(&nodes).as_deref(), Some("n2 left out: requests are answered by n1, n3"));
+        assert_eq!(render_warning(&nodes).as_deref(), Some("HTTP is disabled on n2: requests are served by n1, n3"));
     }
 }

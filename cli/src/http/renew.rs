@@ -9,10 +9,10 @@ use tokio::time::{Instant, sleep};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Order certificates now, instead of waiting for the next attempt
+/// Obtain certificates now instead of waiting for the next attempt
 ///
-/// Without HOST, this orders all that are missing or have failed. With HOST, it also replaces a valid certificate and its
-/// key. The CA's rate limits still apply.
+/// Without HOST, obtains all missing or failed certificates. With HOST, also replaces a valid certificate and its key.
+/// The CA's rate limits still apply.
 #[derive(Debug, clap::Args)]
 pub struct Renew {
     /// Hostname, or *.DOMAIN
@@ -20,7 +20,7 @@ pub struct Renew {
     /// Do not wait for the certificates
     #[arg(short, long)]
     detach: bool,
-    /// How long to wait
+    /// Maximum time to wait
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = parse_duration)]
     timeout: Duration,
 }
@@ -33,17 +33,17 @@ impl Renew {
             client.control.renew_certificates(pb::RenewCertificatesRequest { host }).await.answered()?;
         let (mut waiting, mut failures) = (started.hosts, started.refusals);
         if waiting.is_empty() && failures.is_empty() {
-            writeln!(cx.out, "No certificate is due. Name a host to replace its certificate.")?;
+            writeln!(cx.out, "No certificates are due for renewal. Specify a host to replace its certificate.")?;
         }
         for host in &waiting {
-            writeln!(cx.out, "{host}: ordering a certificate")?;
+            writeln!(cx.out, "{host}: requesting a certificate")?;
         }
         let began = Instant::now();
         while !self.detach && !waiting.is_empty() {
             if began.elapsed() > self.timeout {
                 let failure =
                     Failure::new(Exit::TimedOut, format!("still waiting for {}", waiting.join(", ")));
-                return Err(failure.help("the orders continue; `rswarm http ls` shows them").into());
+                return Err(failure.help("issuance continues in the background; check it with `rswarm http ls`").into());
             }
             sleep(POLL_INTERVAL).await;
             // The leader may be changing.
@@ -65,7 +65,7 @@ impl Renew {
             return Ok(());
         }
         Err(Failure::failed(failures.join("\n"))
-            .help("the cluster keeps trying; `rswarm http ls` shows when")
+            .help("the cluster will retry; `rswarm http ls` shows when")
             .into())
     }
 }

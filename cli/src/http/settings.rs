@@ -1,14 +1,13 @@
-//! Changes of the cluster's settings about HTTP.
+//! Updates the cluster's HTTP settings.
 
 use crate::{Answered, Client, Failure, pb};
 use anyhow::{Context as _, Result};
 
-/// Sends a change, and looks whether it counts: a leader of an earlier version does not know these settings, and would still
-/// report success.
+/// Sends an update and verifies that it took effect: an older leader ignores these settings but still reports success.
 pub(super) async fn change(client: &mut Client, wanted: pb::UpdateClusterRequest) -> Result<()> {
-    client.control.update_cluster(wanted.clone()).await.answered().context("cannot change the cluster")?;
+    client.control.update_cluster(wanted.clone()).await.answered().context("cannot update the cluster")?;
     if !has(&super::cluster(client).await?, &wanted) {
-        let failure = Failure::failed("the cluster's leader runs an earlier version, which cannot do that");
+        let failure = Failure::failed("the leader runs an older version that does not support this setting");
         return Err(failure.help("upgrade all managers first").into());
     }
     Ok(())
@@ -16,7 +15,7 @@ pub(super) async fn change(client: &mut Client, wanted: pb::UpdateClusterRequest
 
 /// The failure for a setting that some nodes would ignore.
 pub(super) fn needs_upgrade() -> Failure {
-    Failure::failed("some nodes run an earlier version, which lacks these options")
+    Failure::failed("some nodes run an older version that does not support these options")
         .help("upgrade all nodes first")
 }
 

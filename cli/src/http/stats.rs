@@ -8,12 +8,12 @@ use rswarm_formats::short::parse_duration;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Show how many requests each revision of each service has answered, and how fast
+/// Show request counts and latencies for each service revision
 ///
-/// Gateways count from their start, which an upgrade repeats.
+/// Counters reset when a gateway restarts, including on upgrade.
 #[derive(Debug, clap::Args)]
 pub struct Stats {
-    /// Count only the requests of this time from now on
+    /// Sample for this duration, and count only the requests within it
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     during: Option<Duration>,
     #[command(flatten)]
@@ -38,18 +38,18 @@ const LISTING: Listing = Listing {
 
 /// The requests of one revision on all nodes.
 #[derive(Clone, Debug, Default, PartialEq)]
-struct Sum {
+struct Totals {
     requests: u64,
-    /// Answers of the class 5xx.
+    /// 5xx responses.
     errors: u64,
-    /// Requests whose clients gave up. They are not among the others.
+    /// Requests aborted by the client. They are not included in the other counts.
     aborted: u64,
-    /// The number of answers by the upper bound of their latency in milliseconds; `u32::MAX` stands for slower ones.
+    /// Response counts by latency upper bound in milliseconds; `u32::MAX` is the overflow bucket.
     latencies: BTreeMap<u32, u64>,
 }
 
 /// By service, and by the version of the tasks' spec.
-type Sums = BTreeMap<(String, u64), Sum>;
+type TotalsByRevision = BTreeMap<(String, u64), Totals>;
 
 impl Stats {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
@@ -69,57 +69,57 @@ impl Stats {
     }
 }
 
-/// The sums of all nodes, and warnings about nodes that do not answer.
-async fn ask(client: &mut Client) -> Result<(Sums, Vec<String>)> {
+/// Totals across all nodes, and warnings about unresponsive nodes.
+async fn ask(client: &mut Client) -> Result<(TotalsByRevision, Vec<String>)> {
     let ask = Some(pb::UseRequest { http: true, ..Default::default() });
     let nodes = client.insight.usage(pb::UsageRequest { nodes: Vec::new(), ask }).await.answered()?.nodes;
-    let (mut sums, mut warnings) = (Sums::new(), Vec::new());
+    let (mut sums, mut warnings) = (TotalsByRevision::new(), Vec::new());
     for pb::NodeUsage { node, trouble, r#use } in nodes {
         match r#use.and_then(|all| all.http) {
             Some(http) => add(&mut sums, http),
             None if trouble.is_empty() => {
-                warnings.push(format!("node {node} is of an older version that does not count requests"));
+                warnings.push(format!("node {node} runs an older version that does not count requests"));
             }
-            None => warnings.push(format!("the requests of node {node} are missing: {trouble}")),
+            None => warnings.push(format!("no request statistics from node {node}: {trouble}")),
         }
     }
     Ok((sums, warnings))
 }
 
-fn add(sums: &mut Sums, http: pb::HttpCounts) {
+fn add(sums: &mut TotalsByRevision, http: pb::HttpCounts) {
     for count in http.counts {
         let sum = sums.entry((count.service, count.version)).or_default();
         sum.requests += count.classes.iter().sum::<u64>();
         sum.errors += count.classes.get(4).copied().unwrap_or_default();
         sum.aborted += count.aborted;
         let bounds = http.latencies_ms.iter().copied().chain([u32::MAX]);
-        for (bound, answers) in bounds.zip(count.latencies) {
-            *sum.latencies.entry(bound).or_default() += answers;
+        for (bound, responses) in bounds.zip(count.latencies) {
+            *sum.latencies.entry(bound).or_default() += responses;
         }
     }
 }
 
 /// Leaves only what has been counted since `before`. A gateway that started meanwhile counts as new.
-fn subtract(sums: &mut Sums, before: &Sums) {
+fn subtract(sums: &mut TotalsByRevision, before: &TotalsByRevision) {
     for (key, sum) in sums.iter_mut() {
         let Some(before) = before.get(key).filter(|before| before.requests <= sum.requests) else { continue };
         sum.requests -= before.requests;
         sum.errors = sum.errors.saturating_sub(before.errors);
         sum.aborted = sum.aborted.saturating_sub(before.aborted);
-        for (bound, answers) in &mut sum.latencies {
-            *answers = answers.saturating_sub(before.latencies.get(bound).copied().unwrap_or_default());
+        for (bound, responses) in &mut sum.latencies {
+            *responses = responses.saturating_sub(before.latencies.get(bound).copied().unwrap_or_default());
         }
     }
     sums.retain(|_, sum| sum.requests + sum.aborted > 0);
 }
 
-impl Sum {
-    /// The bound that this share of all answers has kept, in percent.
+impl Totals {
+    /// The upper bound of the bucket that contains this percentile.
     fn percentile(&self, percent: u64) -> String {
         let all: u64 = self.latencies.values().sum();
         let mut below = 0;
-        let bound = self.latencies.iter().find(|(_, answers)| {
-            below += **answers;
+        let bound = self.latencies.iter().find(|(_, responses)| {
+            below += **responses;
             below * 100 >= all * percent
         });
         let slowest = self.latencies.keys().rev().find(|bound| **bound != u32::MAX);
@@ -131,14 +131,14 @@ impl Sum {
     }
 }
 
-fn render(sums: &Sums, services: &[Service], options: &Options) -> Result<String> {
-    let shown = sums
+fn render(sums: &TotalsByRevision, services: &[Service], options: &Options) -> Result<String> {
+    let matching = sums
         .iter()
         .filter(|((service, _), _)| filter::any(&options.filters, "service", |name| name == service));
-    let row = |((name, version), sum): (&(String, u64), &Sum)| {
+    let row = |((name, version), sum): (&(String, u64), &Totals)| {
         let service = services.iter().find(|service| service.spec.name == *name);
         let revision = match version {
-            // Requests that no task has answered, such as redirects.
+            // Requests that no task served, such as redirects.
             0 => "--".to_owned(),
             version => service
                 .and_then(|service| service.revision_of(*version))
@@ -156,7 +156,7 @@ fn render(sums: &Sums, services: &[Service], options: &Options) -> Result<String
             .with("Revision", revision)
             .with("Service", name.as_str())
     };
-    let rows: Vec<Struct> = shown.map(row).collect();
+    let rows: Vec<Struct> = matching.map(row).collect();
     LISTING.print(&rows, "Service", options)
 }
 
@@ -177,7 +177,7 @@ mod tests {
         pb::HttpCounts { latencies_ms: vec![5, 100], counts: vec![count] }
     }
 
-    fn shown(sums: &Sums) -> String {
+    fn shown(sums: &TotalsByRevision) -> String {
         let format = "{{.Service}} {{.Revision}} {{.Requests}} {{.ErrorRate}} {{.Median}} {{.P99}}";
         let options = Options { format: Some(format.into()), ..Options::default() };
         let mut service = samples::service("web");
@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn the_requests_of_all_nodes_are_added_by_revision() {
-        let mut sums = Sums::new();
+        let mut sums = TotalsByRevision::new();
         add(&mut sums, counts(0, [0, 0, 4, 0, 0], [4, 0, 0]));
         add(&mut sums, counts(7, [0, 90, 0, 0, 0], [80, 10, 0]));
         add(&mut sums, counts(7, [0, 8, 0, 0, 2], [0, 0, 10]));
@@ -196,7 +196,7 @@ mod tests {
 
     #[test]
     fn requests_before_the_first_look_do_not_count() {
-        let (mut before, mut sums) = (Sums::new(), Sums::new());
+        let (mut before, mut sums) = (TotalsByRevision::new(), TotalsByRevision::new());
         add(&mut before, counts(1, [0, 10, 0, 0, 0], [10, 0, 0]));
         add(&mut before, counts(2, [0, 10, 0, 0, 5], [15, 0, 0]));
         add(&mut sums, counts(1, [0, 10, 0, 0, 0], [10, 0, 0]));

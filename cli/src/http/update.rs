@@ -7,26 +7,26 @@ use rswarm_routes::AddressBlock;
 use std::io::Write as _;
 use std::time::Duration;
 
-/// Change the settings of all gateways
+/// Update the settings of all gateways
 #[derive(Debug, Default, PartialEq, clap::Args)]
 pub struct Update {
-    /// Believe proxies at these addresses which client a request comes from: by X-Forwarded-For, -Proto and -Host,
-    /// Forwarded, and the PROXY protocol
+    /// Trust proxies at these addresses to identify the client through X-Forwarded-For, -Proto and -Host, Forwarded,
+    /// and the PROXY protocol
     #[arg(long, value_name = "ADDRESS[/PREFIX]", value_delimiter = ',')]
     trusted_add: Vec<AddressBlock>,
-    /// No longer believe these
+    /// Stop trusting proxies at these addresses
     #[arg(long, value_name = "ADDRESS[/PREFIX]", value_delimiter = ',')]
     trusted_rm: Vec<AddressBlock>,
-    /// Write a line of JSON about each request to the output of the node's daemon, at most 1,000 a second
+    /// Log each request as a JSON line to the daemon's output, at most 1,000 per second
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     access_log: Option<bool>,
     /// Redirect HTTP to HTTPS on all routes
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     redirect_https: Option<bool>,
-    /// How long a task may take to begin its response; 0 for no limit, which is the default
+    /// Maximum time for a task to start its response; 0 for no limit (default)
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     response_timeout: Option<Duration>,
-    /// How long a client may pause an upload or a download; 0 for the defaults of 60s and 10m
+    /// Maximum idle time during a client's upload or download; 0 for the defaults of 60s and 10m
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     idle_timeout: Option<Duration>,
 }
@@ -35,7 +35,7 @@ impl Update {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         if self == Self::default() {
             let failure = Failure::failed("nothing to change");
-            return Err(failure.help("`rswarm http update --help` shows what can be changed").into());
+            return Err(failure.help("see `rswarm http update --help` for the available options").into());
         }
         let mut client = cx.client().await?;
         let cluster = super::cluster(&mut client).await?;
@@ -82,7 +82,7 @@ impl Update {
         for block in self.trusted_rm.iter().map(ToString::to_string) {
             let Some(at) = gateways.trusted.iter().position(|trusted| *trusted == block) else {
                 let failure = Failure::failed(format!("{block} is not trusted"));
-                return Err(failure.help(format!("trusted are: {}", gateways.trusted.join(", "))).into());
+                return Err(failure.help(format!("trusted proxies: {}", gateways.trusted.join(", "))).into());
             };
             gateways.trusted.remove(at);
         }

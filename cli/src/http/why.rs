@@ -8,21 +8,21 @@ use rswarm_routes::address;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-/// Show which service gets a request, and what happens to it on the way
+/// Explain how a request is routed and which service receives it
 ///
 /// The exit code is 1 if there is no route, or if its configuration, certificate or tasks have a problem. No request is
 /// sent; `rswarm http stats` counts the errors of real ones.
 #[derive(Debug, clap::Args)]
 pub struct Why {
-    /// URL as in a browser, such as https://example.com/api
+    /// URL, such as https://example.com/api
     url: Url,
-    /// Method of the request
+    /// Request method
     #[arg(long, short = 'X', default_value = "GET")]
     method: String,
-    /// Header of the request
+    /// Request header
     #[arg(long, value_name = "NAME: VALUE")]
     header: Vec<String>,
-    /// Address of the client, for ClientIP rules
+    /// Client IP address, for ClientIP rules
     #[arg(long, value_name = "ADDRESS")]
     client_ip: Option<IpAddr>,
 }
@@ -45,7 +45,7 @@ impl FromStr for Url {
             None => (None, text),
             Some(("http", rest)) => (Some(false), rest),
             Some(("https", rest)) => (Some(true), rest),
-            Some((scheme, _)) => return Err(format!("`{scheme}` is neither http nor https")),
+            Some((scheme, _)) => return Err(format!("unsupported scheme `{scheme}`: expected http or https")),
         };
         let rest = rest.split('#').next().unwrap_or_default();
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
@@ -80,7 +80,7 @@ impl Why {
             found = if works(&plain) || found.routes.is_empty() { plain } else { found };
         }
         let Some(route) = found.routes.first() else {
-            let failure = Failure::failed(format!("no service answers at {host}"));
+            let failure = Failure::failed(format!("no route matches the request for {host}"));
             return Err(failure.help("`rswarm http ls` shows all routes").into());
         };
         cx.print(&render(route, found.is_redirected))?;
@@ -99,7 +99,7 @@ fn render(route: &pb::RouteStatus, is_redirected: bool) -> String {
     let served = route.certificate.as_ref().filter(|certificate| certificate.expires_at_ms != 0);
     let certificate = served.map(|served| format!("has a certificate {}", ls::certificate(served)));
     let steps = redirect.iter().chain(&certificate).chain(&route.steps).map(|step| format!("  {step}\n"));
-    format!("{rule} leads to service {}{port}.\n{}", route.service, steps.collect::<String>())
+    format!("{rule} routes to service {}{port}.\n{}", route.service, steps.collect::<String>())
 }
 
 #[cfg(test)]

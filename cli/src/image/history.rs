@@ -6,19 +6,19 @@ use anyhow::{Context as _, Result};
 use rswarm_containers::rfc3339::nanos;
 use serde::Deserialize;
 
-/// Show how an image was made, the latest step first
+/// Show the history of an image, newest step first
 #[derive(Debug, clap::Args)]
 pub struct History {
-    /// Name or id of the image
+    /// Image name or ID
     #[arg(value_name = "IMAGE")]
     image: String,
-    /// Print only ids
+    /// Only display IDs
     #[arg(short, long)]
     quiet: bool,
     /// `table`, `table TEMPLATE`, `json`, or a template such as '{{.CreatedBy}}'
     #[arg(long, value_name = "FORMAT")]
     format: Option<String>,
-    /// Print each step in full
+    /// Do not truncate output
     #[arg(long)]
     no_trunc: bool,
 }
@@ -70,7 +70,7 @@ impl History {
 
 fn rows(details: &pb::ImageDetails, no_trunc: bool, now_ms: u64) -> Result<Vec<Struct>> {
     let config: Config =
-        serde_json::from_slice(&details.config).context("the image's configuration is damaged")?;
+        serde_json::from_slice(&details.config).context("the image configuration is corrupt")?;
     let id = details.image.as_ref().map(|image| super::super::view::image::id(image, no_trunc));
     let mut sizes = details.layers.iter().map(|layer| layer.size_bytes);
     // An image without a history still has layers.

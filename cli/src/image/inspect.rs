@@ -4,10 +4,10 @@ use crate::output::inspect;
 use crate::{Answered, Context, pb, view};
 use anyhow::Result;
 
-/// Show all details of images on this node
+/// Display detailed information on this node's images
 #[derive(Debug, clap::Args)]
 pub struct Inspect {
-    /// Names or ids
+    /// Names or IDs
     #[arg(required = true, value_name = "IMAGE")]
     images: Vec<String>,
     /// `json`, or a template such as '{{.Config.Cmd}}'

@@ -8,13 +8,13 @@ use std::path::PathBuf;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio_stream::wrappers::ReceiverStream;
 
-/// Read images from an archive
+/// Load images from a tar archive
 #[derive(Debug, clap::Args)]
 pub struct Load {
-    /// File to read instead of standard input
+    /// Read from a file instead of standard input
     #[arg(short, long, value_name = "FILE")]
     input: Option<PathBuf>,
-    /// Print only the images' names
+    /// Only display image names
     #[arg(short, long)]
     quiet: bool,
 }
@@ -30,7 +30,7 @@ impl Load {
             }
             _ if std::io::stdin().is_terminal() => {
                 let failure = Failure::usage("standard input is a terminal");
-                return Err(failure.help("name a file with --input, or pipe an archive in").into());
+                return Err(failure.help("specify a file with --input, or pipe an archive to standard input").into());
             }
             _ => Box::new(tokio::io::stdin()),
         };
@@ -57,7 +57,7 @@ impl Load {
     }
 }
 
-/// Sends the archive piece by piece, until the daemon accepts no more of it.
+/// Sends the archive in chunks until the daemon stops accepting them.
 async fn feed(
     mut input: Box<dyn AsyncRead + Send + Unpin>,
     chunks: tokio::sync::mpsc::Sender<pb::LoadImageChunk>,

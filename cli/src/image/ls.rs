@@ -10,16 +10,16 @@ use anyhow::Result;
 pub struct Ls {
     #[command(flatten)]
     options: Options,
-    /// Print whole ids
+    /// Do not truncate IDs
     #[arg(long)]
     no_trunc: bool,
-    /// Print digests too
+    /// Show digests
     #[arg(long, hide = true)]
     digests: bool,
     /// Accepted for compatibility; there are no intermediate images
     #[arg(short, long, hide = true)]
     all: bool,
-    /// Name of the images, as in the filter `reference`
+    /// Image name pattern, as in the `reference` filter
     #[arg(hide = true, value_parser = reference)]
     name: Option<Filter>,
 }

@@ -8,13 +8,13 @@ use std::io::Write as _;
 /// Remove unused images from this node
 #[derive(Debug, clap::Args)]
 pub struct Prune {
-    /// Remove all images that no container uses and no service names, not only those without a name
+    /// Remove all images not used by a container or service, not just dangling ones
     #[arg(short, long)]
     all: bool,
-    /// Do not ask for confirmation
+    /// Do not prompt for confirmation
     #[arg(short, long)]
     force: bool,
-    /// Only images that match: until=24h, label=NAME[=VALUE]; may be repeated
+    /// Filter by until=24h or label=NAME[=VALUE] (repeatable)
     #[arg(long = "filter", value_name = "KEY=VALUE")]
     filters: Vec<Filter>,
 }
@@ -29,8 +29,8 @@ impl Prune {
         }
         let labels = filter::values(&self.filters, "label").map(str::to_owned).collect();
         let unused = match self.all {
-            true => "all images that no container uses and no service names.",
-            false => "all images without a name that no container uses.",
+            true => "all images not used by a container or service.",
+            false => "all dangling images not used by a container.",
         };
         if !self.force && !cx.confirms_removal(unused)? {
             return Ok(());
@@ -52,7 +52,7 @@ impl Prune {
             writeln!(cx.err, "Kept {image}")?;
         }
         if pruned.deferred {
-            cx.warn(&["an image is being pulled or loaded; the space is given back afterwards".into()])?;
+            cx.warn(&["an image is being pulled or loaded; space will be reclaimed when that finishes".into()])?;
         }
         writeln!(cx.out, "Total reclaimed space: {}", units::size(pruned.reclaimed_bytes))?;
         Ok(())

@@ -7,16 +7,16 @@ use anyhow::{Context as _, Result};
 use rswarm_containers::image::Platform;
 use std::io::Write as _;
 
-/// Fetch an image from its registry to this node
+/// Download an image from a registry to this node
 #[derive(Debug, clap::Args)]
 pub struct Pull {
     /// Name, with a tag or digest
     #[arg(value_name = "NAME[:TAG|@DIGEST]")]
     reference: String,
-    /// Platform of the image, if not this machine's: linux/arm64, linux/arm/v7
+    /// Platform to pull instead of this machine's, such as linux/arm64 or linux/arm/v7
     #[arg(long, value_name = "OS/ARCH[/VARIANT]")]
     platform: Option<Platform>,
-    /// Print only the name
+    /// Only display the image name
     #[arg(short, long)]
     quiet: bool,
 }

@@ -6,16 +6,16 @@ use crate::{Answered, Context, Failure, pb};
 use anyhow::{Context as _, Result};
 use std::io::Write as _;
 
-/// Send an image from this node to its registry
+/// Upload an image from this node to a registry
 #[derive(Debug, clap::Args)]
 pub struct Push {
-    /// Name, which includes the registry
+    /// Image name, including the registry
     #[arg(value_name = "NAME[:TAG]")]
     reference: String,
-    /// Send all tags of the name
+    /// Push all tags of the image
     #[arg(short, long)]
     all_tags: bool,
-    /// Print only the name
+    /// Only display the image name
     #[arg(short, long)]
     quiet: bool,
 }
@@ -27,7 +27,7 @@ impl Push {
             false => vec![self.reference.clone()],
             true => {
                 if self.reference != repository {
-                    return Err(Failure::usage("with --all-tags the name has no tag").into());
+                    return Err(Failure::usage("a tag cannot be used with --all-tags").into());
                 }
                 tags(cx, repository).await?
             }

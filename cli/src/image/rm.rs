@@ -7,10 +7,10 @@ use std::io::Write as _;
 /// Remove images from this node
 #[derive(Debug, clap::Args)]
 pub struct Rm {
-    /// Names or ids
+    /// Names or IDs
     #[arg(required = true, value_name = "IMAGE")]
     images: Vec<String>,
-    /// Remove images even if they have other names
+    /// Remove images even if they have other tags
     #[arg(short, long)]
     force: bool,
 }

@@ -5,30 +5,30 @@ use anyhow::{Context as _, Result};
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
-/// Write images into an archive
+/// Save images to a tar archive
 #[derive(Debug, clap::Args)]
 pub struct Save {
-    /// Names or ids
+    /// Names or IDs
     #[arg(required = true, value_name = "IMAGE")]
     images: Vec<String>,
-    /// File to write instead of standard output
+    /// Write to a file instead of standard output
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
 }
 
 impl Save {
-    /// If it fails, no part of the archive is left.
+    /// A failure leaves no partial archive.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         if self.output.is_none() && std::io::stdout().is_terminal() {
             let failure = Failure::usage("standard output is a terminal");
-            return Err(failure.help("name a file with --output, or pipe the archive on").into());
+            return Err(failure.help("specify a file with --output, or redirect standard output").into());
         }
         let request = pb::SaveImagesRequest { names: self.images };
         let stream = cx.client().await?.local.save_images(request).await;
         let mut stream = stream.answered().context("cannot save")?;
         let Some(path) = &self.output else { return copy(&mut stream, cx.out.raw()).await };
         // An older archive of this name stays until the new one is complete.
-        let part = beside(path);
+        let part = temp_path(path);
         let what = || format!("cannot write {}", path.display());
         let file = std::fs::File::create(&part).with_context(what)?;
         let mut out = std::io::BufWriter::new(file);
@@ -42,7 +42,7 @@ impl Save {
     }
 }
 
-fn beside(path: &Path) -> PathBuf {
+fn temp_path(path: &Path) -> PathBuf {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     path.with_file_name(format!(".{name}.{}", std::process::id()))
 }

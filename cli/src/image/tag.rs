@@ -3,10 +3,10 @@
 use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
 
-/// Give an image on this node another name
+/// Tag an image on this node
 #[derive(Debug, clap::Args)]
 pub struct Tag {
-    /// Name or id of the image
+    /// Image name or ID
     #[arg(value_name = "SOURCE_IMAGE[:TAG]")]
     source: String,
     /// New name

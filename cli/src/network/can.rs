@@ -11,15 +11,15 @@ use std::fmt::Write as _;
 use std::io::Write as _;
 use std::str::FromStr;
 
-/// Say whether tasks of one service may connect to those of another, and by which rule
+/// Check whether one service may connect to another, and show the rule that applies
 ///
-/// The exit code is 0 if they may, and 1 if they may not.
+/// Exits with 0 if the connection is allowed, and 1 if it is not.
 #[derive(Debug, clap::Args)]
 pub struct Can {
-    /// Service that connects
+    /// Source service
     #[arg(value_name = "SERVICE")]
     from: String,
-    /// Service and port to connect to
+    /// Destination service and port
     #[arg(value_name = "SERVICE:PORT[/PROTOCOL]")]
     to: Target,
 }
@@ -36,10 +36,10 @@ impl FromStr for Target {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("`{text}` is no service and port; write SERVICE:PORT or SERVICE:PORT/udp");
+        let invalid = || format!("invalid destination `{text}`: expected SERVICE:PORT or SERVICE:PORT/udp");
         // The syntax of an allow list's entry, but the port is required.
-        let rswarm_control::model::Allow { from: service, port } = text.parse().map_err(|_| wrong())?;
-        let (port, protocol) = port.ok_or_else(wrong)?;
+        let rswarm_control::model::Allow { from: service, port } = text.parse().map_err(|_| invalid())?;
+        let (port, protocol) = port.ok_or_else(invalid)?;
         Ok(Self { service, port, protocol })
     }
 }
@@ -74,23 +74,23 @@ fn render(
     ways: &Ways,
     networks: &BTreeMap<NetworkId, Network>,
 ) -> Result<String> {
-    let (asker, asked) = (&from.spec.name, &to.spec.name);
+    let (source, target) = (&from.spec.name, &to.spec.name);
     let name =
         |id: &NetworkId| networks.get(id).map_or_else(|| id.to_string(), |network| network.name.clone());
     let mut text = String::new();
     if to.spec.task.is_on_host() {
         writeln!(
             text,
-            "no: {asked} is on the network of its nodes, and has no name; connect to one of them"
+            "no: {target} uses the host network and has no DNS name; connect to one of its nodes"
         )?;
         return Ok(text);
     }
     if from.spec.task.is_on_host() {
-        writeln!(text, "no: {asker} is on the network of its nodes, where the cluster's names are unknown")?;
+        writeln!(text, "no: {source} uses the host network, where cluster DNS names do not resolve")?;
     } else if ways.networks.is_empty() {
-        writeln!(text, "no: {asker} and {asked} have no network in common")?;
+        writeln!(text, "no: {source} and {target} have no network in common")?;
         let joined = to.spec.task.networks.first().map(name).unwrap_or_default();
-        writeln!(text, "    rswarm service update --network-add {joined} {asker}")?;
+        writeln!(text, "    rswarm service update --network-add {joined} {source}")?;
     }
     for (at, (id, verdict)) in ways.networks.iter().enumerate() {
         let network = name(id);
@@ -98,10 +98,10 @@ fn render(
         let why = match verdict {
             Verdict::Open => {
                 format!(
-                    "network {network} is not isolated, and {asked} takes connections from everybody on it"
+                    "network {network} is not isolated, and {target} accepts all connections on it"
                 )
             }
-            Verdict::Allowed(entry) => format!("on network {network}, {asked} allows {entry}"),
+            Verdict::Allowed(entry) => format!("on network {network}, {target} allows {entry}"),
             Verdict::Missing { isolated } => {
                 let listed: Vec<String> = to.spec.endpoint.allow.iter().map(ToString::to_string).collect();
                 let listed = if listed.is_empty() { "nobody".to_owned() } else { listed.join(", ") };
@@ -109,23 +109,23 @@ fn render(
                     true => format!("network {network} is isolated, and"),
                     false => format!("on network {network},"),
                 };
-                format!("{network} {asked} allows {listed}, not {asker} to port {port}/{protocol}")
+                format!("{network} {target} allows {listed}, not {source} to port {port}/{protocol}")
             }
         };
         match at {
             0 => writeln!(text, "{word}: {why}")?,
-            _ => writeln!(text, "    by its address there, {word}: {why}")?,
+            _ => writeln!(text, "    by IP address, {word}: {why}")?,
         }
         if at == 0 && !verdict.is_yes() {
-            writeln!(text, "    rswarm service update --allow-from-add {asker}:{port}/{protocol} {asked}")?;
+            writeln!(text, "    rswarm service update --allow-from-add {source}:{port}/{protocol} {target}")?;
         }
     }
     for (published, mode) in &ways.published {
-        let place = match mode {
+        let nodes = match mode {
             PortMode::Ingress => "every node",
-            PortMode::Host => "the nodes of its tasks",
+            PortMode::Host => "the nodes that run its tasks",
         };
-        writeln!(text, "    everybody reaches it by port {published}/{protocol} of {place}")?;
+        writeln!(text, "    published to all clients on port {published}/{protocol} of {nodes}")?;
     }
     Ok(text)
 }
@@ -152,19 +152,19 @@ mod tests {
         };
         let (web, far) = (service("web", &[2, 1], &[]), service("far", &[7], &[]));
         let db = service("db", &[1, 2], &["web:5432", "cache"]);
-        let told = |from: &Service, to: &Service, port, protocol| {
+        let explain = |from: &Service, to: &Service, port, protocol| {
             let ways = policy::ways(from, to, port, protocol, |id| networks.get(&id));
             render(from, to, port, protocol, &ways, &networks).expect("it renders")
         };
-        let mut text = told(&web, &db, 5432, Protocol::Tcp);
-        text += &told(&web, &db, 80, Protocol::Tcp);
-        text += &told(&db, &web, 53, Protocol::Udp);
-        text += &told(&web, &service("mute", &[2], &[]), 53, Protocol::Udp);
-        text += &told(&far, &db, 1, Protocol::Tcp);
+        let mut text = explain(&web, &db, 5432, Protocol::Tcp);
+        text += &explain(&web, &db, 80, Protocol::Tcp);
+        text += &explain(&db, &web, 53, Protocol::Udp);
+        text += &explain(&web, &service("mute", &[2], &[]), 53, Protocol::Udp);
+        text += &explain(&far, &db, 1, Protocol::Tcp);
         let mut agent = service("agent", &[], &[]);
         std::sync::Arc::make_mut(&mut agent.spec.task).set_on_host(true);
-        text += &told(&web, &agent, 80, Protocol::Tcp);
-        text += &told(&agent, &db, 80, Protocol::Tcp);
+        text += &explain(&web, &agent, 80, Protocol::Tcp);
+        text += &explain(&agent, &db, 80, Protocol::Tcp);
         expect![[r"
             yes: on network shut, db allows web:5432/tcp
                 by its address there, yes: on network open, db allows web:5432/tcp

@@ -7,30 +7,30 @@ use rswarm_formats::short;
 use std::io::Write as _;
 use std::net::Ipv4Addr;
 
-/// Create a network that spans the nodes
+/// Create an overlay network
 #[derive(Debug, clap::Args)]
 pub struct Create {
     /// Name of the network
     name: String,
-    /// Network driver; `overlay` is the only one
+    /// Network driver (only `overlay` is supported)
     #[arg(short, long, default_value = "overlay")]
     driver: String,
-    /// Subnet of its addresses; by default the next free block of the cluster's pool
+    /// Subnet (default: the next free block in the cluster's address pool)
     #[arg(long, value_name = "CIDR")]
     subnet: Option<Subnet>,
-    /// Address of the containers' router; by default the first of the subnet
+    /// Gateway address (default: the first address of the subnet)
     #[arg(long, value_name = "IP", requires = "subnet")]
     gateway: Option<Ipv4Addr>,
-    /// Let containers outside of services join, with `rswarm run --network`
+    /// Allow standalone containers to attach with `rswarm run --network`
     #[arg(long)]
     attachable: bool,
-    /// Cut containers off from other networks and the internet
+    /// Block access to other networks and the internet
     #[arg(long)]
     internal: bool,
     /// Let containers connect only to services that allow it, with `service create --allow-from`
     #[arg(long)]
     isolated: bool,
-    /// Largest packet a container may send, in bytes
+    /// Maximum packet size (MTU) in bytes
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(576..=65535))]
     mtu: Option<u32>,
     /// Set a label
@@ -41,8 +41,8 @@ pub struct Create {
 impl Create {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         if self.driver != "overlay" {
-            let failure = Failure::usage(format!("there is no network driver `{}`", self.driver));
-            return Err(failure.help("the one there is, overlay, is the default").into());
+            let failure = Failure::usage(format!("unsupported network driver `{}`", self.driver));
+            return Err(failure.help("only the default driver, overlay, is supported").into());
         }
         let request = pb::CreateNetworkRequest {
             name: self.name.clone(),

@@ -7,17 +7,16 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 /// Says what was checked, because a firewall outside the nodes is invisible here.
-const NO_PROBLEMS: &str = "\nNothing is in the way. That covers the paths between nodes and the nodes' nftables rules;\n\
-                           `rswarm doctor` on a node tests its egress with a real packet.\n";
+const NO_PROBLEMS: &str = "\nNo problems found in the paths between nodes or in the nodes' nftables rules.\nRun `rswarm doctor` on a node \
+ to test its egress with a real packet.\n";
 
-/// Measure how the nodes reach each other over the overlay, and show what is wrong
+/// Test overlay connectivity between nodes and report problems
 #[derive(Debug, clap::Args)]
 pub struct Doctor {
     /// `json`, or a template such as '{{.Hostname}} {{.Trouble}}'
     #[arg(short, long, value_name = "FORMAT")]
     format: Option<String>,
-    /// Also measure the throughput from each node to each other, for 0.4 s each; this fills the links for that
-    /// time
+    /// Also measure throughput between each pair of nodes; saturates each link for 0.4 s
     #[arg(long)]
     throughput: bool,
 }
@@ -41,22 +40,22 @@ impl Doctor {
 
 /// The matrix of round trips, then that of throughput if it was measured, then the problems.
 fn render(report: &pb::DoctorReport) -> Result<String> {
-    let mut troubles = String::new();
+    let mut problems = String::new();
     let mut measured = false;
     for node in &report.nodes {
         if !node.trouble.is_empty() {
-            writeln!(troubles, "\n{}: {}", node.hostname, node.trouble)?;
+            writeln!(problems, "\n{}: {}", node.hostname, node.trouble)?;
         }
         for pair in &node.peers {
             let (from, to) = (&node.hostname, &pair.hostname);
             if !pair.trouble.is_empty() {
-                writeln!(troubles, "\n{from} to {to}: {}", pair.trouble)?;
+                writeln!(problems, "\n{from} to {to}: {}", pair.trouble)?;
             }
             measured |= pair.throughput.is_some();
             if let Some(why) =
-                pair.throughput.as_ref().map(|answer| &answer.error).filter(|why| !why.is_empty())
+                pair.throughput.as_ref().map(|response| &response.error).filter(|why| !why.is_empty())
             {
-                writeln!(troubles, "\n{from} to {to}: its throughput was not measured: {why}")?;
+                writeln!(problems, "\n{from} to {to}: cannot measure throughput: {why}")?;
             }
         }
     }
@@ -66,14 +65,14 @@ fn render(report: &pb::DoctorReport) -> Result<String> {
         text += &matrix(report, |pair| {
             pair.throughput
                 .as_ref()
-                .filter(|told| told.error.is_empty())
-                .map_or_else(|| "-".to_owned(), |told| rate(told.bits_per_second))
+                .filter(|throughput| throughput.error.is_empty())
+                .map_or_else(|| "-".to_owned(), |throughput| rate(throughput.bits_per_second))
         })?;
     }
-    text += if troubles.is_empty() { NO_PROBLEMS } else { &troubles };
-    text += "\nRound trips; `-` are two nodes that have nothing to say to each other, `!` is trouble.\n";
+    text += if problems.is_empty() { NO_PROBLEMS } else { &problems };
+    text += "\nRound-trip times; `-` means that the two nodes do not need to communicate, and `!` marks a problem.\n";
     if measured {
-        text += "Then how fast one stream was, while no other way from or to these two nodes was measured.\n";
+        text += "Throughput is for a single stream, with no other measurement running on either node.\n";
     }
     Ok(text)
 }
@@ -139,8 +138,8 @@ fn view(node: &pb::NodeReport) -> Struct {
                 .with("RoundTripMicros", peer.rtt_us)
                 .with("SilentMillis", peer.silent_ms)
                 .with("Suspect", peer.suspect)
-                .with("ThroughputBits", pair.throughput.as_ref().map_or(0, |told| told.bits_per_second))
-                .with("ThroughputError", pair.throughput.as_ref().map_or("", |told| told.error.as_str()))
+                .with("ThroughputBits", pair.throughput.as_ref().map_or(0, |throughput| throughput.bits_per_second))
+                .with("ThroughputError", pair.throughput.as_ref().map_or("", |throughput| throughput.error.as_str()))
                 .with("Trouble", &pair.trouble)
                 .into(),
         )

@@ -6,10 +6,10 @@ use anyhow::Result;
 use rswarm_client::checked;
 use rswarm_control::model::Network;
 
-/// Show all details of networks
+/// Display detailed information on networks
 #[derive(Debug, clap::Args)]
 pub struct Inspect {
-    /// Ids, beginnings of ids, or names
+    /// Names, IDs or ID prefixes
     #[arg(required = true, value_name = "NETWORK")]
     networks: Vec<String>,
     /// `json`, or a template such as '{{(index .IPAM.Config 0).Subnet}}'

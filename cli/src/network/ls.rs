@@ -6,12 +6,12 @@ use anyhow::Result;
 use rswarm_client::checked;
 use rswarm_control::model::Network;
 
-/// List the networks
+/// List networks
 #[derive(Debug, clap::Args)]
 pub struct Ls {
     #[command(flatten)]
     options: Options,
-    /// Accepted for compatibility; ids are always printed in full
+    /// Accepted for compatibility; IDs are always printed in full
     #[arg(long, hide = true)]
     no_trunc: bool,
 }
@@ -32,7 +32,7 @@ pub const LISTING: Listing = Listing {
     raw: "network_id: {{.ID}}\nname: {{.Name}}\ndriver: {{.Driver}}\nscope: {{.Scope}}\n",
 };
 
-/// Docker's drivers. Networks of the others than `overlay` do not exist here.
+/// Docker's drivers. Only `overlay` networks exist here.
 const DRIVERS: [&str; 7] = ["overlay", "bridge", "host", "ipvlan", "macvlan", "none", "null"];
 
 impl Ls {

@@ -9,7 +9,7 @@ pub mod rm;
 pub mod update;
 
 group! {
-    /// Manage the networks that containers join
+    /// Manage networks
     NetworkCommand {
         Can(can::Can),
         Create(create::Create),

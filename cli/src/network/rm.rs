@@ -8,7 +8,7 @@ use tonic::Code;
 /// Remove unused networks
 #[derive(Debug, clap::Args)]
 pub struct Rm {
-    /// Ids, beginnings of ids, or names
+    /// Names, IDs or ID prefixes
     #[arg(required = true, value_name = "NETWORK")]
     networks: Vec<String>,
     /// Do not fail if a network does not exist

@@ -8,12 +8,12 @@ use std::io::Write as _;
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("change").required(true))]
 pub struct Update {
-    /// Id, beginning of an id, or name
+    /// Name, ID or ID prefix
     network: String,
     /// Let containers connect only to services that allow it; tasks keep running
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true, group = "change")]
     isolated: Option<bool>,
-    /// Replace the unused default network by one with this subnet; `auto` takes a free one from the address pools
+    /// Recreate the unused default network with this subnet; `auto` allocates one from the address pools
     #[arg(long, value_name = "CIDR|auto", group = "change", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     subnet: Option<String>,
 }

@@ -10,16 +10,16 @@ use rswarm_control::model::{Node, Role, stock_texts};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-/// Show all details of nodes
+/// Display detailed information on nodes
 #[derive(Debug, clap::Args)]
 pub struct Inspect {
-    /// Ids, beginnings of ids, host names, or `self`
+    /// Hostnames, IDs, ID prefixes or `self`
     #[arg(required = true, value_name = "NODE")]
     nodes: Vec<String>,
     /// `json`, or a template such as '{{.Description.Hostname}}'
     #[arg(short, long, value_name = "FORMAT", conflicts_with = "pretty")]
     format: Option<String>,
-    /// Print text for people
+    /// Print in a human-readable format
     #[arg(long)]
     pretty: bool,
 }
@@ -27,8 +27,8 @@ pub struct Inspect {
 impl Inspect {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
-        let (nodes, answer) = all(&mut client).await?;
-        let named = self.nodes.iter().map(|name| find(&nodes, &answer.self_id, name));
+        let (nodes, response) = all(&mut client).await?;
+        let named = self.nodes.iter().map(|name| find(&nodes, &response.self_id, name));
         let named: Vec<&Node> = named.collect::<Result<_, _>>()?;
         let ids: Vec<String> = named.iter().map(|node| node.id.to_string()).collect();
         let tasks =
@@ -45,11 +45,11 @@ impl Inspect {
         let usages = Usages::new(&tasks, measured);
         let text = if self.pretty {
             let pretty =
-                |node: &&Node| pretty(node, manager(node, &answer), &remaining(node, &answer), &usages);
+                |node: &&Node| pretty(node, manager(node, &response), &remaining(node, &response), &usages);
             named.iter().map(pretty).collect::<Result<Vec<_>, _>>()?.join("\n")
         } else {
             let view = |node: &Node| {
-                view::node::node(node, manager(node, &answer), &remaining(node, &answer), Some(&usages))
+                view::node::node(node, manager(node, &response), &remaining(node, &response), Some(&usages))
             };
             let views: Vec<_> = named.iter().map(|node| inspect::dated(view(node), cx.age())).collect();
             inspect::print(&views, self.format.as_deref())?
@@ -58,25 +58,25 @@ impl Inspect {
     }
 }
 
-/// The node that a name means, without its usage, and whether this is its whole name or id.
-pub async fn shown(client: &mut Client, name: &str) -> Result<Option<(Value, bool)>> {
-    let (nodes, answer) = all(client).await?;
-    let Ok(node) = find(&nodes, &answer.self_id, name) else { return Ok(None) };
-    let view = view::node::node(node, manager(node, &answer), &remaining(node, &answer), None);
+/// The view of the matching node, without usage, and whether `name` is its full hostname or ID.
+pub async fn find_view(client: &mut Client, name: &str) -> Result<Option<(Value, bool)>> {
+    let (nodes, response) = all(client).await?;
+    let Ok(node) = find(&nodes, &response.self_id, name) else { return Ok(None) };
+    let view = view::node::node(node, manager(node, &response), &remaining(node, &response), None);
     Ok(Some((view, name == "self" || node.hostname == name || node.id.to_string() == name)))
 }
 
-fn manager(node: &Node, answer: &pb::ListNodesResponse) -> Option<Manager> {
+fn manager(node: &Node, response: &pb::ListNodesResponse) -> Option<Manager> {
     let id = node.id.to_string();
-    let leader = id == answer.leader_id;
+    let leader = id == response.leader_id;
     (node.role == Role::Manager)
-        .then(|| Manager { leader, reachable: leader || answer.reachable_managers.contains(&id) })
+        .then(|| Manager { leader, reachable: leader || response.reachable_managers.contains(&id) })
 }
 
 /// The tasks that are still on a drained node, with the reasons.
-fn remaining<'a>(node: &Node, answer: &'a pb::ListNodesResponse) -> Vec<&'a pb::Remaining> {
+fn remaining<'a>(node: &Node, response: &'a pb::ListNodesResponse) -> Vec<&'a pb::Remaining> {
     let id = node.id.to_string();
-    answer.remaining.iter().filter(|left| left.node_id == id).collect()
+    response.remaining.iter().filter(|left| left.node_id == id).collect()
 }
 
 fn pretty(
@@ -110,7 +110,7 @@ fn pretty(
     writeln!(text, " Availability:\t\t{}", super::availability_name(node.availability))?;
     writeln!(text, " Address:\t\t{}", node.addr)?;
     if !remaining.is_empty() {
-        writeln!(text, "Still to leave:")?;
+        writeln!(text, "Tasks left to drain:")?;
         for left in remaining {
             writeln!(text, " - {}: {}", left.name, left.why)?;
         }
@@ -136,10 +136,10 @@ fn pretty(
     for device in &description.devices {
         writeln!(text, " Device:\t\t{device}")?;
     }
-    let told = usages.told(node);
-    if !told.is_empty() {
+    let usage_lines = usages.pretty_lines(node);
+    if !usage_lines.is_empty() {
         writeln!(text, "In Use:")?;
-        for (name, what) in told {
+        for (name, what) in usage_lines {
             writeln!(text, " {name}:{}{what}", if name.len() < 7 { "\t\t\t" } else { "\t\t" })?;
         }
     }
@@ -198,7 +198,7 @@ mod tests {
     fn usage_is_shown_or_the_reason_why_it_is_unknown() {
         let usages = usage::tests::sample();
         let text = pretty(&samples::node("n1", 1), None, &[], &usages).expect("it renders");
-        let told = text.split_once("In Use:\n").expect("it is told").1;
+        let usage_lines = text.split_once("In Use:\n").expect("it is told").1;
         expect![[r"
              CPUs:			1.23 of 2 (0.25 by tasks)
              Memory:			3GiB of 4GiB (64MiB by tasks)
@@ -208,7 +208,7 @@ mod tests {
              Huge Pages:		12MiB of 16MiB in pages of 2MB
             Engine Version:		0.1.0
         "]]
-        .assert_eq(told);
+        .assert_eq(usage_lines);
         let node = samples::node("n2", 2);
         let text = pretty(&node, None, &[], &usages).expect("it renders");
         assert!(text.contains("In Use:\n Trouble:\t\tit is down\n"), "{text}");
@@ -234,10 +234,10 @@ mod tests {
             why: "it is being stopped".into(),
         };
         let remaining_all = vec![left(&node, "web.1"), left(&samples::node("n2", 2), "web.2")];
-        let answer = pb::ListNodesResponse { remaining: remaining_all, ..Default::default() };
-        let left = remaining(&node, &answer);
+        let response = pb::ListNodesResponse { remaining: remaining_all, ..Default::default() };
+        let left = remaining(&node, &response);
         let text = pretty(&node, None, &left, &Usages::default()).expect("it renders");
-        assert!(text.contains("Still to leave:\n - web.1: it is being stopped\nPlatform"), "{text}");
+        assert!(text.contains("Tasks left to drain:\n - web.1: it is being stopped\nPlatform"), "{text}");
         let json = view::node::node(&node, None, &left, None).to_json();
         let part = r#""Remaining":[{"Task":"web.1","TaskID":"0000000000009","Why":"it is being stopped"}]"#;
         assert!(json.contains(part), "{json}");

@@ -7,12 +7,12 @@ use crate::{Context, pb};
 use anyhow::Result;
 use rswarm_control::model::{Node, Role};
 
-/// List the nodes
+/// List nodes in the cluster
 #[derive(Debug, clap::Args)]
 pub struct Ls {
     #[command(flatten)]
     options: Options,
-    /// Show the nodes' capacity, how much of it tasks have reserved, and how much is in use
+    /// Show each node's capacity, reservations and current usage
     #[arg(long)]
     usage: bool,
 }
@@ -52,7 +52,7 @@ pub const LISTING: Listing = Listing {
 };
 
 /// The number of columns that need no measurement, which come first. The others are filled only on request.
-const PLAIN: usize = 8;
+const BASE_COLUMNS: usize = 8;
 
 /// The table that `--usage` prints.
 const USAGE: Listing = Listing {
@@ -74,9 +74,9 @@ impl Ls {
         filter::one_of(filters, "availability", &["active", "pause", "drain"])?;
         filter::one_of(filters, "membership", &["accepted", "pending"])?;
         let mut client = cx.client().await?;
-        let (nodes, answer) = all(&mut client).await?;
+        let (nodes, response) = all(&mut client).await?;
         let format = self.options.format.as_deref();
-        let of_usage = LISTING.columns[PLAIN..].iter().map(|(name, _)| *name);
+        let of_usage = LISTING.columns[BASE_COLUMNS..].iter().map(|(name, _)| *name);
         let usages = match self.usage || usage::names(format, of_usage) {
             true => {
                 let tasks = client.tasks(pb::ListTasksRequest::default()).await?.tasks;
@@ -86,13 +86,13 @@ impl Ls {
             false => None,
         };
         self.options.age = cx.age();
-        cx.print(&render(nodes, &answer, usages.as_ref(), &self.options)?)
+        cx.print(&render(nodes, &response, usages.as_ref(), &self.options)?)
     }
 }
 
 fn render(
     mut nodes: Vec<Node>,
-    answer: &pb::ListNodesResponse,
+    response: &pb::ListNodesResponse,
     usages: Option<&Usages>,
     options: &Options,
 ) -> Result<String> {
@@ -112,32 +112,32 @@ fn render(
     });
     nodes.sort_by(|a, b| natural(&a.hostname, &b.hostname).then(a.id.cmp(&b.id)));
     let row = |node: &Node| match usages {
-        Some(usages) => usages.row(row(node, answer), node),
-        None => row(node, answer),
+        Some(usages) => usages.row(row(node, response), node),
+        None => row(node, response),
     };
     let rows: Vec<Struct> = nodes.iter().map(row).collect();
     if usages.is_some() { &USAGE } else { &LISTING }.print(&rows, "ID", options)
 }
 
-fn row(node: &Node, answer: &pb::ListNodesResponse) -> Struct {
+fn row(node: &Node, response: &pb::ListNodesResponse) -> Struct {
     let id = node.id.to_string();
     Struct::new("node")
         .with("Availability", availability_name(node.availability))
         .with("EngineVersion", &node.description.engine_version)
         .with("Hostname", &node.hostname)
         .with("ID", &id)
-        .with("ManagerStatus", manager_status(node, answer))
-        .with("Self", id == answer.self_id)
+        .with("ManagerStatus", manager_status(node, response))
+        .with("Self", id == response.self_id)
         .with("Status", status_name(node.status))
         .with("TLSStatus", "Ready")
 }
 
-fn manager_status(node: &Node, answer: &pb::ListNodesResponse) -> &'static str {
+fn manager_status(node: &Node, response: &pb::ListNodesResponse) -> &'static str {
     let id = node.id.to_string();
     match node.role {
         Role::Worker => "",
-        Role::Manager if id == answer.leader_id => "Leader",
-        Role::Manager if answer.reachable_managers.contains(&id) => "Reachable",
+        Role::Manager if id == response.leader_id => "Leader",
+        Role::Manager if response.reachable_managers.contains(&id) => "Reachable",
         Role::Manager => "Unreachable",
     }
 }
@@ -155,13 +155,13 @@ mod tests {
 
     fn printed_with(usages: Option<&Usages>, options: &Options) -> String {
         let nodes = vec![samples::node("n10", 10), samples::node("n2", 2), samples::node("n1", 1)];
-        let answer = pb::ListNodesResponse {
+        let response = pb::ListNodesResponse {
             self_id: nodes[2].id.to_string(),
             leader_id: nodes[1].id.to_string(),
             reachable_managers: vec![nodes[2].id.to_string()],
             ..Default::default()
         };
-        render(nodes, &answer, usages, options).expect("it renders")
+        render(nodes, &response, usages, options).expect("it renders")
     }
 
     #[test]

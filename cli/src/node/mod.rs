@@ -19,7 +19,7 @@ use std::fmt;
 use std::io::Write as _;
 
 group! {
-    /// Manage the machines of the cluster
+    /// Manage nodes
     NodeCommand {
         #[command(visible_alias = "list")]
         Ls(ls::Ls),
@@ -60,7 +60,7 @@ impl From<AvailabilityArg> for pb::Availability {
 pub enum RoleArg {
     /// Runs tasks
     Worker,
-    /// Runs tasks and keeps the cluster's state
+    /// Runs tasks and stores the cluster state
     Manager,
 }
 
@@ -92,10 +92,10 @@ pub fn availability_name(availability: Availability) -> String {
     titled(availability.name())
 }
 
-/// The node that `name` refers to: its id, the beginning of its id, its host name, or `self`.
+/// Finds a node by ID, ID prefix, hostname or `self`.
 pub fn find<'a>(nodes: &'a [Node], self_id: &str, name: &str) -> Result<&'a Node, Failure> {
     if name.is_empty() {
-        return Err(Failure::failed("which node? Its name is empty").help("`rswarm node ls` shows the nodes"));
+        return Err(Failure::failed("the node name is empty").help("`rswarm node ls` shows the nodes"));
     }
     let name = if name == "self" { self_id } else { name };
     let by_id: Vec<&Node> = nodes.iter().filter(|node| node.id.to_string().starts_with(name)).collect();
@@ -105,18 +105,18 @@ pub fn find<'a>(nodes: &'a [Node], self_id: &str, name: &str) -> Result<&'a Node
         (Some(node), _, _) => Ok(node),
         (None, [node], _) | (None, [], [node]) => Ok(*node),
         (None, [], []) => {
-            Err(Failure::failed(format!("there is no node `{name}`"))
+            Err(Failure::failed(format!("no such node: `{name}`"))
                 .help("`rswarm node ls` shows the nodes"))
         }
-        _ => Err(Failure::failed(format!("several nodes are meant by `{name}`")).help("name one by its id")),
+        _ => Err(Failure::failed(format!("`{name}` matches multiple nodes")).help("specify the node by ID")),
     }
 }
 
-/// All nodes, converted and checked, with the rest of the manager's answer.
+/// All nodes, converted and validated, with the rest of the manager's response.
 async fn all(client: &mut Client) -> Result<(Vec<Node>, pb::ListNodesResponse)> {
-    let mut answer = client.nodes().await?;
-    let nodes = checked(std::mem::take(&mut answer.nodes))?;
-    Ok((nodes, answer))
+    let mut response = client.nodes().await?;
+    let nodes = checked(std::mem::take(&mut response.nodes))?;
+    Ok((nodes, response))
 }
 
 /// Gives nodes a role, one after another. A failure does not stop the others.
@@ -129,15 +129,15 @@ async fn set_role(cx: &mut Context, nodes: &[String], role: pb::Role) -> Result<
     cx.each(nodes, async |cx, node| {
         let named = client.node(node).await?;
         let request = pb::UpdateNodeRequest { node: named, role: Some(role.into()), ..Default::default() };
-        let answer = client.control.update_node(request).await.answered();
-        let answer = answer.with_context(|| format!("cannot change the role of `{node}`"))?;
-        match answer.changed {
+        let response = client.control.update_node(request).await.answered();
+        let response = response.with_context(|| format!("cannot change the role of `{node}`"))?;
+        match response.changed {
             true => writeln!(cx.out, "Node {node} {done}.")?,
             false => writeln!(cx.out, "Node {node} {already}.")?,
         }
-        if answer.vote_pending {
-            let vote = if role == pb::Role::Manager { "It has no vote yet" } else { "It still has its vote" };
-            writeln!(cx.err, "{vote}; the managers go on trying. See `rswarm status`.")?;
+        if response.vote_pending {
+            let vote = if role == pb::Role::Manager { "The node is not a Raft voter yet" } else { "The node is still a Raft voter" };
+            writeln!(cx.err, "{vote}; the managers will keep retrying. See `rswarm status`.")?;
         }
         Ok(())
     })
@@ -157,8 +157,8 @@ mod tests {
         assert_eq!(found("n1"), Ok(1));
         assert_eq!(found("0000000000010"), Ok(36));
         assert_eq!(found("self"), Ok(37));
-        assert_eq!(found("n2"), Err("several nodes are meant by `n2`".into()));
-        assert_eq!(found("0000"), Err("several nodes are meant by `0000`".into()));
-        assert_eq!(found("nope"), Err("there is no node `nope`".into()));
+        assert_eq!(found("n2"), Err("`n2` matches multiple nodes".into()));
+        assert_eq!(found("0000"), Err("`0000` matches multiple nodes".into()));
+        assert_eq!(found("nope"), Err("no such node: `nope`".into()));
     }
 }

@@ -4,10 +4,10 @@ use super::set_role;
 use crate::{Context, pb};
 use anyhow::Result;
 
-/// Make managers of nodes
+/// Promote nodes to managers
 #[derive(Debug, clap::Args)]
 pub struct Promote {
-    /// Ids, beginnings of ids, or host names
+    /// Hostnames, IDs or ID prefixes
     #[arg(required = true, value_name = "NODE")]
     nodes: Vec<String>,
 }

@@ -5,10 +5,10 @@ use crate::service::ps::{self, PsOptions};
 use crate::{Context, pb};
 use anyhow::Result;
 
-/// List the tasks of nodes
+/// List the tasks on nodes
 #[derive(Debug, clap::Args)]
 pub struct Ps {
-    /// Ids, beginnings of ids, host names, or `self`
+    /// Hostnames, IDs, ID prefixes or `self`
     #[arg(value_name = "NODE", default_value = "self")]
     nodes: Vec<String>,
     #[command(flatten)]
@@ -19,9 +19,9 @@ impl Ps {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         self.options.check()?;
         let mut client = cx.client().await?;
-        let (known, answer) = all(&mut client).await?;
+        let (known, response) = all(&mut client).await?;
         let ids =
-            self.nodes.iter().map(|name| find(&known, &answer.self_id, name).map(|node| node.id.to_string()));
+            self.nodes.iter().map(|name| find(&known, &response.self_id, name).map(|node| node.id.to_string()));
         let nodes = ids.collect::<Result<_, _>>()?;
         let tasks = client.tasks(pb::ListTasksRequest { nodes, ..Default::default() }).await?;
         ps::print(cx, &mut client, tasks, self.options).await

@@ -8,7 +8,7 @@ use std::io::Write as _;
 /// Remove nodes that are down or have left
 #[derive(Debug, clap::Args)]
 pub struct Rm {
-    /// Ids, beginnings of ids, or host names
+    /// Hostnames, IDs or ID prefixes
     #[arg(required = true, value_name = "NODE")]
     nodes: Vec<String>,
     /// Remove nodes even if they are up, or have volumes that services need

@@ -12,14 +12,14 @@ use std::io::Write as _;
 use std::time::Duration;
 
 /// How long a drain waits for the forecast of its effects.
-const FORESEEN_WITHIN: Duration = Duration::from_secs(5);
+const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Change a node
+/// Update a node
 #[derive(Debug, clap::Args)]
 pub struct Update {
-    /// Id, beginning of an id, host name, or `self`
+    /// Hostname, ID, ID prefix or `self`
     node: String,
-    /// Whether the node may be given tasks
+    /// Availability of the node
     #[arg(long, value_enum)]
     availability: Option<AvailabilityArg>,
     /// With `--availability drain`, first move the node's volumes and their services to other nodes
@@ -41,7 +41,7 @@ pub struct Update {
     /// Remove the taints with this key
     #[arg(long, value_name = "KEY[=VALUE][:EFFECT]")]
     taint_rm: Vec<Toleration>,
-    /// Whether the node answers HTTP for the services of the cluster; all do by default
+    /// Whether the node serves HTTP for the cluster's services (all nodes do by default)
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     http: Option<bool>,
     #[command(flatten)]
@@ -52,8 +52,8 @@ impl Update {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
         if !self.label_rm.is_empty() {
-            let (nodes, answer) = super::all(&mut client).await?;
-            cx.warn(&self.absent(super::find(&nodes, &answer.self_id, &self.node)?))?;
+            let (nodes, response) = super::all(&mut client).await?;
+            cx.warn(&self.absent(super::find(&nodes, &response.self_id, &self.node)?))?;
         }
         let (mut labels_add, mut labels_rm) = (self.label_add, self.label_rm);
         match self.http {
@@ -71,7 +71,7 @@ impl Update {
             taints_add: self.taint_add.iter().map(ToString::to_string).collect(),
             taints_rm: self.taint_rm.iter().map(ToString::to_string).collect(),
         };
-        if self.dry.is_asked() {
+        if self.dry.is_enabled() {
             let what = || format!("cannot update `{}`", self.node);
             return self.dry.rehearse(cx, &mut client, What::UpdateNode(request)).await.with_context(what);
         }
@@ -86,7 +86,7 @@ impl Update {
                 .await
                 .with_context(|| format!("`{}` was not drained", self.node))?;
         }
-        let taken_down = if drains { taken_down(&mut client, &request).await } else { String::new() };
+        let drain_preview = if drains { drain_preview(&mut client, &request).await } else { String::new() };
         let updated = client.control.update_node(request).await;
         updated.answered().with_context(|| format!("cannot update `{}`", self.node))?;
         if let Some(id) = emptied {
@@ -95,27 +95,27 @@ impl Update {
         }
         writeln!(cx.out, "{}", self.node)?;
         cx.out.flush()?;
-        write!(cx.err, "{taken_down}")?;
+        write!(cx.err, "{drain_preview}")?;
         Ok(())
     }
 
-    /// The warnings about labels to remove that the node does not have. Scripts remove a label without a look whether it
-    /// is there, and rely on the exit code 0.
+    /// Warnings about labels to remove that the node does not have. These are not errors, because scripts remove labels
+    /// without checking and rely on exit code 0.
     fn absent(&self, node: &Node) -> Vec<String> {
         let absent = self.label_rm.iter().filter(|key| !node.labels.contains_key(*key));
         let warning = |key: &String| {
-            format!("--label-rm {key} removes nothing: node {} does not have it", node.hostname)
+            format!("--label-rm {key} has no effect: node {} has no such label", node.hostname)
         };
         absent.map(warning).collect()
     }
 }
 
-/// The effects of a drain on the node's tasks. Empty if the manager does not answer in time, because the drain
+/// The effects of a drain on the node's tasks. Empty if the manager does not respond in time, because the drain
 /// does not depend on it.
-async fn taken_down(client: &mut Client, request: &pb::UpdateNodeRequest) -> String {
+async fn drain_preview(client: &mut Client, request: &pb::UpdateNodeRequest) -> String {
     let request = pb::PlannedRequest { what: Some(What::UpdateNode(request.clone())) };
-    match tokio::time::timeout(FORESEEN_WITHIN, client.insight.rehearse(request)).await {
-        Ok(Ok(told)) => dry_run::moves(told.get_ref()).unwrap_or_default(),
+    match tokio::time::timeout(DRY_RUN_TIMEOUT, client.insight.rehearse(request)).await {
+        Ok(Ok(plan)) => dry_run::moves(plan.get_ref()).unwrap_or_default(),
         Ok(Err(_)) | Err(_) => String::new(),
     }
 }
@@ -132,6 +132,6 @@ mod tests {
         node.labels.insert("disk".into(), "ssd".into());
         let update: Update =
             arguments(["update", "--label-rm", "disk", "--label-rm", "disc", "n1"]).expect("it parses");
-        assert_eq!(update.absent(&node), ["--label-rm disc removes nothing: node n1 does not have it"]);
+        assert_eq!(update.absent(&node), ["--label-rm disc has no effect: node n1 has no such label"]);
     }
 }

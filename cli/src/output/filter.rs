@@ -20,7 +20,7 @@ impl FromStr for Filter {
             Some((key, value)) if !key.is_empty() => {
                 Ok(Self { key: key.trim().into(), value: value.trim().into() })
             }
-            _ => Err("a filter is written KEY=VALUE, for example name=web".into()),
+            _ => Err("expected KEY=VALUE, for example name=web".into()),
         }
     }
 }
@@ -30,20 +30,20 @@ pub fn known(filters: &[Filter], keys: &[&str]) -> Result<()> {
     match filters.iter().find(|filter| !keys.contains(&filter.key.as_str())) {
         None => Ok(()),
         Some(filter) => {
-            let why = format!("there is no filter `{}` here", filter.key);
-            Err(Failure::usage(why).help(format!("the filters are {}", keys.join(", "))).into())
+            let why = format!("invalid filter `{}`", filter.key);
+            Err(Failure::usage(why).help(format!("valid filters: {}", keys.join(", "))).into())
         }
     }
 }
 
-/// Checks that the conditions on `key` ask for values that exist.
+/// Checks that the filters on `key` have valid values.
 pub fn one_of(filters: &[Filter], key: &str, known: &[&str]) -> Result<()> {
     let is_known = |value: &str| known.iter().any(|known| known.eq_ignore_ascii_case(value));
     match values(filters, key).find(|value| !is_known(value)) {
         None => Ok(()),
         Some(value) => {
-            let failure = Failure::usage(format!("nothing has the {key} `{value}`"));
-            Err(failure.help(format!("write {key}= and one of {}", known.join(", "))).into())
+            let failure = Failure::usage(format!("invalid value for filter {key}: `{value}`"));
+            Err(failure.help(format!("valid values for {key}: {}", known.join(", "))).into())
         }
     }
 }
@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn an_unknown_key_is_refused_with_a_list_of_the_known_ones() {
         let error = known(&filters(&["nmae=web"]), &["id", "name"]).expect_err("it is misspelt");
-        assert_eq!(error.to_string(), "there is no filter `nmae` here");
+        assert_eq!(error.to_string(), "invalid filter `nmae`");
         assert!("name".parse::<Filter>().is_err());
     }
 
@@ -109,7 +109,7 @@ mod tests {
         let error = one_of(&given, "role", &["manager", "worker"]).expect_err("there is no such role");
         assert_eq!(
             crate::failure::report(&error),
-            "Error: nothing has the role `boss`\n  help: write role= and one of manager, worker\n"
+            "Error: invalid value for filter role: `boss`\n  help: valid values for role: manager, worker\n"
         );
         one_of(&given, "name", &["boss"]).expect("it exists");
         assert!(truth(&filters(&["dangling=maybe"]), "dangling").is_err());

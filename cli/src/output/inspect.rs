@@ -5,7 +5,7 @@ use super::value::{Struct, Value};
 use anyhow::Result;
 use rswarm_proto::headers::Age;
 
-/// Adds a field with the age of the answer, if answers may be old.
+/// Adds a field with the age of the response, if stale reads are allowed.
 pub fn dated(object: Value, age: Option<Age>) -> Value {
     let (Value::Struct(object), Some(Age { index, unheard })) = (object.clone(), age) else { return object };
     let unheard = unheard

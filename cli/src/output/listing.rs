@@ -20,16 +20,16 @@ pub struct Listing {
 /// The options common to all lists.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct Options {
-    /// Print only ids
+    /// Only display IDs
     #[arg(short, long)]
     pub quiet: bool,
     /// `table`, `table TEMPLATE`, `json`, `raw`, or a template such as '{{.ID}} {{.Name}}'
     #[arg(long, value_name = "FORMAT")]
     pub format: Option<String>,
-    /// Show only entries that match; may be repeated
+    /// Filter the output (repeatable)
     #[arg(short, long = "filter", value_name = "KEY=VALUE")]
     pub filters: Vec<super::filter::Filter>,
-    /// The age of the answer, if answers may be old.
+    /// The age of the response, if stale reads are allowed.
     #[arg(skip)]
     pub age: Option<Age>,
 }
@@ -80,6 +80,6 @@ impl Listing {
 
     fn explain(&self, error: &super::template::ExecError) -> anyhow::Error {
         let names: Vec<&str> = self.columns.iter().map(|(name, _)| *name).collect();
-        anyhow!("{error}\n  the columns are {}", names.join(", "))
+        anyhow!("{error}\n  available columns: {}", names.join(", "))
     }
 }

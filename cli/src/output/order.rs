@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-/// Compares texts, but numbers in them by value: n2 comes before n10.
+/// Natural sort order, which compares numbers by value: n2 comes before n10.
 pub fn natural(one: &str, other: &str) -> Ordering {
     let split = |text: &str| {
         let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();

@@ -9,18 +9,18 @@ use std::io::{self, Write};
 pub struct Progress {
     live: bool,
     width: usize,
-    shown: Vec<String>,
+    drawn: Vec<String>,
 }
 
 impl Progress {
     /// With `live`, lines are redrawn, and cut at `width` characters.
     pub fn new(live: bool, width: usize) -> Self {
-        Self { live, width: width.max(20), shown: Vec::new() }
+        Self { live, width: width.max(20), drawn: Vec::new() }
     }
 
     /// Shows these lines in place of the previous ones. Without a terminal, only new lines are printed.
     pub fn show(&mut self, out: &mut Output<impl Write>, lines: Vec<String>) -> io::Result<()> {
-        if lines == self.shown {
+        if lines == self.drawn {
             return Ok(());
         }
         if self.live {
@@ -30,21 +30,21 @@ impl Progress {
                 writeln!(out, "{cut}")?;
             }
         } else {
-            for line in lines.iter().filter(|line| !self.shown.contains(line)) {
+            for line in lines.iter().filter(|line| !self.drawn.contains(line)) {
                 writeln!(out, "{line}")?;
             }
         }
-        self.shown = lines;
+        self.drawn = lines;
         out.flush()
     }
 
     /// Removes the lines from the terminal.
     pub fn clear(&mut self, out: &mut Output<impl Write>) -> io::Result<()> {
-        if self.live && !self.shown.is_empty() {
+        if self.live && !self.drawn.is_empty() {
             // Moves up to the first line, and erases everything from there on.
-            write!(out.raw(), "\x1b[{}A\r\x1b[J", self.shown.len())?;
+            write!(out.raw(), "\x1b[{}A\r\x1b[J", self.drawn.len())?;
         }
-        self.shown.clear();
+        self.drawn.clear();
         Ok(())
     }
 }

@@ -36,7 +36,7 @@ pub fn align(text: &str) -> String {
     out
 }
 
-/// The word with a capital letter at its beginning.
+/// Capitalizes the first letter.
 pub fn titled(word: &str) -> String {
     let mut chars = word.chars();
     chars.next().map(|first| first.to_uppercase().chain(chars).collect()).unwrap_or_default()

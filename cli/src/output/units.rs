@@ -1,4 +1,4 @@
-//! Sizes and ages, as people read them.
+//! Human-readable sizes and ages.
 
 pub use rswarm_formats::short::{cpus, duration, long_time, rfc3339, rough};
 pub use rswarm_formats::short::{parse_bytes, parse_cpus, parse_duration};

@@ -4,14 +4,14 @@ use clap::builder::TypedValueParser;
 use clap::{Arg, ArgAction, Command, value_parser};
 
 /// The program with an optional value for each flag. A flag without a value means the same as before.
-pub fn with_values(program: Command) -> Command {
-    program.mut_args(with_value).mut_subcommands(with_values)
+pub fn with_values(root: Command) -> Command {
+    root.mut_args(with_value).mut_subcommands(with_values)
 }
 
 fn with_value(arg: Arg) -> Arg {
     let is_bool = arg.get_value_parser().type_id() == value_parser!(bool).type_id();
     if !matches!(arg.get_action(), ArgAction::SetTrue) {
-        return if is_bool { arg.value_parser(truth()) } else { arg };
+        return if is_bool { arg.value_parser(bool_parser()) } else { arg };
     }
     let id = arg.get_id().clone();
     arg.action(ArgAction::Set)
@@ -19,13 +19,13 @@ fn with_value(arg: Arg) -> Arg {
         .require_equals(true)
         .default_missing_value("true")
         .default_value("false")
-        .value_parser(truth())
+        .value_parser(bool_parser())
         // As in Docker, the last of several wins.
         .overrides_with(id)
 }
 
-/// The words for true and false that Docker's flags accept.
-fn truth() -> impl TypedValueParser<Value = bool> {
+/// The boolean values that Docker's flags accept.
+fn bool_parser() -> impl TypedValueParser<Value = bool> {
     |text: &str| match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
@@ -51,18 +51,18 @@ mod tests {
         words: Vec<String>,
     }
 
-    fn parsed(words: &str) -> Result<Args, clap::Error> {
-        crate::parser::parse(std::iter::once("x").chain(words.split(' ')).map(OsString::from))
+    fn parsed(args: &str) -> Result<Args, clap::Error> {
+        crate::parser::parse(std::iter::once("x").chain(args.split(' ')).map(OsString::from))
     }
 
     #[test]
     fn a_flag_has_a_value_only_after_an_equals_sign() {
-        let detach = |words: &str| parsed(words).expect(words).detach;
-        for words in ["-d", "--detach", "--detach=true", "-d=1", "--detach true", "--detach=false --detach"] {
-            assert!(detach(words), "{words}");
+        let detach = |args: &str| parsed(args).expect(args).detach;
+        for args in ["-d", "--detach", "--detach=true", "-d=1", "--detach true", "--detach=false --detach"] {
+            assert!(detach(args), "{args}");
         }
-        for words in ["a", "--detach=false", "--detach=0", "-d=F", "-d --detach=False", "a b --detach"] {
-            assert!(!detach(words), "{words}");
+        for args in ["a", "--detach=false", "--detach=0", "-d=F", "-d --detach=False", "a b --detach"] {
+            assert!(!detach(args), "{args}");
         }
         let both = parsed("-it a b --detach=maybe").expect("what follows a word belongs to it");
         assert!(
@@ -79,8 +79,8 @@ mod tests {
     fn errors_and_help_show_a_flag_without_its_value() {
         let error = parsed("--detach=maybe").expect_err("it is neither").to_string();
         assert!(error.contains("expected true or false"), "{error}");
-        for words in ["--help", "--detach --help"] {
-            let help = parsed(words).expect_err("help").to_string();
+        for args in ["--help", "--detach --help"] {
+            let help = parsed(args).expect_err("help").to_string();
             assert!(help.contains("-d, --detach") && !help.contains("--detach["), "{help}");
         }
     }

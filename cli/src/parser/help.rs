@@ -5,7 +5,7 @@ use clap::Command;
 /// All commands in groups.
 pub const GROUPS: &[(&str, &[&str])] = &[
     ("Cluster", &["init", "join", "join-token", "leave", "rejoin", "update", "ca", "backup", "restore"]),
-    ("Insight", &["status", "doctor", "why", "inspect", "events", "version", "ui", "dashboard"]),
+    ("Monitoring", &["status", "doctor", "why", "inspect", "events", "version", "ui", "dashboard"]),
     ("Objects", &["service", "node", "network", "image", "volume", "secret", "config", "http"]),
     (
         "Containers",
@@ -30,7 +30,7 @@ pub const GROUPS: &[(&str, &[&str])] = &[
             "port-forward",
         ],
     ),
-    ("Trials", &["lab", "drill", "sim", "bench"]),
+    ("Testing", &["lab", "drill", "sim", "bench"]),
     ("Machine", &["login", "logout", "context", "daemon", "prepare-shutdown", "completion"]),
 ];
 
@@ -148,13 +148,13 @@ const INDENT: usize = 13;
 const WIDTH: usize = 80;
 
 /// The program with examples for each command, and with its commands in groups.
-pub fn described(program: Command) -> Command {
-    let program = with_examples(program, "");
-    if !program.has_subcommands() {
-        return program;
+pub fn described(root: Command) -> Command {
+    let root = with_examples(root, "");
+    if !root.has_subcommands() {
+        return root;
     }
-    let screen = screen(&program);
-    program.override_help(screen)
+    let screen = screen(&root);
+    root.override_help(screen)
 }
 
 fn with_examples(command: Command, path: &str) -> Command {
@@ -176,9 +176,9 @@ fn examples(command: &Command, path: &str) -> Option<String> {
 }
 
 /// The help of the program itself.
-fn screen(program: &Command) -> String {
-    let header = program.get_styles().get_header();
-    let about = program.get_about().map(ToString::to_string).unwrap_or_default();
+fn screen(root: &Command) -> String {
+    let header = root.get_styles().get_header();
+    let about = root.get_about().map(ToString::to_string).unwrap_or_default();
     let groups: String = GROUPS
         .iter()
         .map(|(group, names)| {
@@ -186,16 +186,16 @@ fn screen(program: &Command) -> String {
             format!("{header}{group}:{header:#}{space}{}\n", wrapped(names))
         })
         .collect();
-    let examples = examples(program, "").unwrap_or_default();
+    let examples = examples(root, "").unwrap_or_default();
     format!(
         "{about}\n\n\
          {header}Usage:{header:#} rswarm [OPTIONS] COMMAND\n\n\
          {groups}\n\
          {examples}\n\n\
          {header}Options:{header:#}\n  \
-         --socket PATH  Socket of the daemon to talk to; also RSWARM_SOCKET\n  \
-         --stale        Accept old answers to questions, which need no leader\n\n\
-         `rswarm help` describes all commands, and `rswarm help COMMAND` one.\n"
+         --socket PATH  Daemon socket to connect to [env: RSWARM_SOCKET]\n  \
+         --stale        Allow stale reads (works without a leader)\n\n\
+         Run `rswarm help` for all commands, or `rswarm help COMMAND` for details.\n"
     )
 }
 

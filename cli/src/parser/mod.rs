@@ -1,6 +1,6 @@
-//! Parses a command line as people type it: under Docker's names of commands, and with `--detach=false`.
+//! Parses the command line, accepting Docker's command names and flag values such as `--detach=false`.
 //!
-//! The words of a command line go in; a command comes out, or an error for the user with tips of our own.
+//! Returns a command, or a user-facing error with custom suggestions.
 
 mod flags;
 pub mod help;
@@ -13,37 +13,37 @@ use clap::error::Error;
 use clap::{Command, Parser};
 use std::ffi::OsString;
 
-/// Parses the words of a command line. The first is the program's name.
+/// Parses the arguments. The first is the binary name.
 ///
 /// # Errors
-/// With a text for the user: the mistake, or the help that was asked for.
-pub fn parse<P: Parser>(words: impl IntoIterator<Item = OsString>) -> Result<P, Error> {
-    let words: Vec<OsString> = words.into_iter().collect();
-    if words.len() == 2 && words[1] == "help" {
-        let help = P::command().try_get_matches_from([&*words[0], "--help".as_ref()]);
-        return Err(help.expect_err("help is no command"));
+/// A user-facing message: the usage error, or the requested help.
+pub fn parse<P: Parser>(args: impl IntoIterator<Item = OsString>) -> Result<P, Error> {
+    let args: Vec<OsString> = args.into_iter().collect();
+    if args.len() == 2 && args[1] == "help" {
+        let help = P::command().try_get_matches_from([&*args[0], "--help".as_ref()]);
+        return Err(help.expect_err("--help always returns an error"));
     }
     let plain = help::described(P::command());
-    let words = translated(&plain, words);
-    let mut program = flags::with_values(plain.clone());
-    let found = program.try_get_matches_from_mut(&words);
+    let args = translated(&plain, args);
+    let mut root = flags::with_values(plain.clone());
+    let found = root.try_get_matches_from_mut(&args);
     let parsed = found.and_then(|mut found| {
-        P::from_arg_matches_mut(&mut found).map_err(|error| error.format(&mut program))
+        P::from_arg_matches_mut(&mut found).map_err(|error| error.format(&mut root))
     });
-    parsed.map_err(|error| tips::replace(usual(error, &plain, &words), &plain, &words))
+    parsed.map_err(|error| tips::replace(without_flag_values(error, &plain, &args), &plain, &args))
 }
 
-/// The same error or help as without the values of flags, which would show `--detach[=<DETACH>]`.
-fn usual(error: Error, program: &Command, words: &[OsString]) -> Error {
-    let plain = program.clone().try_get_matches_from(words).err();
+/// Regenerates the error or help without flag values, which would show as `--detach[=<DETACH>]`.
+fn without_flag_values(error: Error, root: &Command, args: &[OsString]) -> Error {
+    let plain = root.clone().try_get_matches_from(args).err();
     plain.filter(|plain| plain.kind() == error.kind()).unwrap_or(error)
 }
 
-/// Parses the words of one command, for its tests. The first is its name.
+/// Parses the arguments of one command, for its tests. The first is the command name.
 #[cfg(test)]
 pub(crate) fn arguments<A: clap::Args>(
-    words: impl IntoIterator<Item = impl Into<OsString> + Clone>,
+    args: impl IntoIterator<Item = impl Into<OsString> + Clone>,
 ) -> Result<A, Error> {
-    let mut found = A::augment_args(Command::new("rswarm")).try_get_matches_from(words)?;
+    let mut found = A::augment_args(Command::new("rswarm")).try_get_matches_from(args)?;
     A::from_arg_matches_mut(&mut found)
 }

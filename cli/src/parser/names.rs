@@ -1,4 +1,4 @@
-//! Docker's names of commands that have another place here: `docker images` is `rswarm image ls`.
+//! Aliases for Docker commands that are named differently here: `docker images` is `rswarm image ls`.
 
 use clap::{Arg, Command};
 use std::ffi::OsString;
@@ -60,57 +60,57 @@ const COMPOSE_OPTIONS: [&str; 10] = [
 ];
 
 /// Moves the options between `compose` and its command behind the command, if that has another name here.
-fn move_compose_options(words: &mut [OsString], compose: usize) {
+fn move_compose_options(args: &mut [OsString], compose: usize) {
     let mut command = compose + 1;
-    while let Some(option) = words.get(command).filter(|word| word.as_encoded_bytes().starts_with(b"-")) {
+    while let Some(option) = args.get(command).filter(|word| word.as_encoded_bytes().starts_with(b"-")) {
         command += 1 + usize::from(COMPOSE_OPTIONS.iter().any(|known| option == known));
     }
     let is_renamed = |word: &OsString| {
         NAMES.iter().any(|(name, _)| name.strip_prefix("compose ").is_some_and(|name| word == name))
     };
-    if words.get(command).is_some_and(is_renamed) {
-        words[compose + 1..=command].rotate_right(1);
+    if args.get(command).is_some_and(is_renamed) {
+        args[compose + 1..=command].rotate_right(1);
     }
 }
 
-/// The words of a command line with our names of commands. `help` becomes an option, which every command has.
-pub fn translated(program: &Command, mut words: Vec<OsString>) -> Vec<OsString> {
-    if words.len() == 2 && words[1] == "-v" {
-        words[1] = "--version".into();
+/// Translates Docker's command names to ours. `help` becomes `--help`, which every command has.
+pub fn translated(root: &Command, mut args: Vec<OsString>) -> Vec<OsString> {
+    if args.len() == 2 && args[1] == "-v" {
+        args[1] = "--version".into();
     }
-    let Some(at) = place(program, &words) else { return words };
-    if words[at] == "help" {
-        words.remove(at);
-        words.push("--help".into());
-        return translated(program, words);
+    let Some(at) = command_position(root, &args) else { return args };
+    if args[at] == "help" {
+        args.remove(at);
+        args.push("--help".into());
+        return translated(root, args);
     }
-    if words[at] == "compose" {
-        move_compose_options(&mut words, at);
+    if args[at] == "compose" {
+        move_compose_options(&mut args, at);
     }
     for (dockers, ours) in NAMES {
         let count = dockers.split(' ').count();
-        let typed = words.iter().skip(at).take(count);
+        let typed = args.iter().skip(at).take(count);
         if typed.eq(dockers.split(' ')) {
-            drop(words.splice(at..at + count, ours.split(' ').map(OsString::from)));
+            drop(args.splice(at..at + count, ours.split(' ').map(OsString::from)));
             break;
         }
     }
-    words
+    args
 }
 
-/// The place of the command: the first word that is neither a global option nor its value.
-fn place(program: &Command, words: &[OsString]) -> Option<usize> {
+/// The position of the command: the first argument that is neither a global option nor its value.
+fn command_position(root: &Command, args: &[OsString]) -> Option<usize> {
     let has_value = |arg: &Arg, word: &str| {
         arg.get_action().takes_values()
             && arg.get_long().is_some_and(|name| word.strip_prefix("--") == Some(name))
     };
     let mut at = 1;
     loop {
-        let word = words.get(at)?.to_string_lossy();
+        let word = args.get(at)?.to_string_lossy();
         if !word.starts_with('-') {
             return Some(at);
         }
-        at += 1 + usize::from(program.get_arguments().any(|arg| has_value(arg, &word)));
+        at += 1 + usize::from(root.get_arguments().any(|arg| has_value(arg, &word)));
     }
 }
 
@@ -129,10 +129,10 @@ mod tests {
 
     #[test]
     fn dockers_names_lead_to_commands_here() {
-        let program = Program::command();
+        let root = Program::command();
         let known = |path: &str| {
             let mut names = path.split(' ');
-            names.try_fold(&program, |command, name| command.find_subcommand(name)).is_some()
+            names.try_fold(&root, |command, name| command.find_subcommand(name)).is_some()
         };
         for (dockers, ours) in NAMES {
             assert!(known(ours), "{ours}");
@@ -143,8 +143,8 @@ mod tests {
     #[test]
     fn only_the_command_is_translated() {
         let translated = |line: &str| {
-            let words = translated(&Program::command(), line.split(' ').map(OsString::from).collect());
-            words.join(std::ffi::OsStr::new(" ")).into_string().expect("text")
+            let args = translated(&Program::command(), line.split(' ').map(OsString::from).collect());
+            args.join(std::ffi::OsStr::new(" ")).into_string().expect("text")
         };
         for (typed, meant) in [
             ("rswarm images", "rswarm image ls"),

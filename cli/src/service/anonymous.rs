@@ -15,7 +15,8 @@ pub async fn warn_of_discarded(cx: &mut Context, client: &mut Client, names: &[S
             let (name, paths) = (&service.spec.name, of_image(client, container).await);
             let warning = |path: &String| {
                 format!(
-                    "{name} loses the files in {path}, a VOLUME of its image, with each task; mount a named volume there"
+                    "{name} loses the data in {path}, a VOLUME of its image, whenever a task is replaced; mount \
+                     a named volume there"
                 )
             };
             cx.warn(&paths.iter().map(warning).collect::<Vec<_>>())?;
@@ -34,8 +35,8 @@ pub async fn warn_of_takeover(cx: &mut Context, client: &mut Client, names: &[St
             let name = &service.spec.name;
             let warning = |path: &String| {
                 format!(
-                    "the present tasks of {name} were not started with persistent anonymous volumes, so their successors \
-                     get an empty {path}; save the files with `rswarm cp TASK:{path} DIRECTORY`"
+                    "the current tasks of {name} were started without persistent anonymous volumes, so their \
+                     replacements get an empty {path}; save the files with `rswarm cp TASK:{path} DIRECTORY`"
                 )
             };
             cx.warn(&paths.iter().map(warning).collect::<Vec<_>>())?;

@@ -8,10 +8,10 @@ use anyhow::{Context as _, Result};
 use std::io::Write as _;
 use std::path::PathBuf;
 
-/// Apply a saved plan, if it still holds
+/// Apply a saved plan if it is still valid
 #[derive(Debug, clap::Args)]
 pub struct ApplyPlan {
-    /// File that --plan-out wrote
+    /// Plan file written by --plan-out
     #[arg(value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
@@ -22,15 +22,15 @@ impl ApplyPlan {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let plan = dry_run::read(&self.file)?;
         let mut client = cx.client().await?;
-        let answer = client.insight.apply_plan(pb::ApplyPlanRequest { plan: plan.into() }).await.answered();
-        let answer = answer.with_context(|| format!("cannot apply {}", self.file.display()))?;
-        writeln!(cx.out, "{}", answer.name)?;
+        let response = client.insight.apply_plan(pb::ApplyPlanRequest { plan: plan.into() }).await.answered();
+        let response = response.with_context(|| format!("cannot apply {}", self.file.display()))?;
+        writeln!(cx.out, "{}", response.name)?;
         cx.out.flush()?;
-        if let Some(service) = answer.service {
-            wait::revised(cx, &mut client, &answer.name, &service, &self.wait).await
-        } else if let Some(set) = answer.set {
+        if let Some(service) = response.service {
+            wait::revised(cx, &mut client, &response.name, &service, &self.wait).await
+        } else if let Some(set) = response.set {
             finish(cx, &mut client, set, &self.wait).await
-        } else if let Some(content) = answer.content {
+        } else if let Some(content) = response.content {
             follow(cx, &mut client, &content.services, &self.wait).await
         } else {
             Ok(())

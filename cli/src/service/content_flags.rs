@@ -9,12 +9,11 @@ use std::fmt::Write as _;
 /// The options of `create` and `run`.
 #[derive(Debug, Default, clap::Args)]
 pub struct ContentOptions {
-    /// Give the container a secret as a file in /run/secrets, or at target=PATH. A new version replaces the task, or
-    /// with on-change=none or on-change=signal=HUP only the file
+    /// Mount a secret as a file in /run/secrets, or at target=PATH. A new version replaces the task, or only the file
+    /// with on-change=none or on-change=signal=HUP
     #[arg(long = "secret", value_name = "SECRET|source=SECRET,target=…", value_parser = content_file)]
     secrets: Vec<ContentFile>,
-    /// Give the container a config as a file in /, or at target=PATH. Further keys, as for --secret: uid, gid, mode,
-    /// on-change
+    /// Mount a config as a file in /, or at target=PATH. Also accepts uid, gid, mode and on-change, like --secret
     #[arg(long = "config", value_name = "CONFIG|source=CONFIG,target=…", value_parser = content_file)]
     configs: Vec<ContentFile>,
 }
@@ -29,16 +28,16 @@ impl ContentOptions {
 /// The options of `update`.
 #[derive(Debug, Default, clap::Args)]
 pub struct ContentChanges {
-    /// Give the container another secret, or the current version of one that it has
+    /// Add a secret, or update one to its current version
     #[arg(long, value_name = "SECRET|source=SECRET,target=…", value_parser = content_file)]
     secret_add: Vec<ContentFile>,
-    /// Take a secret away from the container
+    /// Remove a secret
     #[arg(long, value_name = "SECRET")]
     secret_rm: Vec<String>,
-    /// Give the container another config, or the current version of one that it has
+    /// Add a config, or update one to its current version
     #[arg(long, value_name = "CONFIG|source=CONFIG,target=…", value_parser = content_file)]
     config_add: Vec<ContentFile>,
-    /// Take a config away from the container
+    /// Remove a config
     #[arg(long, value_name = "CONFIG")]
     config_rm: Vec<String>,
 }
@@ -61,10 +60,10 @@ impl ContentChanges {
     }
 }
 
-fn change(kind: ContentKind, files: &mut Vec<ContentFile>, gone: &[String], added: Vec<ContentFile>) {
-    files.retain(|file| !gone.iter().any(|name| is_of(file, name)));
+fn change(kind: ContentKind, files: &mut Vec<ContentFile>, removed: &[String], added: Vec<ContentFile>) {
+    files.retain(|file| !removed.iter().any(|name| is_of(file, name)));
     for new in added {
-        // One program does not see two versions of the same secret.
+        // A container never sees two versions of the same secret.
         for file in files.iter_mut().filter(|file| is_of(file, &new.name)) {
             (file.version, file.payload) = (0, PayloadId::default());
         }
@@ -80,7 +79,7 @@ fn is_of(file: &ContentFile, name: &str) -> bool {
     file.name == name || file.content.to_string() == name
 }
 
-/// The secrets and configs of a container, for people and in Docker's form.
+/// Writes a container's secrets and configs for `--pretty`, as Docker does.
 pub fn pretty(out: &mut String, container: &ContainerSpec) -> std::fmt::Result {
     let profile = &container.profile;
     for (heading, kind, files) in [

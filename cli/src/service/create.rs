@@ -20,7 +20,7 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Run containers of an image on the cluster
+/// Create a service
 #[derive(Debug, clap::Args)]
 pub struct Create {
     #[command(flatten)]
@@ -40,25 +40,25 @@ pub struct Create {
 pub struct SpecOptions {
     /// Image to run
     image: String,
-    /// Arguments that replace the image's
+    /// Arguments that override the image's command
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     args: Vec<String>,
-    /// Name of the service [default: made up]
+    /// Service name [default: generated]
     #[arg(long)]
     name: Option<String>,
-    /// Number and placement of the tasks
+    /// Service mode
     #[arg(long, value_enum, default_value = "replicated")]
     mode: ModeArg,
     /// Set an environment variable; without a value, it is taken from this shell
     #[arg(short, long = "env", value_name = "NAME[=VALUE]")]
     env: Vec<Env>,
-    /// Read environment variables from a file with one on each line
+    /// Read environment variables from a file, one per line
     #[arg(long, value_name = "FILE")]
     env_file: Vec<PathBuf>,
-    /// Set a label of the service
+    /// Set a service label
     #[arg(short, long = "label", value_name = "KEY[=VALUE]", value_parser = short::label)]
     labels: Vec<(String, String)>,
-    /// Set a label of the containers, which OCI runtimes get as an annotation
+    /// Set a container label, which is passed to the OCI runtime as an annotation
     #[arg(long = "container-label", value_name = "KEY[=VALUE]", value_parser = short::label)]
     container_labels: Vec<(String, String)>,
     /// Run only on nodes that match, for example node.labels.disk==ssd
@@ -73,15 +73,15 @@ pub struct SpecOptions {
     /// Publish a port on every node
     #[arg(short, long = "publish", value_name = "[PUBLISHED:]TARGET[/PROTOCOL]")]
     publish: Vec<Published>,
-    /// Let only these services connect: to one port, or to all
+    /// Allow connections only from these services, to one port or to all
     #[arg(long, value_name = "SERVICE[:PORT[/PROTOCOL]]")]
     allow_from: Vec<Allow>,
     #[command(flatten)]
     http: super::http_flags::HttpOptions,
-    /// Mount a volume, a directory of the node, or memory
+    /// Attach a volume, bind or tmpfs mount
     #[arg(long = "mount", value_name = "type=bind|tmpfs,…", value_parser = mount)]
     mounts: Vec<Mount>,
-    /// Join a network, optionally under further names; `host` is the node's own
+    /// Attach to a network, optionally with aliases; `host` is the node's network
     #[arg(long = "network", value_name = "NETWORK|name=NETWORK,alias=…")]
     networks: Vec<Join>,
     #[command(flatten)]
@@ -99,15 +99,15 @@ impl Create {
         let name = spec.name.clone();
         let has_ports = !spec.endpoint.ports.is_empty() || !spec.endpoint.http.is_empty();
         let mut client = cx.client().await?;
-        if !dry.is_asked() {
+        if !dry.is_enabled() {
             registry.share(cx, &mut client, &spec).await?;
         }
-        let request = asked(&mut client, spec, networks).await?;
-        if dry.is_asked() {
+        let request = build_request(&mut client, spec, networks).await?;
+        if dry.is_enabled() {
             return dry.rehearse(cx, &mut client, Planned::CreateService(request)).await;
         }
         let created = created(cx, &mut client, &name, request).await?;
-        wait.tell(cx, &created.images)?;
+        wait.print_notes(cx, &created.images)?;
         writeln!(cx.out, "{}", created.id)?;
         cx.out.flush()?;
         wait::settled(cx, &mut client, &name, created.version, &wait).await?;
@@ -120,7 +120,7 @@ impl Create {
 }
 
 /// A request for a service that joins these networks.
-pub async fn asked(
+pub async fn build_request(
     client: &mut Client,
     mut spec: ServiceSpec,
     networks: Vec<Join>,
@@ -170,7 +170,7 @@ impl SpecOptions {
         task.placement.constraints = self.constraints;
         self.rules.apply(&mut task);
         let mut spec = ServiceSpec {
-            name: self.name.unwrap_or_else(made_up_name),
+            name: self.name.unwrap_or_else(random_name),
             labels: self.labels.into_iter().collect(),
             mode,
             task: Arc::new(task),
@@ -192,7 +192,7 @@ impl SpecOptions {
 }
 
 /// A random name that is unlikely to be taken.
-fn made_up_name() -> String {
+fn random_name() -> String {
     const FIRST: [&str; 16] = [
         "amber", "brisk", "calm", "deep", "eager", "fair", "gentle", "hardy", "keen", "lucid", "merry",
         "noble", "quiet", "rapid", "sunny", "vivid",
@@ -279,7 +279,7 @@ mod tests {
         assert_eq!(spec("--mode global rswarm/demo").mode, Mode::Global);
         let parsed = parse("--mode global --replicas 2 rswarm/demo").expect("it parses");
         let error = parsed.spec().expect_err("a number");
-        assert_eq!(error.to_string(), "--replicas is for replicated services and jobs; this one is global");
+        assert_eq!(error.to_string(), "--replicas only applies to replicated services and jobs; this service is global");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The options of `service create` and `service update` for the services for which a new one waits.
+//! The dependency options of `service create` and `service update`.
 
 use super::removals::absent;
 use rswarm_control::model::{Condition, ServiceSpec};
@@ -6,7 +6,7 @@ use rswarm_control::model::{Condition, ServiceSpec};
 /// The option of a new service.
 #[derive(Debug, clap::Args)]
 pub struct DependsOn {
-    /// Have no tasks before another service has started, or before it is `healthy` or has `completed`
+    /// Wait to start until another service has started, is `healthy` or has `completed`
     #[arg(long, value_name = "SERVICE[=CONDITION]", value_parser = dependency)]
     depends_on: Vec<(String, Condition)>,
 }
@@ -14,10 +14,10 @@ pub struct DependsOn {
 /// The options of a service that exists.
 #[derive(Debug, clap::Args)]
 pub struct DependsOnChanges {
-    /// Wait for another service, too, if the service has not started yet
+    /// Add a dependency; applies only if the service has not started yet
     #[arg(long, value_name = "SERVICE[=CONDITION]", value_parser = dependency)]
     depends_on_add: Vec<(String, Condition)>,
-    /// No longer wait for a service
+    /// Remove a dependency
     #[arg(long, value_name = "SERVICE")]
     depends_on_rm: Vec<String>,
 }
@@ -29,7 +29,7 @@ impl DependsOn {
 }
 
 impl DependsOnChanges {
-    /// Warnings about services for which the other one does not wait.
+    /// Warnings about removed dependencies that the service does not have.
     pub fn absent(&self, spec: &ServiceSpec) -> Vec<String> {
         absent("--depends-on-rm", &self.depends_on_rm, |name| spec.depends_on.contains_key(name))
     }
@@ -41,7 +41,7 @@ impl DependsOnChanges {
     }
 }
 
-/// A service and the condition for which another one waits: `db`, `db=healthy`. Compose's words are known, too.
+/// Parses a dependency such as `db` or `db=healthy`. Also accepts Compose's condition names.
 fn dependency(text: &str) -> Result<(String, Condition), String> {
     let (name, word) = text.split_once('=').unwrap_or((text, "started"));
     let conditions = [
@@ -52,7 +52,7 @@ fn dependency(text: &str) -> Result<(String, Condition), String> {
     let known = conditions.iter().find(|(short, condition)| [*short, condition.word()].contains(&word));
     match known {
         Some((_, condition)) => Ok((name.to_owned(), *condition)),
-        None => Err(format!("`{word}` is not a condition; there are `started`, `healthy` and `completed`")),
+        None => Err(format!("invalid condition `{word}`: expected `started`, `healthy` or `completed`")),
     }
 }
 
@@ -87,7 +87,7 @@ mod tests {
 
         let words = "update --depends-on-rm cache --depends-on-rm mail --depends-on-add db";
         let options = Updated::try_parse_from(words.split_whitespace()).expect("it parses").options;
-        let warned = "--depends-on-rm mail removes nothing: the service does not have it";
+        let warned = "--depends-on-rm mail has no effect: not set on the service";
         assert_eq!(options.absent(&spec), [warned]);
         options.apply(&mut spec);
         assert_eq!(spec.depends_on.get("cache"), None);
@@ -97,6 +97,6 @@ mod tests {
     #[test]
     fn an_unknown_condition_is_refused() {
         let error = dependency("db=ready").expect_err("there is none of that name");
-        assert!(error.contains("`ready` is not a condition"), "{error}");
+        assert!(error.contains("invalid condition `ready`"), "{error}");
     }
 }

@@ -23,22 +23,21 @@ const FILE_MAX: u64 = 64 << 20;
 /// The options for a dry run.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct DryRun {
-    /// Show what would change, which tasks would go to which nodes, and what would be reserved meanwhile;
-    /// change nothing
+    /// Preview the changes, task placement and peak reservations without applying anything
     #[arg(long)]
     dry_run: bool,
-    /// Like --dry-run, and write the plan to a file for `rswarm service apply-plan`
+    /// Like --dry-run, but also save the plan to a file for `rswarm service apply-plan`
     #[arg(long, value_name = "FILE")]
     plan_out: Option<PathBuf>,
 }
 
 impl DryRun {
     /// Whether the command must not change anything.
-    pub fn is_asked(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         self.dry_run || self.plan_out.is_some()
     }
 
-    /// Whether the plan is written to a file, which has room for only one.
+    /// Whether the plan is written to a file, which holds only one plan.
     pub fn writes(&self) -> bool {
         self.plan_out.is_some()
     }
@@ -46,34 +45,34 @@ impl DryRun {
     /// Prints the effects that a request would have.
     pub async fn rehearse(&self, cx: &mut Context, client: &mut Client, what: What) -> Result<()> {
         let request = pb::PlannedRequest { what: Some(what) };
-        let told = client.insight.rehearse(request).await.answered()?;
-        cx.warn(&told.warnings)?;
-        for (action, line) in diff(&told) {
-            let colour = match action {
+        let plan = client.insight.rehearse(request).await.answered()?;
+        cx.warn(&plan.warnings)?;
+        for (action, line) in diff(&plan) {
+            let color = match action {
                 Action::Add => Color::Green,
                 Action::Remove => Color::Red,
                 Action::Change | Action::Unspecified => Color::Yellow,
             };
-            let line = cx.paint(colour, &line, &line);
+            let line = cx.paint(color, &line, &line);
             writeln!(cx.out, "{line}")?;
         }
-        write!(cx.out, "{}", render(&told, &moving_volumes(client, &told).await)?)?;
+        write!(cx.out, "{}", render(&plan, &moving_volumes(client, &plan).await)?)?;
         if let Some(path) = &self.plan_out {
-            let text = serde_json::to_string_pretty(&file(&told))? + "\n";
+            let text = serde_json::to_string_pretty(&file(&plan))? + "\n";
             std::fs::write(path, text)
                 .with_context(|| format!("cannot write the plan to {}", path.display()))?;
-            writeln!(cx.out, "\nThe plan is in {0}: `rswarm service apply-plan {0}`", path.display())?;
+            writeln!(cx.out, "\nSaved the plan to {0}. Apply it with `rswarm service apply-plan {0}`", path.display())?;
         }
         Ok(())
     }
 }
 
 /// A line for each volume that follows its task to another node. A cluster that cannot list volumes moves none.
-async fn moving_volumes(client: &mut Client, told: &pb::Rehearsal) -> Vec<String> {
-    let moved = |place: &&Place| {
-        place.fate() == Fate::Replaced && place.before != place.after && !place.after.is_empty()
+async fn moving_volumes(client: &mut Client, plan: &pb::Rehearsal) -> Vec<String> {
+    let moved = |placement: &&Place| {
+        placement.fate() == Fate::Replaced && placement.before != placement.after && !placement.after.is_empty()
     };
-    let moved: Vec<&Place> = told.places.iter().filter(moved).collect();
+    let moved: Vec<&Place> = plan.places.iter().filter(moved).collect();
     if moved.is_empty() {
         return Vec::new();
     }
@@ -85,15 +84,15 @@ async fn moving_volumes(client: &mut Client, told: &pb::Rehearsal) -> Vec<String
         let is_movable =
             |it: &&pb::ClusterVolume| matches!(it.kind(), pb::VolumeKind::Named | pb::VolumeKind::Anonymous);
         let volume = listed.volume.as_ref().filter(is_movable).filter(|it| it.scope == "single")?;
-        let uses = |place: &Place| {
-            place
+        let uses = |placement: &Place| {
+            placement
                 .name
                 .rsplit_once('.')
                 .is_some_and(|(service, _)| listed.services.iter().any(|it| it == service))
         };
-        let place =
-            moved.iter().find(|place| uses(place) && node_names.get(&volume.home) == Some(&place.before))?;
-        Some((volume.clone(), place.name.clone()))
+        let placement =
+            moved.iter().find(|placement| uses(placement) && node_names.get(&volume.home) == Some(&placement.before))?;
+        Some((volume.clone(), placement.name.clone()))
     };
     let moving: Vec<_> = volumes.iter().filter_map(follows).collect();
     let measured = match moving.is_empty() {
@@ -115,10 +114,10 @@ async fn moving_volumes(client: &mut Client, told: &pb::Rehearsal) -> Vec<String
 }
 
 /// The changes as the lines of a diff, by object.
-pub(crate) fn diff(told: &pb::Rehearsal) -> Vec<(Action, String)> {
+pub(crate) fn diff(plan: &pb::Rehearsal) -> Vec<(Action, String)> {
     // An older leader sends only the fields of the model.
-    if told.changes.is_empty() {
-        return told.differences.iter().map(|difference| (Action::Change, changed(difference))).collect();
+    if plan.changes.is_empty() {
+        return plan.differences.iter().map(|difference| (Action::Change, changed(difference))).collect();
     }
     let sign = |action| match action {
         Action::Add => '+',
@@ -137,32 +136,32 @@ pub(crate) fn diff(told: &pb::Rehearsal) -> Vec<(Action, String)> {
         let escaped = |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
         (value.action(), text.chars().map(escaped).collect())
     };
-    let lines = told.changes.iter().flat_map(|change| {
+    let lines = plan.changes.iter().flat_map(|change| {
         let head = (change.action(), format!("{} {}", sign(change.action()), change.object));
         std::iter::once(head).chain(change.values.iter().map(line))
     });
     lines.collect()
 }
 
-fn render(told: &pb::Rehearsal, volumes: &[String]) -> Result<String> {
+fn render(plan: &pb::Rehearsal, volumes: &[String]) -> Result<String> {
     let mut text = String::new();
-    if told.differences.is_empty() {
-        text += "Nothing changes in what is asked for.\n";
+    if plan.differences.is_empty() {
+        text += "No changes to the desired state.\n";
     }
-    let stay = told.places.iter().filter(|place| place.fate() == Fate::Stays).count();
-    if told.places.len() > stay {
-        writeln!(text, "\n{}", moves(told)?.trim_end())?;
+    let stay = plan.places.iter().filter(|placement| placement.fate() == Fate::Stays).count();
+    if plan.places.len() > stay {
+        writeln!(text, "\n{}", moves(plan)?.trim_end())?;
     }
     if !volumes.is_empty() {
         writeln!(text, "\n{}", volumes.join("\n"))?;
     }
     if stay > 0 {
-        writeln!(text, "\n{stay} {} as they are.", if stay == 1 { "task stays" } else { "tasks stay" })?;
+        writeln!(text, "\n{stay} {} unchanged.", if stay == 1 { "task stays" } else { "tasks stay" })?;
     }
-    if !told.peaks.is_empty() {
+    if !plan.peaks.is_empty() {
         let mut rows =
             "\nRESERVED ON\tCPUS NOW\tAT MOST\tTHEN\tOF\tMEMORY NOW\tAT MOST\tTHEN\tOF\n".to_owned();
-        for Peak { node, before, most, after, capacity } in &told.peaks {
+        for Peak { node, before, most, after, capacity } in &plan.peaks {
             let all = [before, most, after, capacity].map(|resources| resources.unwrap_or_default());
             let of_cpus: Vec<String> = all.iter().map(|resources| cpus(resources.nano_cpus)).collect();
             let of_memory: Vec<String> = all.iter().map(|resources| memory(resources.memory_bytes)).collect();
@@ -170,24 +169,24 @@ fn render(told: &pb::Rehearsal, volumes: &[String]) -> Result<String> {
         }
         text += &table::align(&rows);
     }
-    let took = duration(Duration::from_millis(told.took_ms));
-    match told.settled {
-        true => writeln!(text, "\nIt takes {took} and what the nodes need. Nothing was changed.")?,
+    let took = duration(Duration::from_millis(plan.took_ms));
+    match plan.settled {
+        true => writeln!(text, "\nEstimated time: {took}, plus the time that the nodes need. Nothing was changed.")?,
         false => {
-            writeln!(text, "\nIt does NOT come to what is asked for, after {took}. Nothing was changed.")?
+            writeln!(text, "\nThe change does NOT converge after {took}. Nothing was changed.")?
         }
     }
     Ok(text)
 }
 
 /// A line for each task that does not stay as it is; empty if all stay.
-pub fn moves(told: &pb::Rehearsal) -> Result<String> {
+pub fn moves(plan: &pb::Rehearsal) -> Result<String> {
     let mut rows = String::new();
-    for place in told.places.iter().filter(|place| place.fate() != Fate::Stays) {
-        let Place { name, before, after, note, .. } = place;
+    for placement in plan.places.iter().filter(|placement| placement.fate() != Fate::Stays) {
+        let Place { name, before, after, note, .. } = placement;
         let or_none = |node: &str| if node.is_empty() { "-".to_owned() } else { node.to_owned() };
-        let why = if note.is_empty() { String::new() } else { format!(", waits: {note}") };
-        writeln!(rows, "{name}\t{}\t{}\t{}{why}", or_none(before), or_none(after), fate(place))?;
+        let why = if note.is_empty() { String::new() } else { format!(", pending: {note}") };
+        writeln!(rows, "{name}\t{}\t{}\t{}{why}", or_none(before), or_none(after), fate(placement))?;
     }
     if rows.is_empty() {
         return Ok(rows);
@@ -204,11 +203,11 @@ fn changed(difference: &pb::rehearsal::Difference) -> String {
     }
 }
 
-fn fate(place: &Place) -> &'static str {
-    match place.fate() {
+fn fate(placement: &Place) -> &'static str {
+    match placement.fate() {
         Fate::Stays => "stays",
         Fate::Starts => "starts",
-        Fate::Replaced if place.before == place.after => "is replaced there",
+        Fate::Replaced if placement.before == placement.after => "is replaced there",
         Fate::Replaced => "moves",
         Fate::Stops => "stops",
         Fate::Unspecified => "",
@@ -216,16 +215,16 @@ fn fate(place: &Place) -> &'static str {
 }
 
 /// The contents of a plan file: descriptions for people and tools, and the plan itself.
-pub(crate) fn file(told: &pb::Rehearsal) -> Value {
-    let places = told.places.iter().map(
-        |place| json!({ "name": place.name, "now": place.before, "then": place.after, "what": fate(place) }),
+pub(crate) fn file(plan: &pb::Rehearsal) -> Value {
+    let places = plan.places.iter().map(
+        |placement| json!({ "name": placement.name, "now": placement.before, "then": placement.after, "what": fate(placement) }),
     );
     json!({
         "rswarm_plan": FORMAT,
-        "index": told.index,
-        "changes": told.differences.iter().map(changed).collect::<Vec<_>>(),
+        "index": plan.index,
+        "changes": plan.differences.iter().map(changed).collect::<Vec<_>>(),
         "tasks": places.collect::<Vec<_>>(),
-        "plan": BASE64.encode(&told.plan),
+        "plan": BASE64.encode(&plan.plan),
     })
 }
 
@@ -234,18 +233,18 @@ pub fn read(path: &Path) -> Result<Vec<u8>> {
     let what = || format!("cannot read the plan in {}", path.display());
     let size = std::fs::metadata(path).with_context(what)?.len();
     if size > FILE_MAX {
-        return Err(Failure::failed(format!("{} is no plan: it has {size} bytes", path.display())).into());
+        return Err(Failure::failed(format!("{} is not a plan file: too large ({size} bytes)", path.display())).into());
     }
     let text = std::fs::read_to_string(path).with_context(what)?;
     let no_plan = |why: String| {
-        Failure::failed(format!("{} is no plan: {why}", path.display()))
-            .help("make one with --plan-out FILE, as in `rswarm service update --plan-out FILE …`")
+        Failure::failed(format!("{} is not a plan file: {why}", path.display()))
+            .help("create one with --plan-out FILE, as in `rswarm service update --plan-out FILE …`")
     };
     let file: Value = serde_json::from_str(&text).map_err(|error| no_plan(error.to_string()))?;
     match file["rswarm_plan"].as_u64() {
         Some(FORMAT) => {}
         Some(other) => {
-            return Err(no_plan(format!("its format is {other}, and this version reads {FORMAT}")).into());
+            return Err(no_plan(format!("unsupported format version {other} (expected {FORMAT})")).into());
         }
         None => return Err(no_plan("`rswarm_plan` is missing".into()).into()),
     }
@@ -258,7 +257,7 @@ mod tests {
     use super::*;
 
     fn told() -> pb::Rehearsal {
-        let place = |name: &str, before: &str, after: &str, fate: Fate| Place {
+        let placement = |name: &str, before: &str, after: &str, fate: Fate| Place {
             name: name.into(),
             before: before.into(),
             after: after.into(),
@@ -273,9 +272,9 @@ mod tests {
                 after: "\"demo:2\"".into(),
             }],
             places: vec![
-                place("web.1", "n1", "n2", Fate::Replaced),
-                place("web.2", "n2", "", Fate::Stops),
-                place("web.3", "n3", "n3", Fate::Stays),
+                placement("web.1", "n1", "n2", Fate::Replaced),
+                placement("web.2", "n2", "", Fate::Stops),
+                placement("web.3", "n3", "n3", Fate::Stays),
             ],
             took_ms: 25_000,
             settled: true,
@@ -299,7 +298,7 @@ mod tests {
         std::fs::write(to.path(), file(&told()).to_string()).expect("it is written");
         assert_eq!(read(to.path()).expect("a plan"), [1, 2, 3]);
         for (broken, why) in
-            [("{", "EOF"), ("{}", "`rswarm_plan` is missing"), (r#"{"rswarm_plan":2}"#, "its format is 2")]
+            [("{", "EOF"), ("{}", "`rswarm_plan` is missing"), (r#"{"rswarm_plan":2}"#, "unsupported format version 2")]
         {
             std::fs::write(to.path(), broken).expect("it is written");
             let error = read(to.path()).expect_err("no plan").to_string();

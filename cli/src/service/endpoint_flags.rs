@@ -17,11 +17,10 @@ use std::sync::Arc;
 /// Options of both `create` and `update`. An absent option changes nothing.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct EndpointOptions {
-    /// Address behind the service's name: one virtual IP, or the addresses of its tasks in turn [default: vip]
+    /// Endpoint mode: a virtual IP, or DNS round robin over the tasks [default: vip]
     #[arg(long, value_enum)]
     endpoint_mode: Option<EndpointArg>,
-    /// Send each client's connections, to the service or its published ports, to the same task as long as it
-    /// accepts any
+    /// Send each client's connections, including those to published ports, to the same task while it is available
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     client_affinity: Option<bool>,
 }
@@ -31,7 +30,7 @@ pub struct EndpointOptions {
 enum EndpointArg {
     /// One virtual IP
     Vip,
-    /// The addresses of the tasks
+    /// DNS round robin over the task addresses
     Dnsrr,
 }
 
@@ -48,7 +47,7 @@ impl EndpointOptions {
     }
 }
 
-/// A network to join, and the service's further names on it: `backend`, or
+/// A network to join, and the service's aliases on it: `backend`, or
 /// `name=backend,alias=db,alias=store`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Join {
@@ -71,10 +70,10 @@ impl FromStr for Join {
                 Some(("alias", value)) => {
                     aliases.insert(value.to_owned());
                 }
-                _ => return Err(format!("`{part}` is neither name= nor alias=")),
+                _ => return Err(format!("invalid option `{part}`: expected name= or alias=")),
             }
         }
-        Ok(Self { network: network.ok_or("name= is missing: the network to join")?, aliases })
+        Ok(Self { network: network.ok_or("name= is required to specify the network")?, aliases })
     }
 }
 
@@ -90,7 +89,7 @@ impl Join {
         let (mut left, mut unjoined) = (left.to_vec(), Vec::new());
         let names_host =
             joined.iter().map(|join| &join.network).chain(&left).any(|name| name == HOST_NETWORK);
-        // A network of the cluster that is called so takes precedence.
+        // A cluster network with that name takes precedence.
         if names_host && client.networks(&[]).await?.iter().all(|network| network.name != HOST_NETWORK) {
             unjoined = Self::change_host(&mut joined, &mut left, Arc::make_mut(&mut spec.task))?;
         }
@@ -249,7 +248,7 @@ mod tests {
         assert_eq!("name=back".parse(), Ok(join("back", &[])));
         assert_eq!("alias=db,name=back,alias=store".parse(), Ok(join("back", &["db", "store"])));
         for (text, why) in
-            [("alias=db", "name= is missing"), ("name=back,ip=10.0.0.9", "`ip=10.0.0.9` is neither")]
+            [("alias=db", "name= is required"), ("name=back,ip=10.0.0.9", "invalid option `ip=10.0.0.9`")]
         {
             let error = text.parse::<Join>().expect_err(text);
             assert!(error.contains(why), "{text}: {error}");

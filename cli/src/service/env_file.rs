@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Read as _};
 use std::path::Path;
 
-/// Longest line, with its end, in bytes. Docker's command line refuses longer ones, too.
+/// Maximum line length in bytes, including the line ending. The Docker CLI also rejects longer lines.
 const LINE_MAX: u64 = 64 << 10;
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
@@ -38,7 +38,7 @@ fn parse(mut file: impl BufRead) -> Result<Vec<Env>> {
 
 /// The variable of a line; none if it is empty or a comment.
 fn variable(line: &[u8]) -> Result<Option<Env>> {
-    let line = std::str::from_utf8(line).context("it is not UTF-8")?;
+    let line = std::str::from_utf8(line).context("invalid UTF-8")?;
     let line = line.strip_suffix('\n').unwrap_or(line);
     let line = line.strip_suffix('\r').unwrap_or(line).trim_start();
     if line.is_empty() || line.starts_with('#') {
@@ -46,7 +46,7 @@ fn variable(line: &[u8]) -> Result<Option<Env>> {
     }
     let name = line.split('=').next().unwrap_or_default();
     if name.contains([' ', '\t']) {
-        bail!("`{name}` has a space, and names of variables have none; write NAME=VALUE");
+        bail!("variable name `{name}` contains whitespace; expected NAME=VALUE");
     }
     let variable: Env = line.parse().map_err(anyhow::Error::msg)?;
     Ok(Some(variable))
@@ -83,8 +83,8 @@ mod tests {
     fn lines_that_are_no_variables_are_refused_by_number() {
         let long = format!("A=1\nB={}", "x".repeat(1 << 16));
         for (text, expected) in [
-            (&b"A=1\nexport B=2"[..], "line 2: `export B` has a space"),
-            (b"B =2", "line 1: `B ` has a space"),
+            (&b"A=1\nexport B=2"[..], "line 2: variable name `export B` contains whitespace"),
+            (b"B =2", "line 1: variable name `B ` contains whitespace"),
             (b"\n=2", "line 2: a variable is written NAME=VALUE"),
             (b"A=\xff", "line 1: it is not UTF-8"),
             (long.as_bytes(), "line 2 is longer than 64 KiB"),

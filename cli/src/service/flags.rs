@@ -26,7 +26,7 @@ impl FromStr for Env {
             None => (text, None),
         };
         if name.is_empty() {
-            return Err("a variable is written NAME=VALUE, for example PORT=80".into());
+            return Err("expected NAME=VALUE, for example PORT=80".into());
         }
         Ok(Self { name: name.into(), value })
     }
@@ -57,43 +57,43 @@ pub fn put<T: PartialEq>(list: &mut Vec<T>, value: T) {
 }
 
 /// Removes values from a list, and adds those that it does not have yet.
-pub fn edit<T: PartialEq>(list: &mut Vec<T>, gone: &[T], new: Vec<T>) {
-    list.retain(|value| !gone.contains(value));
+pub fn edit<T: PartialEq>(list: &mut Vec<T>, removed: &[T], new: Vec<T>) {
+    list.retain(|value| !removed.contains(value));
     new.into_iter().for_each(|value| put(list, value));
 }
 
-/// The ends after which a task is replaced, as an option's value.
+/// The restart condition, as an option's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum RestartArg {
     /// Never
     None,
-    /// After every end but a clean exit
+    /// Unless the task exits with code 0
     OnFailure,
-    /// After every end
+    /// Whenever the task exits
     Any,
 }
 
 /// The handling of a task whose node is lost, as an option's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum LossArg {
-    /// Another task replaces it at once
+    /// Replace the task immediately
     Replace,
-    /// Another task replaces it when it has certainly stopped: never two at once
+    /// Replace the task once it is known to have stopped, so that two never run at once
     Fence,
-    /// It is not replaced until its node is back or removed
+    /// Do not replace the task until its node returns or is removed
     Wait,
 }
 
 /// The number and placement of tasks, as an option's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum ModeArg {
-    /// A number of tasks, anywhere
+    /// A fixed number of tasks on any nodes
     Replicated,
-    /// One task on each suitable node
+    /// One task on each eligible node
     Global,
-    /// A number of tasks that run to their end, anywhere
+    /// A fixed number of tasks that run to completion
     ReplicatedJob,
-    /// One task on each suitable node, which runs to its end
+    /// One task on each eligible node that runs to completion
     GlobalJob,
 }
 
@@ -117,44 +117,44 @@ pub struct Common {
     /// Number of tasks; in a replicated job, the number that must complete [default: 1]
     #[arg(long, value_name = "N")]
     replicas: Option<u32>,
-    /// Most tasks of a replicated job that run at the same time; 0 is all [default: 0]
+    /// Maximum concurrent tasks of a replicated job; 0 for no limit [default: 0]
     #[arg(long, value_name = "M")]
     max_concurrent: Option<u32>,
-    /// Time from the start of a job after which its remaining tasks are stopped; 0 is never [default: 0s]
+    /// Stop a job's remaining tasks this long after it starts; 0 for no deadline [default: 0s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     job_deadline: Option<Duration>,
-    /// Most processors a task may use
+    /// CPU limit per task
     #[arg(long, value_name = "DECIMAL", value_parser = parse_cpus)]
     limit_cpu: Option<u64>,
-    /// Most memory a task may use
+    /// Memory limit per task
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     limit_memory: Option<u64>,
-    /// Processors reserved for a task
+    /// CPUs reserved per task
     #[arg(long, value_name = "DECIMAL", value_parser = parse_cpus)]
     reserve_cpu: Option<u64>,
-    /// Memory reserved for a task
+    /// Memory reserved per task
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     reserve_memory: Option<u64>,
-    /// When an ended task is replaced [default: any; in a job: on-failure]
+    /// When to restart a task that exits [default: any; for jobs: on-failure]
     #[arg(long, value_enum)]
     restart_condition: Option<RestartArg>,
-    /// Wait before a task is replaced; doubles while it keeps failing [default: 5s]
+    /// Delay before restarting a task; doubles while it keeps failing [default: 5s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     restart_delay: Option<Duration>,
-    /// Restarts after which a task is given up; 0 never gives up [default: 0]
+    /// Maximum restarts before giving up; 0 for no limit [default: 0]
     #[arg(long, value_name = "N")]
     restart_max_attempts: Option<u32>,
-    /// How far back restarts are counted; 0 counts all [default: 0s]
+    /// Window in which restarts are counted; 0 for no limit [default: 0s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     restart_window: Option<Duration>,
-    /// Handling of a task whose node is lost [default: replace; with a volume: wait]. When this changes to
-    /// replace, a waiting task moves at once, and gets an empty volume
+    /// What to do with a task whose node is lost [default: replace; with a volume: wait]. Changing this to replace
+    /// moves a waiting task immediately, with an empty volume
     #[arg(long, value_enum)]
     on_node_loss: Option<LossArg>,
-    /// Time from a task's stop signal until it is killed [default: 10s]
+    /// Time to wait after the stop signal before killing a task [default: 10s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     stop_grace_period: Option<Duration>,
-    /// Signal that asks a task to stop [default: the image's, or SIGTERM]
+    /// Signal to stop a task [default: the image's, or SIGTERM]
     #[arg(long, value_name = "SIGNAL")]
     stop_signal: Option<String>,
     /// User and group of the container's process
@@ -163,21 +163,21 @@ pub struct Common {
     /// Working directory of the container's process
     #[arg(short, long, value_name = "PATH")]
     workdir: Option<String>,
-    /// Host name inside the container; may contain {{.Task.Slot}} and the like
+    /// Container hostname; may contain templates such as {{.Task.Slot}}
     #[arg(long)]
     hostname: Option<String>,
-    /// Replace the image's entrypoint
+    /// Override the image's entrypoint
     #[arg(long, value_name = "COMMAND", value_parser = words)]
     entrypoint: Option<ShellWords>,
-    /// Mount the container's root read-only
+    /// Mount the container's root filesystem as read-only
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     read_only: Option<bool>,
-    /// Role of containers that mount Docker's socket; node gives them that of their node's own Docker [default:
+    /// API role for containers that mount the Docker socket; node acts like the node's local Docker daemon [default:
     /// viewer]
     #[arg(long, value_name = "ROLE", value_parser = ["viewer", "admin", "node"])]
     api: Option<String>,
     #[command(flatten)]
-    shape: super::profile::Shape,
+    shape: super::profile::ContainerOptions,
     #[command(flatten)]
     replacement: super::update_flags::ReplacementOptions,
     #[command(flatten)]
@@ -203,7 +203,7 @@ impl Common {
         {
             let mode = spec.mode.name();
             return Err(Failure::usage(format!(
-                "--replicas is for replicated services and jobs; this one is {mode}"
+                "--replicas only applies to replicated services and jobs; this service is {mode}"
             )));
         }
         match (&mut spec.mode, self.max_concurrent) {
@@ -212,7 +212,7 @@ impl Common {
             (mode, Some(_)) => {
                 let mode = mode.name();
                 return Err(Failure::usage(format!(
-                    "--max-concurrent is for replicated jobs; this one is {mode}"
+                    "--max-concurrent only applies to replicated jobs; this service is {mode}"
                 )));
             }
         }
@@ -223,7 +223,7 @@ impl Common {
             }
             (mode, Some(_)) => {
                 let mode = mode.name();
-                return Err(Failure::usage(format!("--job-deadline is for jobs; this one is {mode}")));
+                return Err(Failure::usage(format!("--job-deadline only applies to jobs; this service is {mode}")));
             }
         }
         let is_job = spec.mode.is_job();
@@ -238,9 +238,9 @@ impl Common {
             RestartArg::Any => RestartCondition::Any,
         });
         // In a job, a task that has succeeded is not run again.
-        let usual = (is_job && task.restart.condition == RestartCondition::Any)
+        let default_value = (is_job && task.restart.condition == RestartCondition::Any)
             .then_some(RestartCondition::OnFailure);
-        set(&mut task.restart.condition, condition.or(usual));
+        set(&mut task.restart.condition, condition.or(default_value));
         set(&mut task.restart.delay, self.restart_delay);
         let attempts = self.restart_max_attempts.map(|max| Some(max).filter(|max| *max > 0));
         set(&mut task.restart.max_attempts, attempts);
@@ -278,7 +278,7 @@ pub fn set<T>(field: &mut T, value: Option<T>) {
     }
 }
 
-/// Sets a text; an empty one restores the default.
+/// Sets an optional string; an empty value restores the default.
 fn set_text(field: &mut Option<String>, value: Option<String>) {
     if let Some(value) = value {
         *field = Some(value).filter(|value| !value.is_empty());

@@ -1,4 +1,4 @@
-//! The options of `service create` and `service update` for health and readiness, and their output for people.
+//! The health and readiness options of `service create` and `service update`, and their `--pretty` output.
 
 use crate::Failure;
 use crate::output::units::{duration, parse_duration};
@@ -10,60 +10,60 @@ use std::time::Duration;
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Health and readiness")]
 pub struct HealthOptions {
-    /// Command in the container that checks health: a shell line or a JSON array; empty for the image's
+    /// Command to run to check health, as a shell command or JSON array; empty to use the image's
     #[arg(long, value_name = "COMMAND", value_parser = command, group = "health_probe", allow_hyphen_values = true)]
     health_cmd: Option<Command>,
-    /// Check health by a GET request to this path and port; the port is what follows the last colon
+    /// Check health with an HTTP GET to this path and port; the port follows the last colon
     #[arg(long, value_name = "PATH:PORT", group = "health_probe")]
     health_http: Option<HttpProbe>,
-    /// Check health by a connection to this port
+    /// Check health with a TCP connection to this port
     #[arg(long, value_name = "PORT", value_parser = port, group = "health_probe")]
     health_tcp: Option<u16>,
     /// Time between checks [default: the image's, or 30s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     health_interval: Option<Duration>,
-    /// Time one check may take [default: the image's, or 30s]
+    /// Maximum time for one check [default: the image's, or 30s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     health_timeout: Option<Duration>,
-    /// Failures in a row that make a task unhealthy [default: the image's, or 3]
+    /// Consecutive failures needed to report unhealthy [default: the image's, or 3]
     #[arg(long, value_name = "N")]
     health_retries: Option<u32>,
-    /// Time after the start in which failures do not count [default: the image's, or 0s]
+    /// Startup period in which failures are ignored [default: the image's, or 0s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     health_start_period: Option<Duration>,
     /// Time between checks in the start period [default: the image's, or 5s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     health_start_interval: Option<Duration>,
-    /// Do not check health, even if the image defines a check
+    /// Disable health checks, including the image's
     #[arg(long, conflicts_with_all = [
         "health_probe", "health_interval", "health_timeout", "health_retries", "health_start_period",
         "health_start_interval",
     ])]
     no_healthcheck: bool,
-    /// Command in the container that checks whether it is ready for connections
+    /// Command to run to check readiness for connections
     #[arg(long, value_name = "COMMAND", value_parser = command, group = "ready_probe", allow_hyphen_values = true)]
     ready_cmd: Option<Command>,
-    /// Check by a GET request whether a task is ready for connections
+    /// Check readiness with an HTTP GET to this path and port
     #[arg(long, value_name = "PATH:PORT", group = "ready_probe")]
     ready_http: Option<HttpProbe>,
-    /// Check by a connection whether a task is ready for connections
+    /// Check readiness with a TCP connection to this port
     #[arg(long, value_name = "PORT", value_parser = port, group = "ready_probe")]
     ready_tcp: Option<u16>,
-    /// Time between checks of readiness [default: 2s]
+    /// Time between readiness checks [default: 2s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     ready_interval: Option<Duration>,
-    /// Time one check of readiness may take [default: 2s]
+    /// Maximum time for one readiness check [default: 2s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     ready_timeout: Option<Duration>,
-    /// Failures in a row after which a task gets no more connections [default: 2]
+    /// Consecutive failures after which a task stops receiving connections [default: 2]
     #[arg(long, value_name = "N")]
     ready_retries: Option<u32>,
-    /// Send connections to tasks as soon as they run and are healthy
+    /// Disable readiness checks, and route to tasks as soon as they are running and healthy
     #[arg(long, conflicts_with_all = ["ready_probe", "ready_interval", "ready_timeout", "ready_retries"])]
     no_readiness: bool,
 }
 
-/// A line for a shell, or a program with its arguments if the text is a JSON array; `None` if it is empty.
+/// A shell command, or an exec-form command if the text is a JSON array; `None` if it is empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Command(Option<Probe>);
 
@@ -72,7 +72,7 @@ fn command(text: &str) -> Result<Command, String> {
         return Ok(Command(None));
     }
     match serde_json::from_str::<Vec<String>>(text) {
-        Ok(args) if args.is_empty() => Err("an empty array runs nothing".into()),
+        Ok(args) if args.is_empty() => Err("the command array must not be empty".into()),
         Ok(args) => Ok(Command(Some(Probe::Command(args)))),
         Err(_) => Ok(Command(Some(Probe::Shell(text.into())))),
     }
@@ -80,7 +80,7 @@ fn command(text: &str) -> Result<Command, String> {
 
 fn port(text: &str) -> Result<u16, String> {
     let port = text.parse::<u16>().ok().filter(|port| *port > 0);
-    port.ok_or_else(|| format!("`{text}` is not a port; a port is a number from 1 to 65535"))
+    port.ok_or_else(|| format!("invalid port `{text}`: expected a number from 1 to 65535"))
 }
 
 impl HealthOptions {
@@ -132,8 +132,8 @@ impl HealthOptions {
                 readiness.retries = self.ready_retries.unwrap_or(readiness.retries);
             }
             None if times.iter().any(Option::is_some) || self.ready_retries.is_some() => {
-                let failure = Failure::failed("there is no readiness probe that these times could be of");
-                return Err(failure.help("give one with --ready-http, --ready-tcp or --ready-cmd"));
+                let failure = Failure::failed("readiness options require a readiness probe");
+                return Err(failure.help("define one with --ready-http, --ready-tcp or --ready-cmd"));
             }
             None => {}
         }

@@ -45,14 +45,14 @@ impl HttpChanges {
     pub fn absent(&self, spec: &ServiceSpec) -> Vec<String> {
         let routes = &spec.endpoint.http;
         let mut warnings =
-            absent("--http-rm", &self.http_rm, |gone| routes.iter().any(|it| it.place() == gone.place()));
-        warnings.extend(absent("--http-option-rm", &self.http_option_rm, |gone| {
-            routes.iter().flat_map(|route| &route.options).any(|option| is_meant(gone, option))
+            absent("--http-rm", &self.http_rm, |removed| routes.iter().any(|it| it.place() == removed.place()));
+        warnings.extend(absent("--http-option-rm", &self.http_option_rm, |removed| {
+            routes.iter().flat_map(|route| &route.options).any(|option| is_meant(removed, option))
         }));
         let mut labels = spec.task.containers.iter().map(|container| &container.labels).chain([&spec.labels]);
         if !self.http_option_add.is_empty() && labels.any(rswarm_routes::labels::has_any) {
             warnings.push(
-                "--http-option-add does not affect routes from Traefik labels; they take middlewares".into(),
+                "--http-option-add does not affect routes from Traefik labels; use middlewares for those".into(),
             );
         }
         warnings
@@ -65,12 +65,12 @@ impl HttpChanges {
         }
         let failure =
             Failure::failed(format!("--http-option-add: service {} has no native route", spec.name));
-        Err(failure.help("add one with --http-add; routes from Traefik labels take middlewares instead"))
+        Err(failure.help("add one with --http-add; for routes from Traefik labels, use middlewares instead"))
     }
 
     pub fn apply(self, spec: &mut ServiceSpec) {
         let routes = &mut spec.endpoint.http;
-        routes.retain(|route| self.http_rm.iter().all(|gone| gone.place() != route.place()));
+        routes.retain(|route| self.http_rm.iter().all(|removed| removed.place() != route.place()));
         for added in self.http_add {
             match routes.iter_mut().find(|route| route.place() == added.place()) {
                 Some(route) => *route = added,
@@ -78,7 +78,7 @@ impl HttpChanges {
             }
         }
         for options in routes.iter_mut().map(|route| &mut route.options) {
-            options.retain(|option| !self.http_option_rm.iter().any(|gone| is_meant(gone, option)));
+            options.retain(|option| !self.http_option_rm.iter().any(|removed| is_meant(removed, option)));
             for added in &self.http_option_add {
                 options.retain(|option| !replaces(added, option));
                 options.push(added.clone());

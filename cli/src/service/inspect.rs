@@ -11,16 +11,16 @@ use rswarm_formats::named::Named as _;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-/// Show all details of services
+/// Display detailed information on services
 #[derive(Debug, clap::Args)]
 pub struct Inspect {
-    /// Ids, beginnings of ids, or names
+    /// Names, IDs or ID prefixes
     #[arg(required = true, value_name = "SERVICE")]
     services: Vec<String>,
     /// `json`, or a template such as '{{.Spec.TaskTemplate.ContainerSpec.Image}}'
     #[arg(short, long, value_name = "FORMAT", conflicts_with = "pretty")]
     format: Option<String>,
-    /// Print text for people
+    /// Print in a human-readable format
     #[arg(long)]
     pretty: bool,
 }
@@ -43,7 +43,7 @@ impl Inspect {
     }
 }
 
-/// A service as text for people. `names` holds the networks' names by id.
+/// Formats a service for `--pretty`. `names` maps network IDs to names.
 fn pretty(service: &Service, names: &BTreeMap<String, String>) -> Result<String, std::fmt::Error> {
     let named = |network: &NetworkId| {
         let id = network.to_string();
@@ -77,10 +77,10 @@ fn pretty(service: &Service, names: &BTreeMap<String, String>) -> Result<String,
         }
     }
     if service.pending.is_some() {
-        writeln!(out, "Pending Update:\twaits for its dependencies")?;
+        writeln!(out, "Pending Update:\twaiting for dependencies")?;
     }
-    pace(out, "Update", &spec.update)?;
-    pace(out, "Rollback", &spec.rollback)?;
+    update_config(out, "Update", &spec.update)?;
+    update_config(out, "Rollback", &spec.rollback)?;
     placement(out, task)?;
     restart(out, service)?;
     writeln!(out, "On Node Loss:\t{}", task.node_loss().name())?;
@@ -160,7 +160,7 @@ fn placement(out: &mut String, task: &TaskSpec) -> std::fmt::Result {
         writeln!(out, " Max Replicas Per Node:\t{}", placement.max_per_node)?;
     }
     if let Some(filling) = placement.filling {
-        writeln!(out, " Filling:\t{}", filling.name())?;
+        writeln!(out, " Strategy:\t{}", filling.name())?;
     }
     let platforms: Vec<String> = placement.platforms.iter().map(ToString::to_string).collect();
     if !platforms.is_empty() {
@@ -169,7 +169,7 @@ fn placement(out: &mut String, task: &TaskSpec) -> std::fmt::Result {
     Ok(())
 }
 
-fn pace(out: &mut String, which: &str, config: &UpdateConfig) -> std::fmt::Result {
+fn update_config(out: &mut String, which: &str, config: &UpdateConfig) -> std::fmt::Result {
     let UpdateConfig { parallelism, delay, monitor, max_failure_permille, .. } = config;
     writeln!(out, "{which}Config:\n Parallelism:\t{parallelism}")?;
     if !delay.is_zero() {
@@ -219,7 +219,7 @@ fn mount(mount: &Mount) -> String {
         }
         Mount::Tmpfs { target, size_bytes, exec, .. } => {
             let size = size_bytes.map(|size| format!(" of {}", units::memory(size))).unwrap_or_default();
-            format!("memory{size} at {target}{}", if *exec { " (executable)" } else { "" })
+            format!("tmpfs{size} at {target}{}", if *exec { " (executable)" } else { "" })
         }
     }
 }

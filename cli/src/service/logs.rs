@@ -9,7 +9,7 @@ use futures_util::stream::{StreamExt as _, select_all};
 use std::collections::BTreeMap;
 use std::io::Write as _;
 
-/// Print the output of a service's tasks, or of one task
+/// Fetch the logs of a service or task
 #[derive(Debug, clap::Args)]
 pub struct Logs {
     /// Service or task
@@ -22,34 +22,34 @@ pub struct Logs {
 /// The options for the output of tasks.
 #[derive(Debug, clap::Args)]
 pub struct LogOptions {
-    /// Continue with new output
+    /// Follow log output
     #[arg(short, long)]
     follow: bool,
-    /// Begin this many lines before the end; `all` begins with the first line
+    /// Number of lines to show from the end of the logs, or `all`
     #[arg(short = 'n', long, value_name = "LINES", default_value = "all", value_parser = tail)]
     tail: i64,
-    /// Begin at this time: 10m, or 2026-11-20T23:07:07, which is local without a zone
+    /// Show logs since a relative time (10m) or timestamp (2026-11-20T23:07:07, local time if no zone is given)
     #[arg(long, value_name = "MOMENT")]
     since: Option<String>,
-    /// End at this time: 10m, or 2026-11-20T23:07:07, which is local without a zone
+    /// Show logs until a relative time (10m) or timestamp (2026-11-20T23:07:07, local time if no zone is given)
     #[arg(long, value_name = "MOMENT")]
     until: Option<String>,
-    /// Print the ids of task and node as details
+    /// Show the task and node as extra details
     #[arg(long)]
     details: bool,
-    /// Print the time of each line
+    /// Show timestamps
     #[arg(short, long)]
     timestamps: bool,
-    /// Print only the lines
+    /// Do not prefix lines with their source
     #[arg(long, alias = "no-log-prefix")]
     raw: bool,
-    /// Leave out the tasks' ids
+    /// Do not include task IDs
     #[arg(long)]
     no_task_ids: bool,
-    /// Accepted for compatibility; ids are always printed in full
+    /// Accepted for compatibility; IDs are always printed in full
     #[arg(long, hide = true)]
     no_trunc: bool,
-    /// Accepted for compatibility; the lines have no colors
+    /// Accepted for compatibility; output is never colored
     #[arg(long, hide = true)]
     no_color: bool,
 }

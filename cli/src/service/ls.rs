@@ -6,7 +6,7 @@ use anyhow::Result;
 use rswarm_client::checked;
 use rswarm_control::model::{PortMode, Service};
 
-/// List the services
+/// List services
 #[derive(Debug, clap::Args)]
 pub struct Ls {
     #[command(flatten)]
@@ -31,8 +31,8 @@ pub const LISTING: Listing = Listing {
 impl Ls {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         check(&self.options)?;
-        let answer = cx.client().await?.services(&[]).await?;
-        print(cx, answer, self.options)
+        let response = cx.client().await?.services(&[]).await?;
+        print(cx, response, self.options)
     }
 }
 
@@ -43,25 +43,25 @@ pub fn check(options: &Options) -> Result<()> {
 }
 
 /// Prints a list of services.
-pub fn print(cx: &mut Context, answer: pb::ListServicesResponse, mut options: Options) -> Result<()> {
-    let services = checked(answer.services)?;
+pub fn print(cx: &mut Context, response: pb::ListServicesResponse, mut options: Options) -> Result<()> {
+    let services = checked(response.services)?;
     options.age = cx.age();
-    cx.print(&render(&services, &answer.statuses, &options)?)
+    cx.print(&render(&services, &response.statuses, &options)?)
 }
 
 fn render(services: &[Service], statuses: &[pb::ServiceStatus], options: &Options) -> Result<String> {
     let filters = &options.filters;
     let statuses = statuses.iter().copied().map(Some).chain(std::iter::repeat(None));
-    let mut shown: Vec<(&Service, Option<pb::ServiceStatus>)> = services.iter().zip(statuses).collect();
-    shown.retain(|(service, _)| {
+    let mut matching: Vec<(&Service, Option<pb::ServiceStatus>)> = services.iter().zip(statuses).collect();
+    matching.retain(|(service, _)| {
         filter::any(filters, "id", |id| service.id.to_string().starts_with(id))
             && filter::any(filters, "name", |name| service.spec.name.starts_with(name))
             && filter::any(filters, "mode", |mode| service.spec.mode.name().eq_ignore_ascii_case(mode))
             && filter::any(filters, "runtime", |runtime| runtime == "container")
             && filter::labels(filters, "label", &service.spec.labels)
     });
-    shown.sort_by(|(a, _), (b, _)| crate::output::order::natural(&a.spec.name, &b.spec.name));
-    let rows: Vec<Struct> = shown.iter().map(|(service, status)| row(service, status.as_ref())).collect();
+    matching.sort_by(|(a, _), (b, _)| crate::output::order::natural(&a.spec.name, &b.spec.name));
+    let rows: Vec<Struct> = matching.iter().map(|(service, status)| row(service, status.as_ref())).collect();
     LISTING.print(&rows, "ID", options)
 }
 
@@ -77,7 +77,7 @@ fn row(service: &Service, status: Option<&pb::ServiceStatus>) -> Struct {
         .with("Replicas", replicas)
 }
 
-/// The running and the wanted tasks: `3/3`, `3/3 (max 1 per node)`, or for a job `2/2 (1/5 completed)`.
+/// Running and desired tasks: `3/3`, `3/3 (max 1 per node)`, or for a job `2/2 (1/5 completed)`.
 fn replicas(service: &Service, status: Option<&pb::ServiceStatus>) -> String {
     let unknown =
         pb::ServiceStatus { desired: service.spec.mode.replicas().unwrap_or(0), ..Default::default() };

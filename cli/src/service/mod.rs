@@ -30,7 +30,7 @@ pub mod update_flags;
 pub mod wait;
 
 group! {
-    /// Manage the services of the cluster
+    /// Manage services
     ServiceCommand {
         Create(create::Create),
         #[command(visible_alias = "list")]

@@ -5,19 +5,19 @@ use super::removals::absent;
 use clap::ValueEnum;
 use rswarm_control::model::{Affinity, AffinityRule, Filling, Need, Preference, TaskSpec, Toleration};
 
-/// The choice between equally good nodes, as an option's value.
+/// The placement strategy, as an option's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum FillingArg {
+pub enum StrategyArg {
     /// The cluster's setting
     Default,
-    /// The node with the fewest tasks first
+    /// Prefer the node with the fewest tasks
     Spread,
-    /// The node with the most reservations first
+    /// Prefer the node with the most reservations
     Binpack,
 }
 
-impl FillingArg {
-    /// The filling; `None` for the cluster's setting.
+impl StrategyArg {
+    /// The placement strategy; `None` for the cluster's setting.
     pub fn filling(self) -> Option<Filling> {
         match self {
             Self::Default => None,
@@ -38,38 +38,38 @@ fn far(text: &str) -> Result<Affinity, String> {
 /// The placement options of `service create`.
 #[derive(Debug, Default, clap::Args)]
 pub struct Rules {
-    /// Spread evenly, as in spread=node.labels.zone, or choose better nodes, as in
-    /// prefer=node.labels.disk==ssd,weight=10
+    /// Placement preference: spread evenly (spread=node.labels.zone) or prefer matching nodes
+    /// (prefer=node.labels.disk==ssd,weight=10)
     #[arg(long = "placement-pref", value_name = "spread=KEY|prefer=KEY==VALUE,weight=N")]
     preferences: Vec<Preference>,
-    /// Run near the tasks of a service: on the same node, or on nodes that are equal in a label
+    /// Co-locate with a service's tasks: on the same node, or on nodes with the same label value
     #[arg(long = "affinity", value_name = "SERVICE[,over=KEY][,weight=N]", value_parser = near)]
     near: Vec<Affinity>,
-    /// Run where there is no task of a service, and keep its tasks away
+    /// Avoid nodes that run a service's tasks, and keep its tasks away from this one's
     #[arg(long = "anti-affinity", value_name = "SERVICE[,over=KEY][,weight=N]", value_parser = far)]
     far: Vec<Affinity>,
-    /// Run on nodes with this taint too; * tolerates all
+    /// Tolerate a node taint; * tolerates all
     #[arg(long = "toleration", value_name = "KEY[=VALUE][:EFFECT]")]
     tolerations: Vec<Toleration>,
-    /// Reserve generic resources, which nodes are configured to have
+    /// Reserve generic resources that nodes advertise
     #[arg(long = "generic-resource", value_name = "KIND=NUMBER")]
     generic: Vec<Need>,
     #[command(flatten)]
-    both: Both,
+    both: SharedOptions,
 }
 
 /// Options that are the same for `create` and `update`.
 #[derive(Debug, Default, clap::Args)]
-struct Both {
-    /// Most tasks on one node; 0 is any number
+struct SharedOptions {
+    /// Maximum number of tasks per node; 0 for no limit
     #[arg(long, visible_alias = "max-replicas-per-node", value_name = "N")]
     replicas_max_per_node: Option<u32>,
-    /// Choice between equally good nodes
+    /// Placement strategy among equally suitable nodes
     #[arg(long, value_enum)]
-    placement: Option<FillingArg>,
+    placement: Option<StrategyArg>,
 }
 
-impl Both {
+impl SharedOptions {
     fn apply(self, task: &mut TaskSpec) {
         if let Some(max) = self.replicas_max_per_node {
             task.placement.max_per_node = max;
@@ -100,32 +100,32 @@ pub struct Changes {
     /// Remove a preference
     #[arg(long, value_name = "spread=KEY|prefer=KEY==VALUE,weight=N")]
     placement_pref_rm: Vec<Preference>,
-    /// Run near the tasks of a service
+    /// Add an affinity to a service
     #[arg(long, value_name = "SERVICE[,over=KEY][,weight=N]", value_parser = near)]
     affinity_add: Vec<Affinity>,
-    /// No longer run near the tasks of a service
+    /// Remove an affinity to a service
     #[arg(long, value_name = "SERVICE")]
     affinity_rm: Vec<String>,
-    /// Run where there is no task of a service
+    /// Add an anti-affinity to a service
     #[arg(long, value_name = "SERVICE[,over=KEY][,weight=N]", value_parser = far)]
     anti_affinity_add: Vec<Affinity>,
-    /// No longer keep apart from a service
+    /// Remove an anti-affinity to a service
     #[arg(long, value_name = "SERVICE")]
     anti_affinity_rm: Vec<String>,
     /// Tolerate a taint
     #[arg(long, value_name = "KEY[=VALUE][:EFFECT]")]
     toleration_add: Vec<Toleration>,
-    /// No longer tolerate a taint
+    /// Remove a toleration
     #[arg(long, value_name = "KEY[=VALUE][:EFFECT]")]
     toleration_rm: Vec<Toleration>,
     /// Reserve generic resources, or change their number
     #[arg(long, value_name = "KIND=NUMBER")]
     generic_resource_add: Vec<Need>,
-    /// No longer reserve generic resources of a kind
+    /// Remove a generic resource reservation
     #[arg(long, value_name = "KIND")]
     generic_resource_rm: Vec<String>,
     #[command(flatten)]
-    both: Both,
+    both: SharedOptions,
 }
 
 impl Changes {

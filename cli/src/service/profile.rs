@@ -16,26 +16,26 @@ use std::net::IpAddr;
 
 /// Options of `create` and `update` that set one value each, or add to a list.
 #[derive(Debug, Default, clap::Args)]
-pub struct Shape {
-    /// Run a small init as process 1, which forwards signals and reaps orphaned processes
+pub struct ContainerOptions {
+    /// Run an init as PID 1 that forwards signals and reaps orphaned processes
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     init: Option<bool>,
-    /// Give the container's process a terminal
+    /// Allocate a pseudo-TTY
     #[arg(short, long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     tty: Option<bool>,
     /// Keep the container's standard input open, for `rswarm attach`
     #[arg(short, long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     interactive: Option<bool>,
-    /// Largest size of the container's /dev/shm [default: 64m]
+    /// Size of /dev/shm [default: 64m]
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     shm_size: Option<u64>,
-    /// How readily the kernel kills the container when memory is short, from -1000 to 1000 [default: 0]
+    /// OOM score adjustment, from -1000 to 1000 [default: 0]
     #[arg(long, value_name = "N", allow_hyphen_values = true)]
     oom_score_adj: Option<i32>,
-    /// Domain that completes the container's host name
+    /// Container domain name
     #[arg(long, value_name = "DOMAIN")]
     domainname: Option<String>,
-    /// User ids of the container: host, those of its node; auto, a range of its own [default: host]
+    /// User namespace: host shares the node's user IDs, and auto allocates a private range [default: host]
     #[arg(long, value_name = "MODE", value_parser = userns)]
     userns: Option<Userns>,
     /// Add a capability
@@ -44,47 +44,44 @@ pub struct Shape {
     /// Drop a capability
     #[arg(long, value_name = "CAPABILITY")]
     cap_drop: Vec<String>,
-    /// Filter of system calls: seccomp=unconfined, seccomp=FILE with a profile as for Docker, or
-    /// seccomp=builtin; AppArmor profile: apparmor=unconfined, apparmor=NAME or apparmor=builtin; or
-    /// no-new-privileges=false, which lets sudo work
+    /// Security option: seccomp=unconfined, seccomp=FILE (a Docker seccomp profile), seccomp=builtin,
+    /// apparmor=unconfined, apparmor=NAME, apparmor=builtin, or no-new-privileges=false (lets sudo work)
     #[arg(long = "security-opt", value_name = "OPTION")]
     security: Vec<SecurityOption>,
-    /// Driver that stores the container's output: local, journald or none [default: local]
+    /// Logging driver: local, journald or none [default: local]
     #[arg(long, value_name = "DRIVER")]
     log_driver: Option<String>,
-    /// Set an option of the log driver, for example max-size=10m
+    /// Set a logging driver option, for example max-size=10m
     #[arg(long = "log-opt", value_name = "NAME=VALUE", value_parser = short::label)]
     log_opts: Vec<(String, String)>,
-    /// Most processes and threads a task may have; 0 is any number [default: 32768, or half of
-    /// the node's maximum if that is less]
+    /// Maximum processes and threads per task; 0 for no limit [default: 32768, or half of the node's maximum if that is
+    /// less]
     #[arg(long, value_name = "N")]
     limit_pids: Option<u64>,
-    /// Swap space a task may use beyond --limit-memory; -1 is all there is [default: 0]
+    /// Swap a task may use in addition to --limit-memory; -1 for no limit [default: 0]
     #[arg(long, value_name = "BYTES", value_parser = swap, allow_hyphen_values = true)]
     memory_swap: Option<Swap>,
-    /// Weight of the container on a busy disk, from 10 to 1000; 0 sets none [default: 0]
+    /// Relative block I/O weight, from 10 to 1000; 0 to disable [default: 0]
     #[arg(long, value_name = "WEIGHT")]
     blkio_weight: Option<u16>,
-    /// Most that a container writes into its own files, without mounts, for example size=10g; size=0 is any
-    /// amount
+    /// Size limit of the container's writable layer, for example size=10g; size=0 for no limit
     #[arg(long, value_name = "size=BYTES", value_parser = storage)]
     storage_opt: Option<u64>,
-    /// Most bytes a task reads from a device of its node in a second; 0 is any number
+    /// Limit the read rate from a device, in bytes per second; 0 for no limit
     #[arg(long, value_name = "DEVICE:RATE", value_parser = short::rate)]
     device_read_bps: Vec<(String, u64)>,
-    /// Most bytes a task writes to a device of its node in a second; 0 is any number
+    /// Limit the write rate to a device, in bytes per second; 0 for no limit
     #[arg(long, value_name = "DEVICE:RATE", value_parser = short::rate)]
     device_write_bps: Vec<(String, u64)>,
-    /// Most memory a task may use in huge pages of a size, for example 2MB=64m; -1 is any number [default: any
-    /// number]
+    /// Huge page limit per task and page size, for example 2MB=64m; -1 for no limit [default: no limit]
     #[arg(long, value_name = "PAGESIZE=BYTES", value_parser = short::huge_pages)]
     limit_hugepages: Vec<(u64, Option<u64>)>,
-    /// Memory in huge pages of a size that is reserved for a task, for example 2MB=64m; 0 is none
+    /// Huge page reservation per task and page size, for example 2MB=64m; 0 for none
     #[arg(long, value_name = "PAGESIZE=BYTES", value_parser = short::huge_pages)]
     reserve_hugepages: Vec<(u64, Option<u64>)>,
 }
 
-impl Shape {
+impl ContainerOptions {
     pub fn apply(self, task: &mut TaskSpec) -> Result<(), Failure> {
         let container = super::flags::main(task);
         container.init = self.init.unwrap_or(container.init);
@@ -129,15 +126,15 @@ impl Shape {
         for (device, rate) in self.device_write_bps {
             io(&mut bounds.io, device).write_bps = rate;
         }
-        for (size, most) in self.limit_hugepages {
-            match most {
+        for (size, max) in self.limit_hugepages {
+            match max {
                 Some(bytes) => bounds.huge_pages.insert(size, bytes),
                 None => bounds.huge_pages.remove(&size),
             };
         }
-        for (size, least) in self.reserve_hugepages {
+        for (size, reserved) in self.reserve_hugepages {
             let (kind, generic) = (huge_pages::kind(size), &mut task.resources.generic);
-            match least.unwrap_or(0).div_ceil(size.max(1)) {
+            match reserved.unwrap_or(0).div_ceil(size.max(1)) {
                 0 => generic.remove(&kind),
                 pages => generic.insert(kind, pages),
             };
@@ -158,28 +155,28 @@ fn io(bounds: &mut Vec<IoBound>, device: String) -> &mut IoBound {
 /// The options of `create` that are lists.
 #[derive(Debug, Default, clap::Args)]
 pub struct Lists {
-    /// Make the container's process a member of a group, by name or number
+    /// Add a supplementary group, by name or GID
     #[arg(long = "group", value_name = "GROUP")]
     groups: Vec<String>,
-    /// Add a line to the container's /etc/hosts; the address host-gateway is that of its node
+    /// Add an entry to /etc/hosts; the address host-gateway stands for the node
     #[arg(long = "host", value_name = "NAME:ADDRESS", value_parser = short::host)]
     hosts: Vec<(String, IpAddr)>,
-    /// Ask this DNS server for names outside the cluster
+    /// DNS server for names outside the cluster
     #[arg(long = "dns", value_name = "ADDRESS")]
     dns: Vec<IpAddr>,
-    /// Complete short names with this domain
+    /// DNS search domain
     #[arg(long = "dns-search", value_name = "DOMAIN")]
     dns_search: Vec<String>,
     /// Add an option to the container's resolv.conf
     #[arg(long = "dns-option", value_name = "OPTION")]
     dns_options: Vec<String>,
-    /// Change a setting of the container's kernel namespaces, for example net.core.somaxconn=1024
+    /// Set a namespaced kernel parameter, for example net.core.somaxconn=1024
     #[arg(long = "sysctl", value_name = "NAME=VALUE", value_parser = short::label)]
     sysctls: Vec<(String, String)>,
-    /// Limit the container's processes, for example nofile=1024:4096
+    /// Set a ulimit, for example nofile=1024:4096
     #[arg(long = "ulimit", value_name = "NAME=SOFT[:HARD]", value_parser = short::ulimit)]
     ulimits: Vec<(String, Ulimit)>,
-    /// Give the container a device of the node, by its path or its name in the node's CDI files
+    /// Add a host device, by path or CDI name
     #[arg(long = "device", value_name = "DEVICE[:TARGET[:rwm]]|KIND=NAME", value_parser = short::device)]
     devices: Vec<Device>,
 }
@@ -200,28 +197,28 @@ impl Lists {
 /// The options of `update` that change lists.
 #[derive(Debug, Default, clap::Args)]
 pub struct ListChanges {
-    /// Make the container's process a member of a group
+    /// Add a supplementary group
     #[arg(long, value_name = "GROUP")]
     group_add: Vec<String>,
-    /// No longer make the process a member of a group
+    /// Remove a supplementary group
     #[arg(long, value_name = "GROUP")]
     group_rm: Vec<String>,
-    /// Add a line to the container's /etc/hosts
+    /// Add an entry to /etc/hosts
     #[arg(long, value_name = "NAME:ADDRESS", value_parser = short::host)]
     host_add: Vec<(String, IpAddr)>,
-    /// Remove a line, or all lines with a name
+    /// Remove an /etc/hosts entry, or all entries for a name
     #[arg(long, value_name = "NAME[:ADDRESS]")]
     host_rm: Vec<String>,
-    /// Ask one more DNS server for names outside the cluster
+    /// Add a DNS server for names outside the cluster
     #[arg(long, value_name = "ADDRESS")]
     dns_add: Vec<IpAddr>,
-    /// No longer ask a DNS server
+    /// Remove a DNS server
     #[arg(long, value_name = "ADDRESS")]
     dns_rm: Vec<IpAddr>,
-    /// Complete short names with one more domain
+    /// Add a DNS search domain
     #[arg(long, value_name = "DOMAIN")]
     dns_search_add: Vec<String>,
-    /// No longer complete short names with a domain
+    /// Remove a DNS search domain
     #[arg(long, value_name = "DOMAIN")]
     dns_search_rm: Vec<String>,
     /// Add an option to the container's resolv.conf
@@ -230,19 +227,19 @@ pub struct ListChanges {
     /// Remove an option from the container's resolv.conf
     #[arg(long, value_name = "OPTION")]
     dns_option_rm: Vec<String>,
-    /// Change a setting of the container's kernel namespaces
+    /// Add or update a namespaced kernel parameter
     #[arg(long, value_name = "NAME=VALUE", value_parser = short::label)]
     sysctl_add: Vec<(String, String)>,
-    /// Restore the default of a setting
+    /// Reset a kernel parameter to its default
     #[arg(long, value_name = "NAME")]
     sysctl_rm: Vec<String>,
-    /// Limit the container's processes
+    /// Add or update a ulimit
     #[arg(long, value_name = "NAME=SOFT[:HARD]", value_parser = short::ulimit)]
     ulimit_add: Vec<(String, Ulimit)>,
-    /// Remove a limit
+    /// Remove a ulimit
     #[arg(long, value_name = "NAME")]
     ulimit_rm: Vec<String>,
-    /// Give the container a device of the node, by its path or its name in the node's CDI files
+    /// Add a host device, by path or CDI name
     #[arg(long, value_name = "DEVICE[:TARGET[:rwm]]|KIND=NAME", value_parser = short::device)]
     device_add: Vec<Device>,
     /// Remove a device
@@ -296,7 +293,7 @@ fn is_host(line: &(String, IpAddr), named: &str) -> bool {
     named == line.0 || short::host(named).as_ref() == Ok(line)
 }
 
-/// Writes the settings of a container that differ from the defaults, for people.
+/// Writes a container's non-default settings for `--pretty`.
 pub fn pretty(out: &mut String, container: &ContainerSpec) -> std::fmt::Result {
     let profile = &container.profile;
     for (name, is) in [("Init", container.init), ("TTY", container.tty), ("Open Stdin", profile.stdin)] {
@@ -351,12 +348,12 @@ pub fn pretty(out: &mut String, container: &ContainerSpec) -> std::fmt::Result {
         writeln!(out, " Domain Name:\t{}", profile.domainname)?;
     }
     if profile.userns == Userns::Auto {
-        writeln!(out, " Users:\t\tits own")?;
+        writeln!(out, " Users:\t\tprivate namespace")?;
     }
     match &profile.seccomp {
         Seccomp::Default => {}
         Seccomp::Unconfined => writeln!(out, " Seccomp:\tunconfined")?,
-        Seccomp::Custom(_) => writeln!(out, " Seccomp:\tits own profile")?,
+        Seccomp::Custom(_) => writeln!(out, " Seccomp:\tcustom")?,
     }
     if !profile.apparmor.is_empty() {
         writeln!(out, " AppArmor:\t{}", profile.apparmor)?;
@@ -367,11 +364,11 @@ pub fn pretty(out: &mut String, container: &ContainerSpec) -> std::fmt::Result {
     Ok(())
 }
 
-/// Writes the other limits of a task, for people.
+/// Writes a task's other limits for `--pretty`.
 pub fn pretty_bounds(out: &mut String, bounds: &Bounds) -> std::fmt::Result {
     if let Some(pids) = bounds.pids {
-        let most = if pids == 0 { "any number".to_owned() } else { pids.to_string() };
-        writeln!(out, " Processes:\t{most}")?;
+        let max = if pids == 0 { "unlimited".to_owned() } else { pids.to_string() };
+        writeln!(out, " Processes:\t{max}")?;
     }
     match bounds.swap {
         Swap::None => {}
@@ -382,7 +379,7 @@ pub fn pretty_bounds(out: &mut String, bounds: &Bounds) -> std::fmt::Result {
         writeln!(out, " Disk Weight:\t{}", bounds.io_weight)?;
     }
     for IoBound { device, read_bps, write_bps } in &bounds.io {
-        let rate = |rate: u64| if rate == 0 { "any".to_owned() } else { format!("{}/s", memory(rate)) };
+        let rate = |rate: u64| if rate == 0 { "unlimited".to_owned() } else { format!("{}/s", memory(rate)) };
         writeln!(out, " Disk Rate:\t{device} read {} write {}", rate(*read_bps), rate(*write_bps))?;
     }
     if let Some(bytes) = bounds.layer_bytes {
@@ -402,7 +399,7 @@ mod tests {
     #[derive(Parser)]
     struct Args {
         #[command(flatten)]
-        shape: Shape,
+        shape: ContainerOptions,
         #[command(flatten)]
         lists: Lists,
         #[command(flatten)]
@@ -454,9 +451,9 @@ mod tests {
         assert_eq!(task.resources.generic, [("hugepages-2MB".to_owned(), 32)].into());
         apply(&mut task, &["--reserve-hugepages", "2MB=0"]);
         assert!(task.resources.generic.is_empty());
-        for (said, most) in [("size=10g", Some(10 << 30)), ("size=0", None)] {
+        for (said, max) in [("size=10g", Some(10 << 30)), ("size=0", None)] {
             apply(&mut task, &["--storage-opt", said]);
-            assert_eq!(task.resources.bounds.layer_bytes, most);
+            assert_eq!(task.resources.bounds.layer_bytes, max);
         }
     }
 

@@ -13,7 +13,7 @@ use std::io::Write as _;
 /// List the tasks of services
 #[derive(Debug, clap::Args)]
 pub struct Ps {
-    /// Ids, beginnings of ids, or names
+    /// Names, IDs or ID prefixes
     #[arg(required = true, value_name = "SERVICE")]
     services: Vec<String>,
     #[command(flatten)]
@@ -25,13 +25,13 @@ pub struct Ps {
 pub struct PsOptions {
     #[command(flatten)]
     list: Options,
-    /// Print errors in full, and images with their digests
+    /// Do not truncate errors or image digests
     #[arg(long)]
     no_trunc: bool,
-    /// Print ids instead of names
+    /// Do not map IDs to names
     #[arg(long)]
     no_resolve: bool,
-    /// Show how much tasks have reserved, and how much they use
+    /// Show each task's reservations and current usage
     #[arg(long)]
     usage: bool,
 }
@@ -58,7 +58,7 @@ pub const LISTING: Listing = Listing {
 };
 
 /// The number of columns that need no measurement, which come first. The others are filled only on request.
-const PLAIN: usize = 8;
+const BASE_COLUMNS: usize = 8;
 
 /// The table that `--usage` prints.
 const USAGE: Listing = Listing {
@@ -84,7 +84,7 @@ impl Ps {
 impl PsOptions {
     pub fn check(&self) -> Result<()> {
         filter::known(&self.list.filters, &["id", "name", "node", "desired-state"])?;
-        // No task stays accepted, but Docker knows the word.
+        // No task stays accepted, but it is a valid state in Docker.
         let states = ["running", "shutdown", "accepted", "ready", "remove"];
         filter::one_of(&self.list.filters, "desired-state", &states)
     }
@@ -93,21 +93,21 @@ impl PsOptions {
 pub async fn print(
     cx: &mut Context,
     client: &mut Client,
-    answer: pb::ListTasksResponse,
+    response: pb::ListTasksResponse,
     mut options: PsOptions,
 ) -> Result<()> {
     options.list.age = cx.age();
-    let tasks = checked(answer.tasks)?;
-    let of_usage = LISTING.columns[PLAIN..].iter().map(|(name, _)| *name);
+    let tasks = checked(response.tasks)?;
+    let of_usage = LISTING.columns[BASE_COLUMNS..].iter().map(|(name, _)| *name);
     let used = match options.usage || usage::names(options.list.format.as_deref(), of_usage) {
         true => Some(measure(client, &tasks).await),
         false => None,
     };
     let ports = host_ports(client, &tasks).await?;
-    let places = Places { names: answer.node_names, lost: answer.lost_nodes.into_iter().collect(), ports };
+    let node_info = NodeInfo { names: response.node_names, lost: response.lost_nodes.into_iter().collect(), ports };
     let now_ms = cx.cluster_now_ms().await;
-    cx.print(&render(tasks, &places, used.as_ref(), now_ms, &options)?)?;
-    for held in answer.held.iter().filter(|_| !options.list.quiet) {
+    cx.print(&render(tasks, &node_info, used.as_ref(), now_ms, &options)?)?;
+    for held in response.held.iter().filter(|_| !options.list.quiet) {
         writeln!(cx.err, "{held}")?;
     }
     Ok(())
@@ -115,7 +115,7 @@ pub async fn print(
 
 /// The nodes of tasks, and their ports there.
 #[derive(Default)]
-struct Places {
+struct NodeInfo {
     /// The names of nodes by id.
     names: BTreeMap<String, String>,
     /// The ids of lost nodes.
@@ -131,7 +131,7 @@ pub async fn host_ports(client: &mut Client, tasks: &[Task]) -> Result<HostPorts
     if !tasks.iter().any(|task| task.observed == Observed::Running) {
         return Ok(HostPorts::new());
     }
-    // A task may outlive its service, so the services are not asked for by their ids.
+    // A task may outlive its service, so list all services instead of requesting them by ID.
     let services: Vec<Service> = checked(client.services(&[]).await?.services)?;
     Ok(services.iter().map(|service| (service.id, super::ls::ports(service, PortMode::Host))).collect())
 }
@@ -163,14 +163,14 @@ fn with_usage(row: Struct, task: &Task, used: Option<&pb::Used>) -> Struct {
 
 fn render(
     mut tasks: Vec<Task>,
-    places: &Places,
+    node_info: &NodeInfo,
     used: Option<&Used>,
     now_ms: u64,
     options: &PsOptions,
 ) -> Result<String> {
     let node = |task: &Task| {
         let id = task.node.map(|node| node.to_string()).unwrap_or_default();
-        if options.no_resolve { id } else { places.names.get(&id).cloned().unwrap_or(id) }
+        if options.no_resolve { id } else { node_info.names.get(&id).cloned().unwrap_or(id) }
     };
     let filters = &options.list.filters;
     tasks.retain(|task| {
@@ -182,17 +182,17 @@ fn render(
             && filter::any(filters, "desired-state", |state| desired(task).eq_ignore_ascii_case(state))
     });
     // By service and slot, and within a slot from the newest task to the oldest.
-    tasks.sort_by(|a, b| place(a).cmp(&place(b)).then(b.meta.number.cmp(&a.meta.number)));
+    tasks.sort_by(|a, b| slot_key(a).cmp(&slot_key(b)).then(b.meta.number.cmp(&a.meta.number)));
     let mut before = None;
     let mut rows = Vec::new();
     for task in &tasks {
-        let history = before == Some(place(task));
-        before = Some(place(task));
+        let history = before == Some(slot_key(task));
+        before = Some(slot_key(task));
         let name = if options.no_resolve { format!("{}.{}", task.service, task.slot) } else { task.name() };
         let name = if history && !options.list.quiet { format!(" \\_ {name}") } else { name };
-        let is_lost = task.is_live() && task.node.is_some_and(|id| places.lost.contains(&id.to_string()));
+        let is_lost = task.is_live() && task.node.is_some_and(|id| node_info.lost.contains(&id.to_string()));
         let mut row = row(task, &name, &node(task), is_lost, now_ms, options.no_trunc);
-        if let Some(ports) = places.ports.get(&task.service).filter(|_| task.observed == Observed::Running) {
+        if let Some(ports) = node_info.ports.get(&task.service).filter(|_| task.observed == Observed::Running) {
             row.set("Ports", ports);
         }
         rows.push(match used {
@@ -203,7 +203,7 @@ fn render(
     if used.is_some() { &USAGE } else { &LISTING }.print(&rows, "ID", &options.list)
 }
 
-fn place(task: &Task) -> (&str, rswarm_control::ServiceId, Slot) {
+fn slot_key(task: &Task) -> (&str, rswarm_control::ServiceId, Slot) {
     (&task.service_name, task.service, task.slot)
 }
 
@@ -248,16 +248,16 @@ fn desired(task: &Task) -> &'static str {
 
 /// The task's error, or the reason why it waits.
 fn error(task: &Task, no_trunc: bool) -> String {
-    let words = match (task.status.error.as_str(), task.status.exit_code) {
+    let message = match (task.status.error.as_str(), task.status.exit_code) {
         ("", _) if task.is_live() && !task.note.is_empty() => task.note.clone(),
         ("", Some(code)) if code != 0 && task.observed == Observed::Failed => format!("exited with {code}"),
         (error, _) => error.to_owned(),
     };
-    let words = words.replace('\n', " ");
-    match (words.is_empty(), no_trunc || words.chars().count() <= ERROR_CHARS) {
+    let message = message.replace('\n', " ");
+    match (message.is_empty(), no_trunc || message.chars().count() <= ERROR_CHARS) {
         (true, _) => String::new(),
-        (false, true) => format!("\"{words}\""),
-        (false, false) => format!("\"{}…\"", words.chars().take(ERROR_CHARS - 1).collect::<String>()),
+        (false, true) => format!("\"{message}\""),
+        (false, false) => format!("\"{}…\"", message.chars().take(ERROR_CHARS - 1).collect::<String>()),
     }
 }
 
@@ -280,25 +280,25 @@ mod tests {
         exited.status.exit_code = Some(3);
         let tasks =
             vec![exited, failed, pending, samples::task(12, 1, Some(2), Desired::Running, Observed::Running)];
-        render(tasks, &places(), used, samples::NOW, options).expect("it renders")
+        render(tasks, &node_info(), used, samples::NOW, options).expect("it renders")
     }
 
-    fn places() -> Places {
+    fn node_info() -> NodeInfo {
         let names = [(1, "n1"), (2, "n2")]
             .map(|(id, name)| (rswarm_control::NodeId(id).to_string(), name.to_owned()));
-        Places { names: names.into(), ..Places::default() }
+        NodeInfo { names: names.into(), ..NodeInfo::default() }
     }
 
     #[test]
     fn a_task_on_a_lost_node_is_marked_as_such() {
         let task = |id, node| samples::task(id, id as u32, Some(node), Desired::Running, Observed::Running);
-        let mut places = places();
-        places.lost.insert(rswarm_control::NodeId(2).to_string());
+        let mut node_info = node_info();
+        node_info.lost.insert(rswarm_control::NodeId(2).to_string());
         let mut well = task(1, 2);
         well.status.health = rswarm_control::model::Health::Healthy;
         let list = Options { format: Some("{{.Name}} {{.CurrentState}}".into()), ..Options::default() };
         let options = PsOptions { list, ..PsOptions::default() };
-        let text = render(vec![well, task(2, 1)], &places, None, samples::NOW, &options).expect("it renders");
+        let text = render(vec![well, task(2, 1)], &node_info, None, samples::NOW, &options).expect("it renders");
         assert_eq!(text, "web.1 Running 3 minutes ago (node lost)\nweb.2 Running 3 minutes ago\n");
     }
 
@@ -310,8 +310,8 @@ mod tests {
         let tasks = [Observed::Running, Observed::Pending]
             .map(|observed| samples::task(1, 1, Some(1), Desired::Running, observed));
         let list = Options { format: Some("{{.Ports}}".into()), ..Options::default() };
-        let (places, options) = (Places { ports, ..places() }, PsOptions { list, ..PsOptions::default() });
-        let text = render(Vec::from(tasks), &places, None, samples::NOW, &options).expect("it renders");
+        let (node_info, options) = (NodeInfo { ports, ..node_info() }, PsOptions { list, ..PsOptions::default() });
+        let text = render(Vec::from(tasks), &node_info, None, samples::NOW, &options).expect("it renders");
         assert_eq!(text, "*:8080->80/tcp\n\n");
     }
 

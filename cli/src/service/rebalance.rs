@@ -7,10 +7,10 @@ use anyhow::{Context as _, Result};
 use rswarm_proto::v1::planned_request::What;
 use std::io::Write as _;
 
-/// Move tasks to the nodes where they would be placed now, within their services' update settings
+/// Rebalance tasks across nodes, following each service's update settings
 #[derive(Debug, clap::Args)]
 pub struct Rebalance {
-    /// Names or ids; by default all services that can be moved
+    /// Names or IDs (default: all movable services)
     #[arg(value_name = "SERVICE")]
     services: Vec<String>,
     #[command(flatten)]
@@ -20,23 +20,23 @@ pub struct Rebalance {
 }
 
 impl Rebalance {
-    /// Carries the command out: it starts the move of all services first, then waits for them.
+    /// Starts rebalancing all services, then waits for them.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let request = pb::RebalanceRequest { services: self.services, author: crate::author() };
         let mut client = cx.client().await?;
-        if self.dry.is_asked() {
-            let told = self.dry.rehearse(cx, &mut client, What::Rebalance(request)).await;
-            return told.context("cannot rebalance");
+        if self.dry.is_enabled() {
+            let result = self.dry.rehearse(cx, &mut client, What::Rebalance(request)).await;
+            return result.context("cannot rebalance");
         }
-        let answer = client.control.rebalance(request).await.answered().context("cannot rebalance")?;
-        if answer.services.is_empty() {
-            writeln!(cx.out, "Every task is where it would be placed now.")?;
+        let response = client.control.rebalance(request).await.answered().context("cannot rebalance")?;
+        if response.services.is_empty() {
+            writeln!(cx.out, "All tasks are already balanced.")?;
         }
-        for service in &answer.services {
+        for service in &response.services {
             writeln!(cx.out, "{}", service.name)?;
         }
         cx.out.flush()?;
-        for service in answer.services {
+        for service in response.services {
             let updated = service.service.unwrap_or_default();
             wait::revised(cx, &mut client, &service.name, &updated, &self.wait).await?;
         }

@@ -4,14 +4,14 @@ use crate::{Client, Context, pb, refused};
 use anyhow::Result;
 use rswarm_control::model::ServiceSpec;
 
-/// Options of both `create` and `update`. The managers resolve each name with the credentials of the manager that is
-/// asked, and hand the image on to the nodes.
+/// Options of both `create` and `update`. The managers resolve each image name with the credentials of the manager that
+/// received the request, and distribute the image to the nodes.
 #[derive(Clone, Debug, clap::Args)]
 pub struct RegistryOptions {
     /// Store this node's credentials for the image's registry in the cluster, so that every node can pull
     #[arg(long)]
     with_registry_auth: bool,
-    /// Accepted for compatibility: a name that cannot be resolved is no obstacle
+    /// Accepted for compatibility: failing to resolve an image is not an error
     #[arg(long, hide = true)]
     no_resolve_image: bool,
 }
@@ -34,7 +34,7 @@ pub async fn share_logins<'a>(
     let images = containers.map(|container| container.image.clone()).collect();
     if let Err(status) = client.local.share_logins(pb::ShareLoginsRequest { images }).await {
         let why = refused(&status);
-        cx.warn(&[format!("the cluster has not stored the credentials for the registries: {why}")])?;
+        cx.warn(&[format!("cannot store the registry credentials in the cluster: {why}")])?;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The results for the objects of a set, such as a stack, and the wait for its services.
+//! Prints the results of applying a set of objects, such as a stack, and waits for its services.
 
 use super::wait::{self, Awaited};
 use crate::{Context, pb};
@@ -14,17 +14,17 @@ use std::time::Instant;
 pub async fn finish(
     cx: &mut Context,
     client: &mut Client,
-    answer: pb::ApplySetResponse,
+    response: pb::ApplySetResponse,
     options: &wait::Options,
 ) -> Result<()> {
-    let pb::ApplySetResponse { objects, warnings, mut images, owner, release, .. } = answer;
+    let pb::ApplySetResponse { objects, warnings, mut images, owner, release, .. } = response;
     let started = Instant::now();
     // Many services may have the same image.
     images.sort();
     images.dedup();
     cx.warn(&warnings)?;
     if objects.iter().any(is_changed) {
-        options.tell(cx, &images)?;
+        options.print_notes(cx, &images)?;
     }
     for object in objects.iter().filter(|object| !options.is_quiet() || is_changed(object)) {
         writeln!(cx.out, "{}", line(object))?;
@@ -42,11 +42,11 @@ pub async fn follow(
     names: &[String],
     options: &wait::Options,
 ) -> Result<()> {
-    // Without names, the manager would answer all services.
+    // Without names, the manager would return all services.
     if names.is_empty() {
         return Ok(());
     }
-    options.tell(cx, &[format!("updating {}", names.join(", "))])?;
+    options.print_notes(cx, &[format!("updating {}", names.join(", "))])?;
     let services: Vec<Service> = checked(client.services(names).await?.services)?;
     let changed =
         |service: &Service| Awaited::changed(&service.spec.name, service.meta.version, service.revision);
@@ -64,7 +64,7 @@ pub(crate) fn line(object: &Object) -> String {
         Done::Updated => "updated",
         Done::Unchanged => "unchanged",
         Done::Removed => "removed",
-        Done::Leaving => "is removed after its last task",
+        Done::Leaving => "will be removed after its last task stops",
         Done::Unspecified => "changed",
     };
     format!("{} {} {done}", object.kind, object.name)
@@ -95,6 +95,6 @@ mod tests {
             })
         };
         assert_eq!(object("service", Done::Created), "service shop_x created");
-        assert_eq!(object("network", Done::Leaving), "network shop_x is removed after its last task");
+        assert_eq!(object("network", Done::Leaving), "network shop_x will be removed after its last task stops");
     }
 }

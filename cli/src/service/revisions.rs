@@ -12,24 +12,24 @@ use rswarm_formats::named::Named as _;
 use rswarm_proto::v1::planned_request::What;
 use std::io::Write as _;
 
-/// Show the specs that a service has had, with authors and times
+/// Show the revision history of a service
 #[derive(Debug, clap::Args)]
 pub struct History {
-    /// Id, beginning of an id, or name
+    /// Name, ID or ID prefix
     service: String,
     #[command(flatten)]
     options: Options,
 }
 
-/// Go back to an earlier spec of a service
+/// Roll a service back to an earlier revision
 #[derive(Debug, clap::Args)]
 pub struct Rollback {
-    /// Id, beginning of an id, or name
+    /// Name, ID or ID prefix
     service: String,
-    /// Revision to go back to, as shown by `service history` [default: the last one before the present]
+    /// Revision to roll back to, as shown by `service history` [default: the previous one]
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     to: Option<u64>,
-    /// Let tasks start without a host path or a device that their constraints then leave behind
+    /// Allow constraints to move tasks away from a host path or device that they use
     #[arg(long)]
     abandon_data: bool,
     #[command(flatten)]
@@ -41,7 +41,7 @@ pub struct Rollback {
 /// Pause an update or a rollback
 #[derive(Debug, clap::Args)]
 pub struct Pause {
-    /// Ids, beginnings of ids, or names
+    /// Names, IDs or ID prefixes
     #[arg(required = true, value_name = "SERVICE")]
     services: Vec<String>,
 }
@@ -49,7 +49,7 @@ pub struct Pause {
 /// Resume a paused update or rollback
 #[derive(Debug, clap::Args)]
 pub struct Resume {
-    /// Id, beginning of an id, or name
+    /// Name, ID or ID prefix
     service: String,
     #[command(flatten)]
     wait: wait::Options,
@@ -127,16 +127,16 @@ pub async fn roll_back(
         author: crate::author(),
         abandon_data,
     };
-    if dry.is_asked() {
+    if dry.is_enabled() {
         let what = || format!("cannot roll back `{name}`");
         return dry.rehearse(cx, &mut client, What::RollbackService(request)).await.with_context(what);
     }
-    let answer = client.control.rollback_service(request).await.answered();
-    let answer = answer.with_context(|| format!("cannot roll back `{name}`"))?;
-    cx.warn(&answer.warnings)?;
+    let response = client.control.rollback_service(request).await.answered();
+    let response = response.with_context(|| format!("cannot roll back `{name}`"))?;
+    cx.warn(&response.warnings)?;
     writeln!(cx.out, "{name}")?;
     cx.out.flush()?;
-    wait::revised(cx, &mut client, name, &answer, wait).await
+    wait::revised(cx, &mut client, name, &response, wait).await
 }
 
 impl Pause {
@@ -147,20 +147,20 @@ impl Pause {
 
 impl Resume {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let answer = set(cx, &self.service, false).await?;
+        let response = set(cx, &self.service, false).await?;
         let mut client = cx.client().await?;
-        wait::revised(cx, &mut client, &self.service, &answer, &self.wait).await
+        wait::revised(cx, &mut client, &self.service, &response, &self.wait).await
     }
 }
 
 async fn set(cx: &mut Context, name: &str, pause: bool) -> Result<pb::UpdateServiceResponse> {
     let what = if pause { "pause" } else { "resume" };
     let request = pb::PauseUpdateRequest { service: name.to_owned(), pause };
-    let answer = cx.client().await?.control.pause_update(request).await.answered();
-    let answer = answer.with_context(|| format!("cannot {what} the update of `{name}`"))?;
+    let response = cx.client().await?.control.pause_update(request).await.answered();
+    let response = response.with_context(|| format!("cannot {what} the update of `{name}`"))?;
     writeln!(cx.out, "{name}")?;
     cx.out.flush()?;
-    Ok(answer)
+    Ok(response)
 }
 
 #[cfg(test)]

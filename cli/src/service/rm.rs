@@ -9,16 +9,16 @@ use std::io::Write as _;
 use std::time::Duration;
 
 /// The number of services that are removed at the same time.
-const AT_ONCE: usize = 16;
+const CONCURRENCY: usize = 16;
 
 /// Remove services and stop their tasks
 #[derive(Debug, clap::Args)]
 pub struct Rm {
-    /// Ids, beginnings of ids, or names
+    /// Names, IDs or ID prefixes
     #[arg(required = true, value_name = "SERVICE")]
     services: Vec<String>,
-    /// Time from a task's stop signal until it is killed, if that is shorter than the service's own. Also counts for
-    /// tasks that are left of services removed before
+    /// Time to wait after the stop signal before killing a task, if shorter than the service's own. Also applies to
+    /// remaining tasks of services removed earlier
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     stop_grace_period: Option<Duration>,
     #[command(flatten)]
@@ -26,13 +26,12 @@ pub struct Rm {
 }
 
 impl Rm {
-    /// Carries the command out: it removes all services first, then waits for them. If one cannot be removed,
-    /// the others still are.
+    /// Removes all services, then waits for them. A failure to remove one does not affect the others.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
         let control = client.control.clone();
         let stop_grace_ns = self.stop_grace_period.map(|grace| grace.as_nanos() as u64);
-        let asked = self.services.into_iter().map(|service| {
+        let requests = self.services.into_iter().map(|service| {
             let mut control = control.clone();
             async move {
                 let request = pb::RemoveServiceRequest { service: service.clone(), stop_grace_ns };
@@ -40,21 +39,21 @@ impl Rm {
                 (removed.with_context(|| format!("cannot remove `{service}`")), service)
             }
         });
-        let mut answers = stream::iter(asked).buffered(AT_ONCE);
-        let (mut removed, mut wrong) = (Vec::new(), None::<anyhow::Error>);
-        while let Some((answer, name)) = answers.next().await {
-            match answer {
+        let mut responses = stream::iter(requests).buffered(CONCURRENCY);
+        let (mut removed, mut last_error) = (Vec::new(), None::<anyhow::Error>);
+        while let Some((response, name)) = responses.next().await {
+            match response {
                 Ok(service) => {
                     writeln!(cx.out, "{name}")?;
                     removed.push(service);
                 }
-                Err(error) => cx.keep(&mut wrong, error)?,
+                Err(error) => cx.keep(&mut last_error, error)?,
             }
         }
         cx.out.flush()?;
         for service in removed {
             wait::removed(cx, &mut client, &service, &self.wait).await?;
         }
-        wrong.map_or(Ok(()), Err)
+        last_error.map_or(Ok(()), Err)
     }
 }

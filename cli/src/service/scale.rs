@@ -1,7 +1,7 @@
 //! `rswarm service scale web=5 db=2`
 
 use super::dry_run::DryRun;
-use super::update::{asked, find, send};
+use super::update::{build_request, find, send};
 use super::wait;
 use crate::{Context, Failure};
 use anyhow::{Context as _, Result};
@@ -9,10 +9,10 @@ use rswarm_proto::v1::planned_request::What;
 use std::io::Write as _;
 use std::str::FromStr;
 
-/// Change the number of a service's tasks
+/// Scale replicated services
 #[derive(Debug, clap::Args)]
 pub struct Scale {
-    /// Services and their new numbers of tasks
+    /// Services and their replica counts
     #[arg(required = true, value_name = "SERVICE=REPLICAS")]
     targets: Vec<Target>,
     #[command(flatten)]
@@ -31,15 +31,15 @@ impl FromStr for Target {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, &'static str> {
-        const WRONG: &str = "expected SERVICE=REPLICAS, for example web=5";
-        let (service, replicas) = text.split_once('=').ok_or(WRONG)?;
-        let replicas = replicas.parse().map_err(|_| WRONG)?;
-        if service.is_empty() { Err(WRONG) } else { Ok(Self { service: service.into(), replicas }) }
+        const SYNTAX_ERROR: &str = "expected SERVICE=REPLICAS, for example web=5";
+        let (service, replicas) = text.split_once('=').ok_or(SYNTAX_ERROR)?;
+        let replicas = replicas.parse().map_err(|_| SYNTAX_ERROR)?;
+        if service.is_empty() { Err(SYNTAX_ERROR) } else { Ok(Self { service: service.into(), replicas }) }
     }
 }
 
 impl Scale {
-    /// Carries the command out: it changes all services first, then waits for them.
+    /// Scales all services, then waits for them.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         if self.dry.writes() && self.targets.len() > 1 {
             return Err(Failure::usage("a plan file holds one service; scale one at a time").into());
@@ -52,12 +52,12 @@ impl Scale {
             let mut spec = service.spec.clone();
             if !spec.mode.resize(*replicas) {
                 let why =
-                    format!("it is {}: it has one task on each node that may have one", spec.mode.name());
+                    format!("a {} service runs one task on each eligible node", spec.mode.name());
                 let refused = Failure::failed(format!("cannot scale `{name}`: {why}"));
                 return Err(refused.help("choose its nodes with --constraint-add").into());
             }
-            if self.dry.is_asked() {
-                let request = asked(&service, &spec);
+            if self.dry.is_enabled() {
+                let request = build_request(&service, &spec);
                 let rehearsed = self.dry.rehearse(cx, &mut client, What::UpdateService(request)).await;
                 return rehearsed.with_context(what);
             }
@@ -67,14 +67,14 @@ impl Scale {
             scaled.push((name.clone(), updated));
             Ok(())
         });
-        let mut wrong = changed.await.err();
+        let mut last_error = changed.await.err();
         for (name, updated) in scaled {
             if let Err(error) = wait::revised(cx, &mut client, &name, &updated, &self.wait).await {
-                cx.keep(&mut wrong, error)?;
+                cx.keep(&mut last_error, error)?;
                 break;
             }
         }
-        wrong.map_or(Ok(()), Err)
+        last_error.map_or(Ok(()), Err)
     }
 }
 

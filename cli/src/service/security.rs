@@ -13,16 +13,16 @@ const FILE_MAX: u64 = 1 << 20;
 /// One `--security-opt`: `NAME=VALUE`, or as in older files `NAME:VALUE`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SecurityOption {
-    /// The filter of system calls.
+    /// The seccomp filter.
     Seccomp(Seccomp),
-    /// The path of a file with the user's own filter.
+    /// The path of a custom seccomp profile.
     SeccompFile(String),
     /// The AppArmor profile; empty for the default.
     AppArmor(String),
-    /// Whether programs may gain privileges.
+    /// Whether processes may gain privileges.
     NewPrivileges(bool),
     /// A setting that all containers have anyway.
-    Usual,
+    NoOp,
 }
 
 impl SecurityOption {
@@ -32,7 +32,7 @@ impl SecurityOption {
             Self::SeccompFile(path) => profile.seccomp = read(&path).map_err(Failure::usage)?,
             Self::AppArmor(name) => profile.apparmor = name,
             Self::NewPrivileges(allowed) => profile.new_privileges = allowed,
-            Self::Usual => {}
+            Self::NoOp => {}
         }
         Ok(())
     }
@@ -51,10 +51,10 @@ impl FromStr for SecurityOption {
             ("no-new-privileges", "false") => Ok(Self::NewPrivileges(true)),
             ("apparmor", "builtin" | "default" | "docker-default") => Ok(Self::AppArmor(String::new())),
             ("apparmor", name) if !name.is_empty() => Ok(Self::AppArmor(name.into())),
-            ("label", "disable") => Ok(Self::Usual),
+            ("label", "disable") => Ok(Self::NoOp),
             ("label", _) => Err("SELinux labels are not supported".into()),
-            _ => Err("possible are seccomp=unconfined|builtin|FILE, apparmor=unconfined|builtin|NAME and \
-                     no-new-privileges[=true|false]"
+            _ => Err("expected seccomp=unconfined|builtin|FILE, apparmor=unconfined|builtin|NAME or \
+             no-new-privileges[=true|false]"
                 .into()),
         }
     }
@@ -65,14 +65,14 @@ fn read(path: &str) -> Result<Seccomp, String> {
     File::open(path)
         .and_then(|file| file.take(FILE_MAX).read_to_string(&mut text))
         .map_err(|error| format!("cannot read {path}: {error}"))?;
-    check_seccomp(&text).map_err(|why| format!("{path} is no seccomp profile: {why}"))?;
+    check_seccomp(&text).map_err(|why| format!("{path} is not a valid seccomp profile: {why}"))?;
     let json: serde_json::Value =
-        serde_json::from_str(&text).map_err(|error| format!("{path} is no JSON: {error}"))?;
+        serde_json::from_str(&text).map_err(|error| format!("{path} is not valid JSON: {error}"))?;
     let text = json.to_string();
     match text.len() {
         0..=Seccomp::TEXT_MAX => Ok(Seccomp::Custom(text)),
         length => Err(format!(
-            "{path} is too long: {length} bytes without white space, and {} are possible",
+            "{path} is too large: {length} bytes without whitespace (maximum {})",
             Seccomp::TEXT_MAX
         )),
     }
@@ -103,8 +103,8 @@ mod tests {
         for (text, why) in [
             ("label=type:mine", "SELinux labels are not supported"),
             ("seccomp=/no/such/file", "cannot read /no/such/file"),
-            ("seccomp=/dev/null", "/dev/null is no seccomp profile"),
-            ("seccomp", "possible are"),
+            ("seccomp=/dev/null", "/dev/null is not a valid seccomp profile"),
+            ("seccomp", "expected"),
         ] {
             let refused = applied(text).expect_err("it is wrong");
             assert!(refused.contains(why), "{refused}");

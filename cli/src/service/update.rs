@@ -18,15 +18,15 @@ use rswarm_proto::v1::planned_request::What;
 use std::io::Write as _;
 use std::sync::Arc;
 
-/// Change a service; if the change requires it, its tasks are replaced one by one
+/// Update a service, with a rolling replacement of its tasks if needed
 #[derive(Debug, clap::Args)]
 pub struct Update {
-    /// Id, beginning of an id, or name
+    /// Name, ID or ID prefix
     service: String,
     /// Image to run
     #[arg(long)]
     image: Option<String>,
-    /// Arguments that replace the image's, as one text
+    /// Arguments that override the image's command, as one string
     #[arg(long, value_name = "ARGS", value_parser = words, allow_hyphen_values = true)]
     args: Option<ShellWords>,
     /// Add or replace an environment variable; without a value, it is taken from this shell
@@ -35,25 +35,25 @@ pub struct Update {
     /// Remove an environment variable
     #[arg(long, value_name = "NAME")]
     env_rm: Vec<String>,
-    /// Add or replace a label of the service
+    /// Add or replace a service label
     #[arg(long, value_name = "KEY[=VALUE]", value_parser = short::label)]
     label_add: Vec<(String, String)>,
-    /// Remove a label of the service
+    /// Remove a service label
     #[arg(long, value_name = "KEY")]
     label_rm: Vec<String>,
-    /// Add or replace a label of the containers
+    /// Add or replace a container label
     #[arg(long, value_name = "KEY[=VALUE]", value_parser = short::label)]
     container_label_add: Vec<(String, String)>,
-    /// Remove a label of the containers
+    /// Remove a container label
     #[arg(long, value_name = "KEY")]
     container_label_rm: Vec<String>,
-    /// Run only on nodes that match
+    /// Add a placement constraint
     #[arg(long, value_name = "KEY==VALUE")]
     constraint_add: Vec<Constraint>,
     /// Remove a constraint
     #[arg(long, value_name = "KEY==VALUE")]
     constraint_rm: Vec<Constraint>,
-    /// Let tasks start without a host path or a device that their constraints then leave behind
+    /// Allow constraints to move tasks away from a host path or device that they use
     #[arg(long)]
     abandon_data: bool,
     #[command(flatten)]
@@ -62,16 +62,16 @@ pub struct Update {
     lists: super::profile::ListChanges,
     #[command(flatten)]
     contents: ContentChanges,
-    /// Publish another port, or change the target of a published one
+    /// Add or update a published port
     #[arg(long, value_name = "[PUBLISHED:]TARGET[/PROTOCOL]")]
     publish_add: Vec<Published>,
-    /// No longer publish a port, given by the port in the container
+    /// Remove a published port by its target port
     #[arg(long, value_name = "TARGET[/PROTOCOL]")]
     publish_rm: Vec<TargetPort>,
-    /// Add a service to those that may connect
+    /// Allow connections from a service
     #[arg(long, visible_alias = "allow-from", value_name = "SERVICE[:PORT[/PROTOCOL]]")]
     allow_from_add: Vec<Allow>,
-    /// Remove a service from those that may connect; if none is left, all may, except on isolated networks
+    /// Remove a service from the allow list; an empty list allows all, except on isolated networks
     #[arg(long, value_name = "SERVICE[:PORT[/PROTOCOL]]")]
     allow_from_rm: Vec<Allow>,
     #[command(flatten)]
@@ -79,20 +79,19 @@ pub struct Update {
     /// Add or replace a mount
     #[arg(long, value_name = "type=bind|tmpfs,…", value_parser = mount)]
     mount_add: Vec<Mount>,
-    /// Remove a mount, given by its path in the container
+    /// Remove a mount by its target path
     #[arg(long, value_name = "TARGET")]
     mount_rm: Vec<String>,
-    /// Join a network, optionally under further names; for a network that is joined already, this replaces
-    /// them
+    /// Attach to a network, optionally with aliases; replaces the aliases if already attached
     #[arg(long, value_name = "NETWORK|name=NETWORK,alias=…")]
     network_add: Vec<Join>,
-    /// Leave a network
+    /// Detach from a network
     #[arg(long, value_name = "NETWORK")]
     network_rm: Vec<String>,
     /// Replace the tasks even if nothing else changed
     #[arg(long)]
     force: bool,
-    /// Go back to the spec before the last change; nothing else is changed
+    /// Roll back to the previous spec, without other changes
     #[arg(long)]
     rollback: bool,
     #[command(flatten)]
@@ -125,7 +124,7 @@ impl Update {
         let mut absent =
             Join::change(&mut client, joined, &self.network_rm, &mut spec).await.with_context(what)?;
         if spec.task.networks.is_empty() && !spec.task.is_on_host() {
-            let failure = Failure::failed("it would join no network at all");
+            let failure = Failure::failed("the service must be attached to at least one network");
             return Err(failure.help("add another network with --network-add")).with_context(what);
         }
         let task = Arc::make_mut(&mut spec.task);
@@ -133,14 +132,14 @@ impl Update {
         absent.extend(self.absent(&spec));
         self.apply(&mut spec).with_context(what)?;
         cx.warn(&absent)?;
-        let request = pb::UpdateServiceRequest { abandon_data, ..asked(&service, &spec) };
-        if dry.is_asked() {
+        let request = pb::UpdateServiceRequest { abandon_data, ..build_request(&service, &spec) };
+        if dry.is_enabled() {
             return dry.rehearse(cx, &mut client, What::UpdateService(request)).await.with_context(what);
         }
         registry.share(cx, &mut client, &spec).await?;
         let updated = client.control.update_service(request).await.answered().with_context(what)?;
         cx.warn(&updated.warnings)?;
-        wait.tell(cx, &updated.images)?;
+        wait.print_notes(cx, &updated.images)?;
         writeln!(cx.out, "{name}")?;
         cx.out.flush()?;
         wait::revised(cx, &mut client, &name, &updated, &wait).await
@@ -183,8 +182,8 @@ impl Update {
             let before = ports.len();
             ports.retain(|port| !named.names(port));
             if ports.len() == before {
-                let failure = Failure::failed(format!("--publish-rm names {named}, which is not published"));
-                return Err(failure.help("name the port in the container: 80 if 8080:80 is published"));
+                let failure = Failure::failed(format!("--publish-rm: port {named} is not published"));
+                return Err(failure.help("specify the container port: 80 if 8080:80 is published"));
             }
         }
         for added in self.publish_add.into_iter().flat_map(|Published(ports)| ports) {
@@ -197,7 +196,7 @@ impl Update {
         let allow = &mut spec.endpoint.allow;
         for named in &self.allow_from_rm {
             if !allow.contains(named) {
-                return Err(Failure::failed(format!("--allow-from-rm names {named}, which is not allowed")));
+                return Err(Failure::failed(format!("--allow-from-rm: {named} is not in the allow list")));
             }
         }
         edit(allow, &self.allow_from_rm, self.allow_from_add);
@@ -264,12 +263,12 @@ pub async fn send(
     service: &Service,
     spec: &ServiceSpec,
 ) -> Result<pb::UpdateServiceResponse> {
-    let request = asked(service, spec);
+    let request = build_request(service, spec);
     Ok(client.control.update_service(request).await.answered()?)
 }
 
 /// The request for a new spec.
-pub fn asked(service: &Service, spec: &ServiceSpec) -> pb::UpdateServiceRequest {
+pub fn build_request(service: &Service, spec: &ServiceSpec) -> pb::UpdateServiceRequest {
     pb::UpdateServiceRequest {
         service: service.id.to_string(),
         version: service.meta.version,
@@ -362,7 +361,7 @@ mod tests {
             "--config-rm conf",
         ] {
             let words: Vec<&str> = option.split(' ').collect();
-            let expected = format!("{option} removes nothing: the service does not have it");
+            let expected = format!("{option} has no effect: not set on the service");
             assert_eq!(update(&words).absent(&spec), [expected]);
         }
     }

@@ -9,9 +9,9 @@ use std::time::Duration;
 /// The order of the old and the new task, as an option's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum OrderArg {
-    /// The new task runs before the old one is stopped
+    /// Start the new task before stopping the old one
     StartFirst,
-    /// The old task has ended before the new one starts
+    /// Stop the old task before starting the new one
     StopFirst,
 }
 
@@ -22,7 +22,7 @@ pub enum ActionArg {
     Pause,
     /// Continue
     Continue,
-    /// Go back to the previous spec
+    /// Roll back to the previous spec
     Rollback,
 }
 
@@ -39,52 +39,52 @@ pub enum BackActionArg {
 #[derive(Debug, Default, clap::Args)]
 #[command(next_help_heading = "Updates and rollbacks")]
 pub struct ReplacementOptions {
-    /// Tasks replaced at the same time; 0 replaces all at once [default: 1]
+    /// Maximum number of tasks updated simultaneously; 0 for all at once [default: 1]
     #[arg(long, value_name = "N")]
     update_parallelism: Option<u32>,
-    /// Pause after a task before another is replaced [default: 0s]
+    /// Delay between task updates [default: 0s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     update_delay: Option<Duration>,
-    /// How long new tasks are watched; a task that ends earlier has failed [default: 5s]
+    /// Time to monitor each new task; exiting within it is a failure [default: 5s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     update_monitor: Option<Duration>,
-    /// Order of the old and the new task [default: stop-first]
+    /// Update order [default: stop-first]
     #[arg(long, value_enum)]
     update_order: Option<OrderArg>,
-    /// Reaction if new tasks fail [default: pause]
+    /// Action on update failure [default: pause]
     #[arg(long, value_enum)]
     update_failure_action: Option<ActionArg>,
-    /// Share of tasks, from 0 to 1, that may fail before the reaction [default: 0]
+    /// Failure rate to tolerate during an update, from 0 to 1 [default: 0]
     #[arg(long, value_name = "RATIO", value_parser = permille)]
     update_max_failure_ratio: Option<u16>,
-    /// Pause, or roll back, if no new task comes to run for this long; 0s waits forever [default: 10m]
+    /// Pause or roll back if no new task reaches running within this time; 0s waits forever [default: 10m]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     update_progress_deadline: Option<Duration>,
     /// How long a new task must run before the next is replaced [default: 0s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     update_healthy_time: Option<Duration>,
-    /// As --update-parallelism, for rollbacks
+    /// Like --update-parallelism, for rollbacks
     #[arg(long, value_name = "N")]
     rollback_parallelism: Option<u32>,
-    /// As --update-delay, for rollbacks
+    /// Like --update-delay, for rollbacks
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     rollback_delay: Option<Duration>,
-    /// As --update-monitor, for rollbacks
+    /// Like --update-monitor, for rollbacks
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     rollback_monitor: Option<Duration>,
-    /// As --update-order, for rollbacks
+    /// Like --update-order, for rollbacks
     #[arg(long, value_enum)]
     rollback_order: Option<OrderArg>,
-    /// Reaction if tasks fail during a rollback [default: pause]
+    /// Action on rollback failure [default: pause]
     #[arg(long, value_enum)]
     rollback_failure_action: Option<BackActionArg>,
-    /// As --update-max-failure-ratio, for rollbacks
+    /// Like --update-max-failure-ratio, for rollbacks
     #[arg(long, value_name = "RATIO", value_parser = permille)]
     rollback_max_failure_ratio: Option<u16>,
-    /// As --update-progress-deadline, for rollbacks
+    /// Like --update-progress-deadline, for rollbacks
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     rollback_progress_deadline: Option<Duration>,
-    /// As --update-healthy-time, for rollbacks
+    /// Like --update-healthy-time, for rollbacks
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     rollback_healthy_time: Option<Duration>,
 }

@@ -19,13 +19,13 @@ use std::time::{Duration, Instant};
 /// The options for waiting.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
-    /// Return at once, without waiting
+    /// Exit immediately instead of waiting
     #[arg(short, long)]
     detach: bool,
-    /// Show nothing while waiting
+    /// Suppress progress output
     #[arg(short, long)]
     quiet: bool,
-    /// Wait no longer than this
+    /// Maximum time to wait
     #[arg(long = "timeout", value_name = "DURATION", value_parser = parse_duration, default_value = "10m")]
     timeout: Duration,
 }
@@ -47,7 +47,7 @@ impl Options {
     ///
     /// # Errors
     /// If standard error is closed.
-    pub fn tell(&self, cx: &mut Context, lines: &[String]) -> Result<()> {
+    pub fn print_notes(&self, cx: &mut Context, lines: &[String]) -> Result<()> {
         for line in lines.iter().filter(|_| !self.quiet) {
             writeln!(cx.err, "{line}")?;
         }
@@ -99,22 +99,22 @@ pub async fn removed(
 }
 
 /// Prints how a change has ended, and how long it took.
-fn tell_end(cx: &mut Context, name: &str, words: &str, started: Instant) -> Result<()> {
+fn print_outcome(cx: &mut Context, name: &str, detail: &str, started: Instant) -> Result<()> {
     let took = duration(round(started.elapsed()));
-    let line = cx.paint(Color::Green, name, &format!("{name}: {words} ({took})"));
+    let line = cx.paint(Color::Green, name, &format!("{name}: {detail} ({took})"));
     writeln!(cx.err, "{line}")?;
     Ok(())
 }
 
 /// The number of a failing task's log lines that are shown.
-const LAST_WORDS: i64 = 10;
+const LOG_TAIL_LINES: i64 = 10;
 
 /// Prints the last lines that a failing task logged, if they arrive soon.
-async fn last_words(cx: &mut Context, client: &mut Client, last: &pb::ServiceProgress) -> Result<()> {
+async fn print_log_tail(cx: &mut Context, client: &mut Client, last: &pb::ServiceProgress) -> Result<()> {
     if last.failing_task_id.is_empty() {
         return Ok(());
     }
-    let (of, tail) = (last.failing_task_id.clone(), LAST_WORDS);
+    let (of, tail) = (last.failing_task_id.clone(), LOG_TAIL_LINES);
     let request = pb::LogsRequest { of, tail, stdout: true, stderr: true, ..Default::default() };
     let lines = async {
         let mut stream = client.control.logs(request).await?.into_inner();
@@ -130,7 +130,7 @@ async fn last_words(cx: &mut Context, client: &mut Client, last: &pb::ServicePro
         Ok(Ok(lines)) if !lines.is_empty() => lines,
         _ => return Ok(()),
     };
-    writeln!(cx.err, "the last lines of task {}:", last.failing_task)?;
+    writeln!(cx.err, "last log lines of task {}:", last.failing_task)?;
     for line in lines {
         let text: String = String::from_utf8_lossy(&line).chars().filter(|c| !c.is_control()).collect();
         writeln!(cx.err, "  {text}")?;
@@ -145,7 +145,7 @@ fn round(elapsed: Duration) -> Duration {
 
 fn follow(name: &str, removal: bool) -> String {
     if removal {
-        "`rswarm node ps` shows what still runs".into()
+        "`rswarm node ps` shows what is still running".into()
     } else {
         format!("follow it with `rswarm service ps {name}`")
     }
@@ -166,15 +166,15 @@ fn lines(name: &str, progress: &pb::ServiceProgress, removal: bool, wanted: &str
         false => format!("{name}: {} of {} {wanted}", progress.running, counted(progress.desired as usize)),
     };
     let state = match progress.state() {
-        State::Running => "; watching that they stay so",
+        State::Running => "; verifying that they are stable",
         State::Paused => "; paused",
         State::RolledBack => "; rolled back",
-        State::TimedOut => "; out of time",
+        State::TimedOut => "; timed out",
         State::Failed | State::Converging | State::Settled | State::Removed | State::Unspecified => "",
     };
     head += state;
-    if let Some(words) = held(progress) {
-        head += &format!("; {words}");
+    if let Some(detail) = held(progress) {
+        head += &format!("; {detail}");
     }
     let mut lines = vec![head];
     let tasks = progress.tasks.iter().take(TASKS_SHOWN_MAX);
@@ -204,7 +204,7 @@ pub fn task_line(task: &pb::TaskProgress) -> String {
 
 /// Why a task is in its state, unless that only repeats the state.
 fn reason(task: &pb::TaskProgress) -> Option<&str> {
-    Some(task.words.as_str()).filter(|words| !task.observed.starts_with(words))
+    Some(task.words.as_str()).filter(|detail| !task.observed.starts_with(detail))
 }
 
 fn counted(tasks: usize) -> String {
@@ -218,46 +218,46 @@ fn verdict(name: &str, progress: &pb::ServiceProgress, removal: bool) -> Option<
             "" => String::new(),
             task => format!(" (task {task})"),
         };
-        let words = if progress.words.is_empty() { String::new() } else { format!(": {}", progress.words) };
-        let failure = Failure::new(exit, format!("`{name}` {what}{failing}{words}"));
+        let detail = if progress.words.is_empty() { String::new() } else { format!(": {}", progress.words) };
+        let failure = Failure::new(exit, format!("`{name}` {what}{failing}{detail}"));
         let help = format!("see `rswarm service ps --no-trunc {name}` and `rswarm service logs {name}`");
         Some(Err(failure.help(help)))
     };
     match progress.state() {
         State::Unspecified | State::Converging | State::Running => None,
         State::Settled if progress.job => Some(Ok(match progress.desired {
-            1 => "completed, its task has come to its end".into(),
-            desired => format!("completed, {desired} tasks have come to their end"),
+            1 => "completed, 1 task finished".into(),
+            desired => format!("completed, {desired} tasks finished"),
         })),
         State::Settled if progress.completed > 0 && progress.completed >= progress.desired => {
             Some(Ok("completed with exit code 0".into()))
         }
         State::Settled => Some(Ok(match progress.desired {
             0 => "has no tasks to run".into(),
-            1 => "converged, its task runs".into(),
-            desired => format!("converged, {} of {desired} tasks run", progress.running),
+            1 => "converged, 1 task running".into(),
+            desired => format!("converged, {} of {desired} tasks running", progress.running),
         })),
-        State::Removed if removal => Some(Ok(match away(&progress.tasks) {
+        State::Removed if removal => Some(Ok(match node_names(&progress.tasks) {
             None => "removed, its tasks have stopped".into(),
-            Some(nodes) => format!("removed; what runs on {nodes}, which is lost, stops when it is back"),
+            Some(nodes) => format!("removed; tasks on unreachable nodes ({nodes}) will stop when those reconnect"),
         })),
-        State::Removed => end(Exit::Failed, "was removed meanwhile"),
+        State::Removed => end(Exit::Failed, "was removed while waiting"),
         State::Failed if progress.superseded => {
-            let what = format!("the change of `{name}` was superseded by {}", progress.words);
+            let what = format!("the update of `{name}` was superseded by {}", progress.words);
             Some(Err(
                 Failure::new(Exit::Superseded, what).help(format!("see `rswarm service history {name}`"))
             ))
         }
-        State::Failed if progress.job => end(Exit::NotConverged, "does not complete"),
-        State::Failed => end(Exit::NotConverged, "does not converge"),
-        State::Paused => end(Exit::Paused, "is paused in its update"),
-        State::TimedOut => end(Exit::TimedOut, "has not come further in time"),
-        State::RolledBack => end(Exit::RolledBack, "runs what it ran before"),
+        State::Failed if progress.job => end(Exit::NotConverged, "failed to complete"),
+        State::Failed => end(Exit::NotConverged, "failed to converge"),
+        State::Paused => end(Exit::Paused, "has a paused update"),
+        State::TimedOut => end(Exit::TimedOut, "exceeded its progress deadline"),
+        State::RolledBack => end(Exit::RolledBack, "was rolled back"),
     }
 }
 
 /// The names of the nodes of these tasks, if there are any.
-fn away(tasks: &[pb::TaskProgress]) -> Option<String> {
+fn node_names(tasks: &[pb::TaskProgress]) -> Option<String> {
     let names = tasks.iter().map(|task| task.node_name.as_str());
     let nodes: BTreeSet<&str> = names.filter(|name| !name.is_empty()).collect();
     (!nodes.is_empty()).then(|| nodes.into_iter().collect::<Vec<_>>().join(", "))
@@ -271,7 +271,7 @@ fn timed_out(name: &str, last: &pb::ServiceProgress, after: Duration, removal: b
     let why = waiting.map(|task| format!("; task {} is {}: {}", task.name, task.observed, task.words));
     let why =
         why.or(failing).or(blocked().next().map(|task| format!("; task {} is {}", task.name, task.observed)));
-    let why = why.or(held(last).map(|words| format!("; it {words}")));
+    let why = why.or(held(last).map(|detail| format!("; it {detail}")));
     let what = match removal {
         true => "still has tasks",
         false if last.job => "has not completed",
@@ -287,11 +287,11 @@ mod tests {
     use expect_test::expect;
 
     fn progress(state: State, running: u32, desired: u32) -> pb::ServiceProgress {
-        let task = |name: &str, node: &str, observed: &str, words: &str| pb::TaskProgress {
+        let task = |name: &str, node: &str, observed: &str, detail: &str| pb::TaskProgress {
             name: name.into(),
             node_name: node.into(),
             observed: observed.into(),
-            words: words.into(),
+            words: detail.into(),
             serves: observed == "running",
             ..Default::default()
         };
@@ -313,8 +313,8 @@ mod tests {
 
     #[test]
     fn a_service_without_tasks_says_for_which_others_it_waits() {
-        let words = "waits for db to be healthy".to_owned();
-        let held = pb::ServiceProgress { tasks: Vec::new(), words, ..progress(State::Converging, 0, 1) };
+        let detail = "waits for db to be healthy".to_owned();
+        let held = pb::ServiceProgress { tasks: Vec::new(), words: detail, ..progress(State::Converging, 0, 1) };
         let lines = lines("web", &held, false, "running");
         assert_eq!(lines, ["web: 0 of 1 task running; waits for db to be healthy"]);
         let failure = timed_out("web", &held, Duration::from_secs(90), false);
@@ -355,7 +355,7 @@ mod tests {
         };
         assert_eq!(end(State::Converging, false), None);
         assert_eq!(end(State::Running, false), None);
-        assert_eq!(end(State::Settled, false), Some(Ok("converged, 2 of 2 tasks run".into())));
+        assert_eq!(end(State::Settled, false), Some(Ok("converged, 2 of 2 tasks running".into())));
         assert_eq!(end(State::Paused, false), Some(Err(Exit::Paused)));
         assert_eq!(end(State::TimedOut, false), Some(Err(Exit::TimedOut)));
         assert_eq!(end(State::Removed, false), Some(Err(Exit::Failed)));
@@ -370,7 +370,7 @@ mod tests {
             end.expect("it is removed")
         };
         assert_eq!(end(gone), "removed, its tasks have stopped");
-        assert_eq!(end(lost), "removed; what runs on n1, which is lost, stops when it is back");
+        assert_eq!(end(lost), "removed; tasks on unreachable nodes (n1) will stop when those reconnect");
     }
 
     #[test]
@@ -387,18 +387,18 @@ mod tests {
             verdict("pack", progress, false).map(|end| end.map_err(|failure| failure.to_string()))
         };
         assert_eq!(end(&job(State::Converging, 2, 1)), None);
-        let done = "completed, 5 tasks have come to their end";
+        let done = "completed, 5 tasks finished";
         assert_eq!(end(&job(State::Settled, 0, 5)), Some(Ok(done.into())));
-        assert_eq!(end(&job(State::Failed, 0, 3)), Some(Err("`pack` does not complete".into())));
+        assert_eq!(end(&job(State::Failed, 0, 3)), Some(Err("`pack` failed to complete".into())));
     }
 
     #[test]
     fn a_superseded_change_names_its_successor() {
-        let words = "release 3 of ci@build".to_owned();
-        let superseded = pb::ServiceProgress { superseded: true, words, ..progress(State::Failed, 0, 1) };
+        let detail = "release 3 of ci@build".to_owned();
+        let superseded = pb::ServiceProgress { superseded: true, words: detail, ..progress(State::Failed, 0, 1) };
         let failure = verdict("web", &superseded, false).expect("it ends").expect_err("it is superseded");
         assert_eq!(failure.exit, Exit::Superseded);
-        assert_eq!(failure.to_string(), "the change of `web` was superseded by release 3 of ci@build");
+        assert_eq!(failure.to_string(), "the update of `web` was superseded by release 3 of ci@build");
     }
 
     #[test]

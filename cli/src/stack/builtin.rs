@@ -1,4 +1,4 @@
-//! The stacks that this program carries, for `--builtin`.
+//! The stacks embedded in the binary, for `--builtin`.
 
 use anyhow::{Context as _, Result};
 use std::collections::BTreeMap;
@@ -36,7 +36,7 @@ impl Builtin {
     pub(super) fn next_step(self, name: &str) -> String {
         match self {
             Self::Monitoring => {
-                format!("`rswarm port-forward {name}_grafana.1 3000` shows it at http://localhost:3000/")
+                format!("run `rswarm port-forward {name}_grafana.1 3000` and open http://localhost:3000/")
             }
         }
     }

@@ -15,7 +15,7 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Validate Compose files, and print them merged into one with the values of all variables
+/// Validate Compose files and print the merged, interpolated result
 #[derive(Debug, clap::Args)]
 pub struct Config {
     /// Compose file, or `-` for standard input; several are merged [default: as for `rswarm up`]
@@ -30,10 +30,10 @@ pub struct Config {
     /// Print the variables that the files use, with their values
     #[arg(long)]
     variables: bool,
-    /// Keep the names of variables instead of their values
+    /// Do not interpolate variables
     #[arg(long, visible_alias = "skip-interpolation", conflicts_with = "variables")]
     no_interpolate: bool,
-    /// Write the files of the built-in stack to this directory instead, to change them there
+    /// Save the built-in stack's files to this directory for editing
     #[arg(long, value_name = "DIRECTORY", requires = "builtin", conflicts_with_all = ["files", "variables", "no_interpolate"])]
     save: Option<PathBuf>,
     #[command(flatten)]
@@ -41,7 +41,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// Carries the command out. It needs no daemon.
+    /// Runs the command, which needs no daemon.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         if let (Some(directory), Some(builtin)) = (&self.save, self.options.builtin) {
             return builtin.save(directory);
@@ -49,7 +49,7 @@ impl Config {
         let mut source = Source::open(&self.files, &self.options)?;
         if self.no_interpolate {
             let project = source.load_by(cx, load::load_unresolved)?;
-            source.tell(cx, &project.remarks)?;
+            source.print_diagnostics(cx, &project.remarks)?;
             write!(cx.out, "{}", load::write_unresolved(&project.root))?;
             return Ok(());
         }
@@ -68,7 +68,7 @@ impl Config {
             source.assume(Existing { takes_uploads: true, ..Existing::default() });
             return validate(&name, source.declared(cx, &name)?);
         }
-        source.tell(cx, &project.remarks)?;
+        source.print_diagnostics(cx, &project.remarks)?;
         let value =
             |value: &Option<String>| value.as_deref().unwrap_or("(not set)").escape_debug().to_string();
         let rows = project.variables.iter().map(|(name, text)| format!("{name}\t{}\n", value(text)));

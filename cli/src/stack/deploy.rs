@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-/// Create or change a stack: the services, networks, secrets and configs of Compose files
+/// Deploy or update a stack from Compose files
 #[derive(Debug, clap::Args)]
 pub struct Deploy {
     /// Name of the stack [default: as for `rswarm up`]
@@ -27,7 +27,7 @@ pub struct Deploy {
     /// Compose file, or `-` for standard input; several are merged [default: as for `rswarm up`]
     #[arg(short = 'c', long = "compose-file", value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// Remove objects of the stack that the files no longer name
+    /// Remove stack objects that are no longer in the files
     #[arg(long)]
     prune: bool,
     #[command(flatten)]
@@ -39,16 +39,16 @@ pub struct Deploy {
 pub struct DeployOptions {
     #[command(flatten)]
     pub(crate) source: FileOptions,
-    /// When to look up the images that names stand for
+    /// When to resolve image names to digests
     #[arg(long, value_enum, value_name = "WHEN", default_value = "always")]
     resolve_image: ResolveImage,
     /// Store this node's credentials for the images' registries in the cluster, so that every node can pull
     #[arg(long)]
     with_registry_auth: bool,
-    /// Let tasks start without a host path or a device that their new constraints leave behind
+    /// Allow new constraints to move tasks away from a host path or device that they use
     #[arg(long)]
     abandon_data: bool,
-    /// Resolve files of relative mounts that have changed both here and in the cluster [default: deploy nothing]
+    /// How to resolve files in relative mounts that changed both locally and in the cluster [default: abort]
     #[arg(long, value_enum, value_name = "ACTION")]
     on_conflict: Option<ConflictAction>,
     #[command(flatten)]
@@ -88,7 +88,7 @@ pub async fn deploy(
         return Err(no_such_service(name, unknown, declared.services.keys().chain(&declared.disabled)).into());
     }
     if declared.services.is_empty() {
-        cx.warn(&["the files declare no services, or only those of other profiles".to_owned()])?;
+        cx.warn(&["the files declare no services in the active profiles".to_owned()])?;
     }
     let mut client = cx.client().await?;
     let mut uploader =
@@ -98,7 +98,7 @@ pub async fn deploy(
     if !mode.named.is_empty() {
         declared.select(&mode.named, !mode.ignores_dependencies);
     }
-    if options.with_registry_auth && !options.dry.is_asked() {
+    if options.with_registry_auth && !options.dry.is_enabled() {
         share_logins(cx, &mut client, declared.services.values().map(|service| &service.spec)).await?;
     }
     let (is_compose, names) = (mode.compose.is_some(), declared.services.keys().cloned().collect::<Vec<_>>());
@@ -106,13 +106,13 @@ pub async fn deploy(
         anonymous::warn_of_takeover(cx, &mut client, &names).await?;
         cx.warn(&limit_created_paths(&mut declared))?;
     }
-    let asked = request(&mut client, name, source.origin(), declared, mode, options.resolve_image).await;
-    let asked = pb::DeclaredSet { abandon_data: options.abandon_data, ..asked.with_context(what)? };
-    if options.dry.is_asked() {
-        return options.dry.rehearse(cx, &mut client, What::ApplySet(asked)).await.with_context(what);
+    let declared_set = request(&mut client, name, source.origin(), declared, mode, options.resolve_image).await;
+    let declared_set = pb::DeclaredSet { abandon_data: options.abandon_data, ..declared_set.with_context(what)? };
+    if options.dry.is_enabled() {
+        return options.dry.rehearse(cx, &mut client, What::ApplySet(declared_set)).await.with_context(what);
     }
-    let answer = client.control.apply_set(asked).await.answered().with_context(what)?;
-    finish(cx, &mut client, answer, &options.wait).await?;
+    let response = client.control.apply_set(declared_set).await.answered().with_context(what)?;
+    finish(cx, &mut client, response, &options.wait).await?;
     if !is_compose {
         anonymous::warn_of_discarded(cx, &mut client, &names).await?;
     }
@@ -141,7 +141,8 @@ fn limit_created_paths(declared: &mut Declared) -> Vec<String> {
     missing
         .map(|path| {
             format!(
-                "{path} does not exist here; a new service gets an empty directory if its node lacks it too"
+                "{path} does not exist locally; a new service gets an empty directory if it is also missing on \
+                 its node"
             )
         })
         .collect()

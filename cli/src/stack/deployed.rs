@@ -86,7 +86,7 @@ impl Deployed {
             !declared.services.contains_key(*service)
                 && matches!(mount, Mount::Volume { read_only: false, .. })
         };
-        // A node that is away must not draw services back to a volume that they have left.
+        // An offline node must not draw services back to a volume that they have left.
         users.iter().any(writes_elsewhere)
             || written(client, volume, "").await.map_or(!users.is_empty(), |it| it.count > 0)
     }
@@ -132,8 +132,8 @@ impl Deployed {
                 && users.all(|(service, _)| self.prunes || declared.services.contains_key(service));
             if is_dropped && written(client, volume, "").await.is_ok_and(|files| files.count > 0) {
                 warnings.push(format!(
-                    "volume {volume} has files that containers have written, and is no longer mounted; `rswarm volume export \
-                     {volume}` gets them"
+                    "volume {volume} contains files written by containers but is no longer mounted; retrieve \
+                     them with `rswarm volume export {volume}`"
                 ));
             }
         }
@@ -191,7 +191,7 @@ impl Deployed {
                 if let Some(files) = written(client, outer, inside).await.ok().filter(|files| files.count > 0)
                 {
                     warnings.push(format!(
-                        "{path} is volume {} from now on, which hides files of volume {outer}: {files}",
+                        "{path} is now volume {}, which hides files in volume {outer}: {files}",
                         mounted.name
                     ));
                 }
@@ -239,11 +239,11 @@ pub(super) fn check_aliases(directory: &Path, declared: &Declared) -> Result<Vec
             let Ok(rest) = resolved.strip_prefix(around) else { continue };
             if rest.as_os_str().is_empty() {
                 let why = format!("{path} and {other} are the same path, but would get separate copies");
-                return Err(Failure::failed(why).help("write it in the same way in all mounts").into());
+                return Err(Failure::failed(why).help("use the same spelling of the path in all mounts").into());
             }
             if !mounted.mount_points.contains_key(rest.to_str().unwrap_or_default()) {
                 warnings.push(format!(
-                    "{path} lies within {other}, but containers that mount {other} do not see writes to it"
+                    "{path} is inside {other}, but containers that mount {other} do not see writes to it"
                 ));
             }
         }
@@ -290,7 +290,7 @@ fn without_files(path: &str, mounted: &MountedPath, (former, files): (&str, &Pat
         "{path} would become the new volume {volume}, without the files in volume {former}{files}"
     ))
     .help(format!(
-        "{copy}. To start with the local files as they are then, run `rswarm volume create {volume}`"
+        "{copy}. To start from the local files instead, run `rswarm volume create {volume}`"
     ))
 }
 

@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result};
 use rswarm_control::model::ReleaseOutcome;
 use rswarm_proto::v1::planned_request::What;
 
-/// Show the last releases of a stack, with their outcomes and changes
+/// Show the recent releases of a stack, with their outcomes and changes
 #[derive(Debug, clap::Args)]
 pub struct History {
     /// Name of the stack
@@ -21,16 +21,16 @@ pub struct History {
     options: Options,
 }
 
-/// Declare again what an earlier release of a stack declared
+/// Roll a stack back to an earlier release
 #[derive(Debug, clap::Args)]
 pub struct Rollback {
     /// Name of the stack
     #[arg(value_name = "STACK")]
     stack: String,
-    /// Release to go back to, as shown by `stack history` [default: the last earlier one that has not failed]
+    /// Release to roll back to, as shown by `stack history` [default: the latest earlier release that did not fail]
     #[arg(long, value_name = "RELEASE", value_parser = clap::value_parser!(u64).range(1..))]
     to: Option<u64>,
-    /// Let tasks start without a host path or a device that their constraints then leave behind
+    /// Allow constraints to move tasks away from a host path or device that they use
     #[arg(long)]
     abandon_data: bool,
     #[command(flatten)]
@@ -122,11 +122,11 @@ impl Rollback {
             author: crate::author(),
             abandon_data,
         };
-        if dry.is_asked() {
+        if dry.is_enabled() {
             return dry.rehearse(cx, &mut client, What::RollbackSet(request)).await.with_context(what);
         }
-        let answer = client.control.rollback_set(request).await.answered().with_context(what)?;
-        finish(cx, &mut client, answer, &wait).await
+        let response = client.control.rollback_set(request).await.answered().with_context(what)?;
+        finish(cx, &mut client, response, &wait).await
     }
 }
 

@@ -4,7 +4,7 @@ use crate::output::{Listing, Options, Struct, filter, natural, units};
 use crate::{Answered, Context, pb};
 use anyhow::Result;
 
-/// List the stacks, also those of the docker command
+/// List stacks, including those deployed with the Docker CLI
 #[derive(Debug, clap::Args)]
 pub struct Ls {
     #[command(flatten)]
@@ -30,8 +30,8 @@ pub const LISTING: Listing = Listing {
 impl Ls {
     pub async fn run(mut self, cx: &mut Context) -> Result<()> {
         filter::known(&self.options.filters, &["name"])?;
-        let answer = cx.client().await?.control.list_sets(pb::ListSetsRequest::default()).await;
-        let sets = answer.answered()?.sets;
+        let response = cx.client().await?.control.list_sets(pb::ListSetsRequest::default()).await;
+        let sets = response.answered()?.sets;
         self.options.age = cx.age();
         let now_ms = cx.cluster_now_ms().await;
         cx.print(&render(sets, now_ms, &self.options)?)
@@ -45,7 +45,7 @@ fn render(mut sets: Vec<pb::SetSummary>, now_ms: u64, options: &Options) -> Resu
     LISTING.print(&rows, "Name", options)
 }
 
-/// A stack of the docker command has no releases.
+/// A stack deployed with the Docker CLI has no releases.
 fn row(set: &pb::SetSummary, now_ms: u64) -> Struct {
     let last = set.releases.last();
     let of_last = |text: fn(&pb::Release) -> String| last.map(text).unwrap_or_default();

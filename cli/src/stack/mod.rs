@@ -1,7 +1,6 @@
 //! `rswarm stack`: the services, networks, secrets and configs of Compose files, which belong together.
 //!
-//! Files go in and one request comes out, which the managers carry out as a whole or not at all. The meaning of the
-//! files is decided in `rswarm_formats::compose`.
+//! The files become one request, which the managers apply atomically. `rswarm_formats::compose` interprets them.
 
 pub mod builtin;
 pub mod config;

@@ -32,8 +32,8 @@ pub fn files(variables: &Variables, directory: &Path) -> Result<Vec<PathBuf>, Fa
             return Ok(std::iter::once(file).chain(first(&OVERRIDES)).collect());
         }
     }
-    let why = format!("there is no {} in {} or above", FILES[0], directory.display());
-    Err(Failure::failed(why).help("name the file: `rswarm up -f FILE`, `rswarm stack deploy -c FILE STACK`"))
+    let why = format!("no {} found in {} or any parent directory", FILES[0], directory.display());
+    Err(Failure::failed(why).help("specify the file with `rswarm up -f FILE` or `rswarm stack deploy -c FILE STACK`"))
 }
 
 /// The value of a variable, if it is not empty.
@@ -55,12 +55,12 @@ pub fn checked(name: &str) -> Result<&str, Failure> {
         return Ok(name);
     }
     let why = format!(
-        "`{}` cannot be the name of a project, which has lower-case letters, digits, `-` and `_`, and begins with a \
-         letter or digit",
+        "invalid project name `{}`: it must contain only lowercase letters, digits, `-` and `_`, and start with \
+         a letter or digit",
         shown(name)
     );
     let failure = Failure::usage(why);
-    Err(if normal.is_empty() { failure } else { failure.help(format!("`{normal}` is possible")) })
+    Err(if normal.is_empty() { failure } else { failure.help(format!("try `{normal}`")) })
 }
 
 /// The error for a service that is not among the `known` ones of a project. All names are those in the cluster.
@@ -85,7 +85,7 @@ mod tests {
         }
         assert_eq!(checked("shop-2").ok(), Some("shop-2"));
         let error = crate::failure::report(&checked("My Shop").expect_err("a capital letter").into());
-        assert!(error.contains("`myshop` is possible"), "{error}");
+        assert!(error.contains("try `myshop`"), "{error}");
         assert!(checked("").is_err());
     }
 

@@ -27,7 +27,7 @@ pub struct Services {
     options: Options,
 }
 
-/// Print the output of all tasks of a stack
+/// Fetch the logs of all tasks in a stack
 #[derive(Debug, clap::Args)]
 pub struct Logs {
     /// Name of the stack
@@ -52,8 +52,8 @@ impl Services {
         ls::check(&self.options)?;
         let mut client = cx.client().await?;
         let services = services(&mut client, &self.stack).await?;
-        let answer = client.services(&services).await?;
-        ls::print(cx, answer, self.options)
+        let response = client.services(&services).await?;
+        ls::print(cx, response, self.options)
     }
 }
 
@@ -78,7 +78,7 @@ pub async fn summary(client: &mut Client, stack: &str) -> Result<pb::SetSummary>
     let request = pb::ListSetsRequest { owners: vec![stack.to_owned()] };
     let set = client.control.list_sets(request).await.answered()?.sets.into_iter().next();
     set.ok_or_else(|| {
-        let failure = Failure::failed(format!("there is no stack `{stack}`"));
+        let failure = Failure::failed(format!("no such stack: `{stack}`"));
         failure.help("`rswarm stack ls` shows the stacks").into()
     })
 }

@@ -1,4 +1,4 @@
-//! From the objects that files declare to one request for all of them.
+//! Builds a single request from all objects that the Compose files declare.
 
 use crate::content::list;
 use crate::{Answered, Client, Failure, pb};
@@ -12,14 +12,14 @@ use rswarm_formats::files::Declared;
 use std::collections::BTreeSet;
 use tonic::Code;
 
-/// The deployments in which the names of images are looked up.
+/// When image names are resolved to digests.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum ResolveImage {
-    /// In each deployment
+    /// On every deployment
     Always,
-    /// Only those that are new in the file
+    /// Only for images that changed in the file
     Changed,
-    /// None: each node looks for the image itself
+    /// Never; each node resolves the image itself
     Never,
 }
 
@@ -136,7 +136,7 @@ async fn contents(client: &mut Client, kind: ContentKind) -> Result<Vec<String>>
     Ok(list(client, kind, &[], false).await?.into_iter().map(|(content, _)| content.name).collect())
 }
 
-/// The failure for objects that the cluster does not have, with the commands that make them.
+/// The failure for objects that the cluster does not have, with the commands that create them.
 fn absent(external: &BTreeSet<(&str, String)>, known: &BTreeSet<(&str, String)>) -> Option<Failure> {
     let absent = external
         .difference(known)
@@ -151,8 +151,8 @@ fn absent(external: &BTreeSet<(&str, String)>, known: &BTreeSet<(&str, String)>)
         objects.push(format!("{kind} {name}"));
         commands.push(format!("`rswarm {kind} create {name}{file}`"));
     }
-    let failure = || Failure::failed(format!("the cluster does not have: {}", objects.join(", ")));
-    (!objects.is_empty()).then(|| failure().help(format!("make it first: {}", commands.join(", "))))
+    let failure = || Failure::failed(format!("external objects not found: {}", objects.join(", ")));
+    (!objects.is_empty()).then(|| failure().help(format!("create them first: {}", commands.join(", "))))
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use crate::{Answered, Client, Context, Failure, pb};
 use anyhow::{Context as _, Result};
 use rswarm_proto::v1::planned_request::What;
 
-/// Remove stacks with their services, networks, secrets and configs; volumes stay
+/// Remove stacks with their services, networks, secrets and configs, keeping their volumes
 #[derive(Debug, clap::Args)]
 pub struct Rm {
     /// Names of the stacks
@@ -20,14 +20,14 @@ pub struct Rm {
 }
 
 impl Rm {
-    /// Carries the command out. If one stack cannot be removed, the others still are.
+    /// Runs the command. A failure to remove one stack does not affect the others.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         if self.dry.writes() && self.stacks.len() > 1 {
             return Err(Failure::usage("a plan file holds one stack; remove one at a time").into());
         }
         let mut client = cx.client().await?;
         cx.each(&self.stacks, async |cx, stack| {
-            if self.dry.is_asked() {
+            if self.dry.is_enabled() {
                 let request = pb::RemoveSetRequest { owner: stack.to_owned() };
                 return self.dry.rehearse(cx, &mut client, What::RemoveSet(request)).await;
             }
@@ -45,7 +45,7 @@ pub async fn remove(
     options: &wait::Options,
 ) -> Result<()> {
     let request = pb::RemoveSetRequest { owner: stack.to_owned() };
-    let answer = client.control.remove_set(request).await.answered();
-    let answer = answer.with_context(|| format!("cannot remove `{stack}`"))?;
-    finish(cx, client, answer, options).await
+    let response = client.control.remove_set(request).await.answered();
+    let response = response.with_context(|| format!("cannot remove `{stack}`"))?;
+    finish(cx, client, response, options).await
 }

@@ -26,7 +26,7 @@ pub(super) struct Scanned {
 
 /// A path exceeds the limits of an upload.
 #[derive(Debug, thiserror::Error)]
-#[error("it has more than {} GiB or {FILES_MAX} files", BYTES_MAX >> 30)]
+#[error("it exceeds the limit of {} GiB or {FILES_MAX} files", BYTES_MAX >> 30)]
 pub(super) struct TooLarge;
 
 impl Scanned {
@@ -128,7 +128,7 @@ impl Scanned {
                     != Content::Directory
                 {
                     bail!(
-                        "{path} is mounted too, but {parent} is not a directory; mount the path that it links to"
+                        "{path} is also mounted, but {parent} is not a directory; mount the link's target instead"
                     );
                 }
             }

@@ -1,6 +1,6 @@
 //! Compose files with everything that they refer to, read from the disk.
 //!
-//! The translation in `formats` is pure: it says which files it needs, and this module reads them.
+//! The translation in `formats` is pure: it reports which files it needs, and this module reads them.
 
 use super::builtin::Builtin;
 use super::project::{self, Variables};
@@ -24,16 +24,16 @@ const ORIGIN_BYTES_MAX: usize = 512;
 /// The name under which standard input is read.
 const STDIN: &str = "-";
 
-/// The options about the meaning of Compose files.
+/// The options that control how Compose files are interpreted.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct FileOptions {
-    /// Take the values of variables from this file instead of `.env`; may be repeated
+    /// Read variables from this file instead of `.env` (repeatable)
     #[arg(long = "env-file", value_name = "FILE")]
     env_files: Vec<PathBuf>,
-    /// Also take services with this profile, or with `*` all; may be repeated
+    /// Enable a profile, or `*` for all (repeatable)
     #[arg(long = "profile", value_name = "PROFILE")]
     profiles: Vec<String>,
-    /// Take a stack that this program carries; files that are named beside it are merged into it
+    /// Use a built-in stack; any Compose files given are merged into it
     #[arg(long, value_enum, value_name = "NAME")]
     pub(super) builtin: Option<Builtin>,
 }
@@ -47,7 +47,7 @@ pub struct Source {
     directory: PathBuf,
     options: compose::Options,
     files: Files,
-    /// Notes about the files of variables that are not printed yet.
+    /// Notes about env files that have not been printed yet.
     notes: Vec<String>,
     pub(super) builtin: Option<Builtin>,
 }
@@ -55,25 +55,25 @@ pub struct Source {
 impl Source {
     /// Reads these files, or those of the project in this directory if none are named.
     pub fn open(named: &[PathBuf], options: &FileOptions) -> Result<Self> {
-        let here = std::env::current_dir().context("cannot find the current directory")?;
-        Self::find(named, options, &environment(), here)
+        let cwd = std::env::current_dir().context("cannot find the current directory")?;
+        Self::find(named, options, &environment(), cwd)
     }
 
     fn find(
         named: &[PathBuf],
         options: &FileOptions,
         environment: &Variables,
-        here: PathBuf,
+        cwd: PathBuf,
     ) -> Result<Self> {
         let paths: Vec<PathBuf> = match named {
             [] if options.builtin.is_some() => Vec::new(),
-            [] => project::files(&variables(environment, options, &here, &here)?.0, &here)?,
-            named => named.iter().map(|path| here.join(path)).collect(),
+            [] => project::files(&variables(environment, options, &cwd, &cwd)?.0, &cwd)?,
+            named => named.iter().map(|path| cwd.join(path)).collect(),
         };
-        let stdin = here.join(STDIN);
+        let stdin = cwd.join(STDIN);
         let first = paths.first().filter(|path| **path != stdin).and_then(|path| path.parent());
-        let directory = first.unwrap_or(&here).to_owned();
-        let (variables, notes) = variables(environment, options, &directory, &here)?;
+        let directory = first.unwrap_or(&cwd).to_owned();
+        let (variables, notes) = variables(environment, options, &directory, &cwd)?;
         let listed = project::value(&variables, "COMPOSE_PROFILES").unwrap_or_default().split(',');
         let profiles = listed.filter(|profile| !profile.is_empty()).map(str::to_owned);
         let profiles = options.profiles.iter().cloned().chain(profiles).collect();
@@ -83,18 +83,18 @@ impl Source {
             builtin.iter().map(|builtin| builtin.add_to(&mut files.contents)).collect();
         for path in &paths {
             let (name, text) = if *path == stdin {
-                (STDIN.to_owned(), bounded(std::io::stdin()))
+                (STDIN.to_owned(), read_limited(std::io::stdin()))
             } else {
                 let name = path.strip_prefix(&directory).unwrap_or(path).to_string_lossy().into_owned();
-                (name, File::open(path).map_err(|error| error.to_string()).and_then(bounded))
+                (name, File::open(path).map_err(|error| error.to_string()).and_then(read_limited))
             };
             let text =
-                text.map_err(|why| Failure::failed(format!("cannot read {}: {why}", shown(&here, path))))?;
+                text.map_err(|why| Failure::failed(format!("cannot read {}: {why}", display_path(&cwd, path))))?;
             files.contents.insert(name.clone(), text);
             names.push(name);
         }
         let options = compose::Options { files: names, profiles, ..Default::default() };
-        Ok(Self { here, directory, options, files, notes, builtin })
+        Ok(Self { here: cwd, directory, options, files, notes, builtin })
     }
 
     /// The name of the project: that of a built-in stack, or the one in `COMPOSE_PROJECT_NAME`, or in the files, or that
@@ -141,7 +141,7 @@ impl Source {
             return Ok(name);
         }
         self.directory_name().ok_or_else(|| {
-            let failure = Failure::failed("neither the files nor their directory give the project a name");
+            let failure = Failure::failed("cannot derive a project name from the files or their directory");
             failure.help("add `name:` to the file, or set COMPOSE_PROJECT_NAME").into()
         })
     }
@@ -157,7 +157,7 @@ impl Source {
         Some(project::normal(&directory.file_name()?.to_string_lossy())).filter(|name| !name.is_empty())
     }
 
-    /// The files merged, with remarks that are not printed yet.
+    /// The merged files, with diagnostics that have not been printed yet.
     pub fn load(&mut self, cx: &mut Context) -> Result<Project> {
         self.load_by(cx, load::load)
     }
@@ -168,12 +168,12 @@ impl Source {
         cx: &mut Context,
         load: fn(&Files, &compose::Options) -> Loading,
     ) -> Result<Project> {
-        self.tell_notes(cx)?;
+        self.print_notes(cx)?;
         match self.try_load(load)? {
             Ok(project) => Ok(project),
-            Err(remarks) => {
-                self.tell(cx, &remarks)?;
-                Err(Failure::failed("the files cannot be read").into())
+            Err(diagnostics) => {
+                self.print_diagnostics(cx, &diagnostics)?;
+                Err(Failure::failed("cannot load the Compose files").into())
             }
         }
     }
@@ -184,20 +184,20 @@ impl Source {
     ) -> Result<Result<Project, Vec<Remark>>> {
         self.complete(|files, options| match load(files, options) {
             Loading::Done(project) => Ok(Ok(*project)),
-            Loading::Refused(remarks) => Ok(Err(remarks)),
+            Loading::Refused(diagnostics) => Ok(Err(diagnostics)),
             Loading::Needs(names) => Err(names),
         })
     }
 
-    /// The objects that the files declare for a project or a stack of this name. Remarks are printed.
+    /// The objects that the files declare for a project or a stack of this name. Diagnostics are printed.
     pub fn declared(&mut self, cx: &mut Context, name: &str) -> Result<Declared> {
-        self.tell_notes(cx)?;
+        self.print_notes(cx)?;
         let declared = self.read(name)?;
-        self.tell(cx, &declared.remarks)?;
+        self.print_diagnostics(cx, &declared.remarks)?;
         Ok(declared)
     }
 
-    /// The same objects, as far as they are not refused. Nothing is printed.
+    /// Like `declared`, but skips rejected objects and prints nothing.
     pub fn read(&mut self, name: &str) -> Result<Declared> {
         self.set_name(name);
         self.complete(|files, options| match compose::read(files, options) {
@@ -218,7 +218,7 @@ impl Source {
 
     /// The files' names, for the history of the stack.
     pub fn origin(&self) -> String {
-        let names: Vec<String> = self.options.files.iter().map(|name| self.shown(name)).collect();
+        let names: Vec<String> = self.options.files.iter().map(|name| self.display_path(name)).collect();
         let mut origin = names.join(", ");
         origin.truncate(origin.floor_char_boundary(ORIGIN_BYTES_MAX));
         origin
@@ -242,19 +242,19 @@ impl Source {
                 is_new = true;
                 let path = self.directory.join(&name);
                 self.files.local.extend(local(&path).map(|local| (name.clone(), local)));
-                match regular(&path) {
+                match read_regular_file(&path) {
                     Ok(text) => drop(self.files.contents.insert(name, text)),
                     Err(why) => drop(self.files.missing.insert(name, why)),
                 }
             }
             if !is_new {
-                return Err(Failure::failed("the files refer to others without end").into());
+                return Err(Failure::failed("the Compose files have circular references").into());
             }
         }
     }
 
-    /// Prints the notes about the files of variables, once.
-    fn tell_notes(&mut self, cx: &mut Context) -> Result<()> {
+    /// Prints the notes about env files, once.
+    fn print_notes(&mut self, cx: &mut Context) -> Result<()> {
         for note in std::mem::take(&mut self.notes) {
             let note = cx.paint(Color::Yellow, "Note:", &format!("Note: {note}"));
             writeln!(cx.err, "{note}")?;
@@ -262,44 +262,44 @@ impl Source {
         Ok(())
     }
 
-    /// Prints the notes about the files. If they ask for something that cannot be done, the error has all reasons.
-    pub fn tell(&self, cx: &mut Context, remarks: &[Remark]) -> Result<()> {
-        for note in self.lines(remarks, Outcome::Noted) {
+    /// Prints the notes about the files, and returns an error that lists everything that was rejected.
+    pub fn print_diagnostics(&self, cx: &mut Context, diagnostics: &[Remark]) -> Result<()> {
+        for note in self.lines(diagnostics, Outcome::Noted) {
             let note = cx.paint(Color::Yellow, "Note:", &format!("Note: {note}"));
             writeln!(cx.err, "{note}")?;
         }
-        let refused = self.lines(remarks, Outcome::Refused);
+        let refused = self.lines(diagnostics, Outcome::Refused);
         match refused.as_slice() {
             [] => Ok(()),
             [one] => Err(Failure::failed(one).into()),
             all => {
                 let all = all.join("\n  ");
-                Err(Failure::failed(format!("the files ask for what cannot be done:\n  {all}")).into())
+                Err(Failure::failed(format!("the Compose files contain invalid or unsupported settings:\n  {all}")).into())
             }
         }
     }
 
-    /// The remarks with this outcome, each once.
-    fn lines(&self, remarks: &[Remark], outcome: Outcome) -> Vec<String> {
-        let of = remarks.iter().filter(|remark| remark.outcome == outcome);
-        let named = of.map(|remark| Remark { file: self.shown(&remark.file), ..remark.clone() });
-        let mut lines: Vec<String> = named.map(|remark| remark.to_string()).collect();
+    /// The diagnostics with this outcome, without duplicates.
+    fn lines(&self, diagnostics: &[Remark], outcome: Outcome) -> Vec<String> {
+        let of = diagnostics.iter().filter(|diagnostic| diagnostic.outcome == outcome);
+        let named = of.map(|diagnostic| Remark { file: self.display_path(&diagnostic.file), ..diagnostic.clone() });
+        let mut lines: Vec<String> = named.map(|diagnostic| diagnostic.to_string()).collect();
         lines.dedup();
         lines
     }
 
     /// The name of a file as the user knows it.
-    fn shown(&self, name: &str) -> String {
+    fn display_path(&self, name: &str) -> String {
         if name == STDIN {
             return "standard input".to_owned();
         }
-        shown(&self.here, &self.directory.join(name))
+        display_path(&self.here, &self.directory.join(name))
     }
 }
 
 /// A path, relative to the current directory if it is in there.
-fn shown(here: &Path, path: &Path) -> String {
-    path.strip_prefix(here).unwrap_or(path).display().to_string()
+fn display_path(cwd: &Path, path: &Path) -> String {
+    path.strip_prefix(cwd).unwrap_or(path).display().to_string()
 }
 
 fn environment() -> Variables {
@@ -314,18 +314,18 @@ fn variables(
     environment: &Variables,
     options: &FileOptions,
     directory: &Path,
-    here: &Path,
+    cwd: &Path,
 ) -> Result<(Variables, Vec<String>)> {
-    let usual = directory.join(".env");
+    let default_value = directory.join(".env");
     let files = match options.env_files.as_slice() {
-        [] if usual.is_file() => vec![usual],
+        [] if default_value.is_file() => vec![default_value],
         [] => Vec::new(),
-        named => named.iter().map(|path| here.join(path)).collect(),
+        named => named.iter().map(|path| cwd.join(path)).collect(),
     };
     let (mut variables, mut notes) = (Variables::new(), Vec::new());
     for path in files {
-        let what = |why: &dyn std::fmt::Display| Failure::failed(format!("{}: {why}", shown(here, &path)));
-        let text = regular(&path).map_err(|why| what(&why))?;
+        let what = |why: &dyn std::fmt::Display| Failure::failed(format!("{}: {why}", display_path(cwd, &path)));
+        let text = read_regular_file(&path).map_err(|why| what(&why))?;
         // Values may refer to variables of earlier files, and of the environment.
         let known = [&variables, environment].into_iter().flatten();
         let known: Variables = known.map(|(name, value)| (name.clone(), value.clone())).collect();
@@ -333,9 +333,9 @@ fn variables(
         variables.extend(load::variables_noting(&text, &known, &mut unset).map_err(|why| what(&why))?);
         notes.extend(unset.into_iter().map(|line| {
             format!(
-                "{}:{line}: a `$` begins a variable that is not set, and so becomes nothing; a value with a dollar sign \
-                 needs single quotes",
-                shown(here, &path)
+                "{}:{line}: `$` refers to an unset variable, which expands to an empty string; use single \
+                 quotes for a literal dollar sign",
+                display_path(cwd, &path)
             )
         }));
     }
@@ -344,12 +344,12 @@ fn variables(
 }
 
 /// The bytes of a file to which another one refers, or the reason why there are none. Reading a pipe would wait.
-fn regular(path: &Path) -> Result<Vec<u8>, String> {
+fn read_regular_file(path: &Path) -> Result<Vec<u8>, String> {
     let metadata = fs::metadata(path).map_err(|error| error.to_string())?;
     if !metadata.is_file() {
-        return Err("it is not a file".to_owned());
+        return Err("not a regular file".to_owned());
     }
-    File::open(path).map_err(|error| error.to_string()).and_then(bounded)
+    File::open(path).map_err(|error| error.to_string()).and_then(read_limited)
 }
 
 /// The kind of a path, if it can be mounted.
@@ -367,11 +367,11 @@ fn local(path: &Path) -> Option<Local> {
     }
 }
 
-fn bounded(from: impl Read) -> Result<Vec<u8>, String> {
+fn read_limited(from: impl Read) -> Result<Vec<u8>, String> {
     let mut text = Vec::new();
     from.take(FILE_BYTES_MAX + 1).read_to_end(&mut text).map_err(|error| error.to_string())?;
     if text.len() as u64 > FILE_BYTES_MAX {
-        return Err(format!("it has more than {} MiB", FILE_BYTES_MAX >> 20));
+        return Err(format!("the file exceeds {} MiB", FILE_BYTES_MAX >> 20));
     }
     Ok(text)
 }
@@ -390,13 +390,13 @@ mod tests {
 
     #[test]
     fn files_are_read_until_none_is_missing() {
-        let here = tempfile::tempdir().expect("a directory");
-        fs::create_dir(here.path().join("shop")).expect("a directory");
+        let cwd = tempfile::tempdir().expect("a directory");
+        fs::create_dir(cwd.path().join("shop")).expect("a directory");
         for (name, text) in [("shop/compose.yaml", "a"), ("shop/web.conf", "b"), ("other.yaml", "c")] {
-            fs::write(here.path().join(name), text).expect("a file");
+            fs::write(cwd.path().join(name), text).expect("a file");
         }
-        let mut source = opened(here.path(), &["shop/compose.yaml", "other.yaml"]);
-        let other = here.path().join("other.yaml").display().to_string();
+        let mut source = opened(cwd.path(), &["shop/compose.yaml", "other.yaml"]);
+        let other = cwd.path().join("other.yaml").display().to_string();
         assert_eq!(source.options.files, ["compose.yaml", &other]);
         assert_eq!(source.options.profiles, BTreeSet::from(["debug".to_owned(), "test".to_owned()]));
         assert_eq!(source.origin(), "shop/compose.yaml, other.yaml");
@@ -412,24 +412,24 @@ mod tests {
         });
         let files = read.expect("it comes to an end");
         assert_eq!(files.contents["web.conf"], b"b");
-        assert_eq!(files.missing[".."], "it is not a file");
+        assert_eq!(files.missing[".."], "not a regular file");
         assert!(files.missing["missing"].contains("No such file"), "{:?}", files.missing);
         let endless = source.complete(|_, _| Err::<(), _>(BTreeSet::from(["web.conf".to_owned()])));
-        assert!(endless.expect_err("it would never end").to_string().contains("without end"));
+        assert!(endless.expect_err("it would never end").to_string().contains("circular references"));
     }
 
     #[test]
     fn a_built_in_stack_does_not_belong_to_the_project_of_the_directory() {
-        let here = tempfile::tempdir().expect("a directory");
-        fs::write(here.path().join("compose.yaml"), "name: shop\n").expect("a file");
-        fs::write(here.path().join("mine.yaml"), "services:\n").expect("a file");
+        let cwd = tempfile::tempdir().expect("a directory");
+        fs::write(cwd.path().join("compose.yaml"), "name: shop\n").expect("a file");
+        fs::write(cwd.path().join("mine.yaml"), "services:\n").expect("a file");
         let options = FileOptions { builtin: Some(Builtin::Monitoring), ..FileOptions::default() };
         let environment = Variables::from([("COMPOSE_PROJECT_NAME".to_owned(), "shop".to_owned())]);
         for (named, origin) in [
             (vec![], "built-in/monitoring/compose.yaml"),
             (vec![PathBuf::from("mine.yaml")], "built-in/monitoring/compose.yaml, mine.yaml"),
         ] {
-            let source = Source::find(&named, &options, &environment, here.path().to_owned());
+            let source = Source::find(&named, &options, &environment, cwd.path().to_owned());
             let source = source.expect("the files are there");
             assert_eq!(source.builtin.map(Builtin::name), Some("monitoring"));
             assert_eq!(source.origin(), origin);
@@ -438,31 +438,31 @@ mod tests {
 
     #[test]
     fn a_dollar_sign_in_a_value_is_noted() {
-        let here = tempfile::tempdir().expect("a directory");
+        let cwd = tempfile::tempdir().expect("a directory");
         for (name, text) in [("compose.yaml", "services:\n"), (".env", "A=1\nPASSWORD=pa$word\n")] {
-            fs::write(here.path().join(name), text).expect("a file");
+            fs::write(cwd.path().join(name), text).expect("a file");
         }
-        let source = opened(here.path(), &[]);
+        let source = opened(cwd.path(), &[]);
         assert_eq!(source.notes.len(), 1);
         assert!(source.notes[0].starts_with(".env:2: a `$` begins"), "{:?}", source.notes);
     }
 
     #[test]
     fn remarks_name_files_as_the_user_does() {
-        let here = tempfile::tempdir().expect("a directory");
-        fs::create_dir(here.path().join("shop")).expect("a directory");
-        fs::write(here.path().join("shop/compose.yaml"), "").expect("a file");
-        let source = opened(here.path(), &["shop/compose.yaml"]);
-        let remark = |line: usize, outcome: Outcome, text: &str| Remark {
+        let cwd = tempfile::tempdir().expect("a directory");
+        fs::create_dir(cwd.path().join("shop")).expect("a directory");
+        fs::write(cwd.path().join("shop/compose.yaml"), "").expect("a file");
+        let source = opened(cwd.path(), &["shop/compose.yaml"]);
+        let diagnostic = |line: usize, outcome: Outcome, text: &str| Remark {
             file: "compose.yaml".to_owned(),
             line,
             place: Place::default(),
             outcome,
             text: text.to_owned(),
         };
-        let noted = remark(3, Outcome::Noted, "it has no effect");
-        let remarks = [noted.clone(), noted, remark(4, Outcome::Applied, "service web")];
-        assert_eq!(source.lines(&remarks, Outcome::Noted), ["shop/compose.yaml:3: it has no effect"]);
-        assert!(source.lines(&remarks, Outcome::Refused).is_empty());
+        let noted = diagnostic(3, Outcome::Noted, "it has no effect");
+        let diagnostics = [noted.clone(), noted, diagnostic(4, Outcome::Applied, "service web")];
+        assert_eq!(source.lines(&diagnostics, Outcome::Noted), ["shop/compose.yaml:3: it has no effect"]);
+        assert!(source.lines(&diagnostics, Outcome::Refused).is_empty());
     }
 }

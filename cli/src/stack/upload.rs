@@ -20,7 +20,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-/// The most bytes that the relative mounts of one deployment may have.
+/// Maximum total size of the relative mounts in one deployment.
 const DEPLOYMENT_BYTES_MAX: u64 = 4 << 30;
 /// The time between two lines of progress: on a terminal, and elsewhere.
 const LIVE_INTERVAL: Duration = Duration::from_millis(200);
@@ -31,7 +31,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) enum ConflictAction {
     /// Keep the container's version
     Keep,
-    /// Overwrite it, after a snapshot of the volume
+    /// Snapshot the volume, then overwrite the container's version
     Replace,
 }
 
@@ -106,7 +106,7 @@ impl Uploader<'_> {
             .for_each(|(name, _)| kept.add(name));
         if kept.count > 0 {
             self.cx.warn(&[format!(
-                "{path} keeps files that another checkout has uploaded and this one lacks: {kept}"
+                "{path} keeps files that were uploaded from another checkout and are missing from this one: {kept}"
             )])?;
         }
         *manifest = merged;
@@ -132,12 +132,12 @@ impl Uploader<'_> {
         let has_volume = mounted.volume.is_some();
         ensure!(
             is_absent || local.is_file() == mounted.is_file,
-            "it is no longer a directory, but has a volume for one"
+            "it is no longer a directory, but its volume was created for one"
         );
         if !self.deployed.existing.takes_uploads {
             ensure!(
                 is_absent && has_volume,
-                "some managers run an earlier version of rswarm; upgrade them first"
+                "some managers run an older version of rswarm; upgrade them first"
             );
             return Ok(None);
         }
@@ -171,7 +171,7 @@ impl Uploader<'_> {
                     ""
                 };
                 self.cx.warn(&[format!(
-                    "{path} is absent or empty here, so the cluster keeps its contents{hint}"
+                    "{path} is missing or empty locally, so the cluster keeps its contents{hint}"
                 )])?;
                 if is_absent || !has_files {
                     return Ok(Some(former));
@@ -206,7 +206,7 @@ impl Uploader<'_> {
             if let Some(pb::compare_response::Paths { paths, count }) = deleted {
                 let deleted = Paths { paths, count };
                 self.cx.warn(&[format!(
-                    "files of {path} are gone here, and are deleted from its volume too: {deleted}"
+                    "files removed locally from {path} will also be deleted from its volume: {deleted}"
                 )])?;
             }
             // The same upload has conflicts only if its merge has failed.
@@ -220,8 +220,8 @@ impl Uploader<'_> {
             {
                 let (files, volume) = (Paths { paths, count }, &mounted.name);
                 self.cx.warn(&[format!(
-                    "{path}: replacing {files}, after a snapshot `before-upload-…` of volume {volume}; `rswarm volume rm \
-                     --snapshot` on its node deletes that"
+                    "{path}: replacing {files} after taking snapshot `before-upload-…` of volume {volume}; \
+                     delete the snapshot with `rswarm volume rm --snapshot` on its node"
                 )])?;
             }
         }
@@ -242,24 +242,24 @@ impl Uploader<'_> {
         let exists = self.deployed.existing.volumes.contains_key(&mounted.name);
         let import = match mounted.is_file {
             false if exists => {
-                "list all of it there with `*`, which keeps the files in the cluster".to_owned()
+                "ignore everything with `*`, which keeps the files in the cluster".to_owned()
             }
             true => "put the file into a directory, and mount that".to_owned(),
             false => format!(
-                "stop the programs that write there, and copy it once: `rswarm volume import {} {path}`",
+                "stop the processes that write to it, and import it once with `rswarm volume import {} {path}`",
                 mounted.name
             ),
         };
         let scanned = scanned.map_err(|error| match error.is::<TooLarge>() {
             true => Failure::failed(error.to_string())
-                .help(format!("list what is not needed in .rswarmignore, or {import}"))
+                .help(format!("list unneeded files in .rswarmignore, or {import}"))
                 .into(),
             false => error,
         })?;
         self.bytes += scanned.manifest.bytes();
         if self.bytes > DEPLOYMENT_BYTES_MAX {
             let why =
-                format!("the relative mounts have more than {} GiB together", DEPLOYMENT_BYTES_MAX >> 30);
+                format!("the total size of the relative mounts exceeds {} GiB", DEPLOYMENT_BYTES_MAX >> 30);
             return Err(Failure::failed(why).help(import).into());
         }
         if !scanned.special.is_empty() {
@@ -298,8 +298,8 @@ impl Uploader<'_> {
         });
         let mut stored = std::pin::pin!(async {
             let put = client.put_blobs(ReceiverStream::new(batches)).await.answered();
-            put.context("a file may have changed meanwhile")?;
-            reader.await?.context("a file cannot be read any more")?;
+            put.context("a file may have changed during the upload")?;
+            reader.await?.context("a file is no longer readable")?;
             anyhow::Ok(client.replicate(pb::UploadName { digest: upload.digest.clone() }).await.answered()?)
         });
         let mut progress = self.cx.progress();

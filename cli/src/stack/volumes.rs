@@ -1,4 +1,4 @@
-//! The volumes of a stack. They lie on the nodes where its tasks ran; the leader asks each node to remove its own.
+//! The volumes of a stack. They are on the nodes where its tasks ran; the leader asks each node to remove its own.
 
 use crate::{Answered, Context, Failure, pb};
 use anyhow::Result;
@@ -9,9 +9,9 @@ use std::io::Write as _;
 use std::time::{Duration, Instant};
 
 /// How long a container may still use a volume after its task has stopped.
-const PATIENCE: Duration = Duration::from_secs(10);
+const IN_USE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause between two attempts.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The volumes of a stack's services.
 #[derive(Default)]
@@ -49,9 +49,9 @@ fn own<'a>(mount: &'a Mount, stack: &str) -> Option<&'a str> {
     }
 }
 
-/// Removes the stack's volumes from all nodes, and names the nodes that are off. `names` are known names of them.
+/// Removes the stack's volumes from all nodes, and reports offline nodes. `names` are the volume names known so far.
 pub async fn remove(cx: &mut Context, client: &mut Client, stack: &str, names: Names) -> Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + IN_USE_TIMEOUT;
     let kept = loop {
         let request = pb::RemoveSetVolumesRequest {
             owner: stack.to_owned(),
@@ -67,7 +67,7 @@ pub async fn remove(cx: &mut Context, client: &mut Client, stack: &str, names: N
         if kept.iter().all(|kept| kept.lost) || Instant::now() >= deadline {
             break kept;
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     };
     let (lost, kept): (Vec<Kept>, Vec<Kept>) = kept.into_iter().partition(|kept| kept.lost);
     if !lost.is_empty() {
@@ -77,14 +77,14 @@ pub async fn remove(cx: &mut Context, client: &mut Client, stack: &str, names: N
         return Ok(());
     }
     let reasons: Vec<String> = kept.into_iter().map(|kept| format!("{}: {}", kept.node, kept.why)).collect();
-    Err(Failure::failed(format!("volumes of `{stack}` are left on {}", reasons.join("; "))).into())
+    Err(Failure::failed(format!("volumes of `{stack}` remain on {}", reasons.join("; "))).into())
 }
 
 fn advice(stack: &str, lost: &[Kept]) -> String {
     let nodes: Vec<&str> = lost.iter().map(|kept| kept.node.as_str()).collect();
     format!(
-        "Volumes of `{stack}` are left on nodes that are off: {}. When they are back, this removes them:\n  \
-         rswarm down --volumes -p {stack}\n",
+        "Volumes of `{stack}` remain on offline nodes: {}. Once they are back online, run:\n  rswarm down \
+         --volumes -p {stack}\n",
         nodes.join(", ")
     )
 }
@@ -99,7 +99,7 @@ mod tests {
         let lost = |node: &str| Kept { node: node.to_owned(), lost: true, ..Kept::default() };
         let told = advice("shop", &[lost("n2"), lost("n3")]);
         assert!(
-            told.contains("nodes that are off: n2, n3. ") && told.contains("--volumes -p shop\n"),
+            told.contains("offline nodes: n2, n3. ") && told.contains("--volumes -p shop\n"),
             "{told}"
         );
     }

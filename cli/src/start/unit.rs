@@ -13,7 +13,7 @@ const TEMPLATE: &str = include_str!("../../../node/systemd/rswarm.service");
 /// The binary's path in the template.
 const TEMPLATE_BINARY: &str = "/usr/local/bin/rswarm";
 
-/// Whether systemd manages this machine and takes orders from this process. In a lab's namespaces, the systemd of
+/// Whether systemd manages this machine and this process may control it. In a lab's namespaces, the systemd of
 /// the host must be left alone.
 pub fn is_systemd_usable() -> bool {
     let network = |process: &str| fs::read_link(format!("/proc/{process}/ns/net")).ok();
@@ -68,7 +68,7 @@ impl Setup {
         self.enabled = enable()?;
         writeln!(err, "Starting the daemon (systemd unit rswarm)")?;
         systemctl(&["start", NAME]).map(drop).map_err(|_| {
-            let help = "read why with `journalctl -u rswarm`";
+            let help = "check its log with `journalctl -u rswarm`";
             Failure::failed("systemd could not start the daemon").help(help).into()
         })
     }

@@ -18,16 +18,16 @@ pub(super) fn summary(spare: &pb::Spare) -> Option<String> {
         _ => "any one node".into(),
     };
     Some(match losses.as_slice() {
-        [] => format!("the others have room for the tasks of {all}"),
-        [loss] => format!("the loss of {} would leave tasks without a place", loss.hostname),
+        [] => format!("enough capacity to lose {all}"),
+        [loss] => format!("losing {} would leave tasks unschedulable", loss.hostname),
         [first, .., last] if losses.len() == 2 => {
-            format!("the loss of {} or {} would leave tasks without a place", first.hostname, last.hostname)
+            format!("losing {} or {} would leave tasks unschedulable", first.hostname, last.hostname)
         }
-        _ => format!("the loss of any of {} nodes would leave tasks without a place", losses.len()),
+        _ => format!("losing any of {} nodes would leave tasks unschedulable", losses.len()),
     })
 }
 
-/// The tasks that would find no place after the loss of each node.
+/// The tasks that would be unschedulable after the loss of each node.
 pub(super) fn details(text: &mut String, spare: &pb::Spare) {
     let lines = spare.losses.iter().flat_map(|loss| {
         loss.shortfalls.iter().map(|short| {
@@ -39,13 +39,13 @@ pub(super) fn details(text: &mut String, spare: &pb::Spare) {
     if lines.is_empty() {
         return;
     }
-    text.push_str("\nWhat would find no place if a node were lost:\n");
+    text.push_str("\nUnschedulable if a node is lost:\n");
     for line in lines.iter().take(LINES_MAX) {
         let _ = writeln!(text, "  - {line}");
     }
     if lines.len() > LINES_MAX {
         let _ =
-            writeln!(text, "  - and {} more; `rswarm status --format json` has all", lines.len() - LINES_MAX);
+            writeln!(text, "  - and {} more; `rswarm status --format json` lists them all", lines.len() - LINES_MAX);
     }
 }
 
@@ -91,16 +91,16 @@ mod tests {
     fn the_summary_names_nodes_whose_loss_leaves_tasks_without_a_place() {
         for (hosts, examined, of, said) in [
             (&[][..], 0, 0, None),
-            (&[], 3, 3, Some("the others have room for the tasks of any one node")),
+            (&[], 3, 3, Some("enough capacity to lose any one node")),
             (
                 &[],
                 3,
                 9,
-                Some("the others have room for the tasks of any of the 3 fullest nodes, of 9 with tasks"),
+                Some("enough capacity to lose any of the 3 fullest nodes, of 9 with tasks"),
             ),
-            (&["n1"], 3, 3, Some("the loss of n1 would leave tasks without a place")),
-            (&["n1", "n2"], 3, 3, Some("the loss of n1 or n2 would leave tasks without a place")),
-            (&["n1", "n2", "n3"], 3, 3, Some("the loss of any of 3 nodes would leave tasks without a place")),
+            (&["n1"], 3, 3, Some("losing n1 would leave tasks unschedulable")),
+            (&["n1", "n2"], 3, 3, Some("losing n1 or n2 would leave tasks unschedulable")),
+            (&["n1", "n2", "n3"], 3, 3, Some("losing any of 3 nodes would leave tasks unschedulable")),
         ] {
             assert_eq!(summary(&spare(hosts, examined, of)).as_deref(), said);
         }

@@ -13,8 +13,8 @@ const LINES_MAX: usize = 20;
 /// One line for each problem, the worst first, with a command that shows more.
 pub(super) fn list(text: &mut String, status: &pb::StatusResponse, now_ms: u64) {
     text.push_str("\nWhat is wrong:\n");
-    for trouble in status.troubles.iter().take(LINES_MAX) {
-        let _ = writeln!(text, "  - {}", line(trouble, now_ms));
+    for problem in status.troubles.iter().take(LINES_MAX) {
+        let _ = writeln!(text, "  - {}", line(problem, now_ms));
     }
     let all: usize = status.trouble_counts.values().map(|count| *count as usize).sum();
     let more = all.max(status.troubles.len()).saturating_sub(LINES_MAX);
@@ -24,15 +24,15 @@ pub(super) fn list(text: &mut String, status: &pb::StatusResponse, now_ms: u64) 
         let kinds: Vec<String> = kinds.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
         let _ = writeln!(
             text,
-            "  - and {more} more; altogether {}; `rswarm status --format json` has the worst {}",
+            "  - and {more} more; in total {}; `rswarm status --format json` lists the {} most severe",
             kinds.join(", "),
             status.troubles.len()
         );
     }
 }
 
-fn line(trouble: &pb::Trouble, now_ms: u64) -> String {
-    let pb::Trouble { kind, of, name, words, since_ms, command, .. } = trouble;
+fn line(problem: &pb::Trouble, now_ms: u64) -> String {
+    let pb::Trouble { kind, of, name, words, since_ms, command, .. } = problem;
     // Messages about this node's membership are complete sentences.
     if kind == Kind::Membership.word() {
         return words.clone();
@@ -48,16 +48,16 @@ fn line(trouble: &pb::Trouble, now_ms: u64) -> String {
     format!("{subject}{words} ({since}see `{command}`)")
 }
 
-pub(super) fn view(trouble: &pb::Trouble) -> Value {
+pub(super) fn view(problem: &pb::Trouble) -> Value {
     Struct::new("trouble")
-        .with("Kind", &trouble.kind)
-        .with("Severity", &trouble.severity)
-        .with("Object", &trouble.name)
-        .with("ObjectType", &trouble.of)
-        .with("ObjectID", &trouble.id)
-        .with("Words", &trouble.words)
-        .with("Since", super::since(trouble.since_ms))
-        .with("Command", &trouble.command)
+        .with("Kind", &problem.kind)
+        .with("Severity", &problem.severity)
+        .with("Object", &problem.name)
+        .with("ObjectType", &problem.of)
+        .with("ObjectID", &problem.id)
+        .with("Words", &problem.words)
+        .with("Since", super::since(problem.since_ms))
+        .with("Command", &problem.command)
         .into()
 }
 

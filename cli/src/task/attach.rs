@@ -25,10 +25,10 @@ const PROXIED: [i32; 7] = [
     nix::libc::SIGCONT,
 ];
 
-/// The number of interruptions after which this command ends, whether the task heeds them or not.
+/// The number of interrupts after which this command exits, even if the task ignores them.
 const INTERRUPTIONS_MAX: usize = 3;
 
-/// Attach this terminal to the streams of a running task
+/// Attach local standard input, output and error to a running task
 #[derive(Debug, clap::Args)]
 pub struct Attach {
     /// Do not forward standard input
@@ -38,10 +38,10 @@ pub struct Attach {
     #[arg(long, num_args = 0..=1, default_value = "true", default_missing_value = "true", require_equals = true,
           action = clap::ArgAction::Set)]
     sig_proxy: bool,
-    /// Keys that end this command and leave the task running; they only work if standard input is a terminal
+    /// Key sequence for detaching from the task (requires a terminal on standard input)
     #[arg(long, value_name = "KEYS", default_value = "ctrl-p,ctrl-q")]
     detach_keys: Keys,
-    /// Task: a name such as `web.1`, an id, or the beginning of one
+    /// Task name (such as `web.1`), ID or ID prefix
     task: String,
 }
 
@@ -59,7 +59,7 @@ impl FromStr for Keys {
             }
             (None, &[byte]) => Ok(byte),
             _ => Err(format!(
-                "`{word}` is no key; write a character, or ctrl- and a letter, with commas between"
+                "invalid key `{word}`: expected a comma-separated list of characters or ctrl-LETTER"
             )),
         };
         if text.is_empty() {
@@ -70,24 +70,24 @@ impl FromStr for Keys {
 }
 
 /// Finds the detach keys in the input. Bytes that may be their beginning are held back.
-struct Typed {
+struct DetachKeyMatcher {
     keys: Vec<u8>,
     /// The number of keys that the last bytes match.
     seen: usize,
 }
 
-impl Typed {
+impl DetachKeyMatcher {
     /// Returns the bytes to forward, and whether the keys were complete after them.
     fn take(&mut self, bytes: &[u8]) -> (Vec<u8>, bool) {
         let mut out = Vec::with_capacity(bytes.len());
         for byte in bytes {
-            let mut held = self.keys[..self.seen].to_vec();
-            held.push(*byte);
+            let mut pending = self.keys[..self.seen].to_vec();
+            pending.push(*byte);
             // The keys may begin again within those that were pressed, such as `a,b` in `a,a,b`.
-            let begins = (0..held.len()).find(|from| self.keys.starts_with(&held[*from..]));
-            let kept = begins.unwrap_or(held.len());
-            out.extend_from_slice(&held[..kept]);
-            self.seen = held.len() - kept;
+            let begins = (0..pending.len()).find(|from| self.keys.starts_with(&pending[*from..]));
+            let flushed = begins.unwrap_or(pending.len());
+            out.extend_from_slice(&pending[..flushed]);
+            self.seen = pending.len() - flushed;
             if self.seen > 0 && self.seen == self.keys.len() {
                 return (out, true);
             }
@@ -96,10 +96,10 @@ impl Typed {
     }
 }
 
-/// The ways in which an attached command ends without an error.
+/// How an attached session ends without an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// The task has ended with success.
+    /// The task exited successfully.
     Done,
     /// The user has detached.
     Left,
@@ -111,44 +111,44 @@ impl Attach {
         Self { no_stdin: !stdin, sig_proxy, detach_keys, task }
     }
 
-    /// Prints the task's output until it ends, and ends with its exit code.
+    /// Prints the task's output until it exits, and exits with the same code.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         self.listen(cx).await.map(drop)
     }
 
-    /// Prints the task's output until it ends, or until the user detaches.
+    /// Prints the task's output until it exits or the user detaches.
     pub async fn listen(self, cx: &mut Context) -> Result<End> {
         let with_stdin = !self.no_stdin;
         let terminal = std::io::stdin().is_terminal() && with_stdin;
         let size = (std::io::stdout().is_terminal() || terminal).then(window);
         let sized = size.is_some();
-        let door = pb::AttachDoor { stdin: with_stdin, size };
-        let (sender, mut output) = enter(&mut cx.client().await?, &self.task, Door::Attach(door)).await?;
-        let room = Room::default();
-        let pb::TaskStreams { tty, stdin } = opened(&self.task, &mut output, &room).await?;
+        let stream_options = pb::AttachDoor { stdin: with_stdin, size };
+        let (sender, mut output) = enter(&mut cx.client().await?, &self.task, Door::Attach(stream_options)).await?;
+        let credit = Room::default();
+        let pb::TaskStreams { tty, stdin } = opened(&self.task, &mut output, &credit).await?;
         // This terminal becomes raw only if the task has a terminal too.
         let _raw = (terminal && tty).then(Raw::enter).flatten();
         if tty && sized {
             tokio::spawn(resize(sender.clone()));
         }
-        let (impatient, mut interrupted) = mpsc::channel(1);
+        let (interrupt_sender, mut interrupted) = mpsc::channel(1);
         if self.sig_proxy {
             for number in PROXIED {
                 tokio::spawn(proxy(number, sender.clone()));
             }
-            tokio::spawn(count_interruptions(impatient));
+            tokio::spawn(count_interruptions(interrupt_sender));
         }
         let (detach, mut detached) = mpsc::channel(1);
         if stdin {
             let keys = if terminal { self.detach_keys.0.clone() } else { Vec::new() };
-            let (sender, room) = (sender.clone(), room.clone());
-            let pass_on = move || {
-                let mut typed = Typed { keys, seen: 0 };
-                if feed(&sender, &room, |bytes| typed.take(bytes)) {
+            let (sender, credit) = (sender.clone(), credit.clone());
+            let forward = move || {
+                let mut typed = DetachKeyMatcher { keys, seen: 0 };
+                if feed(&sender, &credit, |bytes| typed.take(bytes)) {
                     let _ = detach.blocking_send(());
                 }
             };
-            std::thread::Builder::new().name("stdin".into()).spawn(pass_on)?;
+            std::thread::Builder::new().name("stdin".into()).spawn(forward)?;
         }
         tokio::select! {
             Some(()) = detached.recv() => {
@@ -156,22 +156,22 @@ impl Attach {
                 Ok(End::Left)
             }
             Some(()) = interrupted.recv() => bail!(Ended(Exit::Interrupted as u8)),
-            ended = show(cx, &self.task, "the task", &mut output, &room) => ended.map(|()| End::Done),
+            ended = show(cx, &self.task, "the task", &mut output, &credit) => ended.map(|()| End::Done),
         }
     }
 }
 
 /// Waits until the daemon is attached to the task, and returns the task's streams.
-async fn opened(task: &str, output: &mut Streaming<pb::EnterOutput>, room: &Room) -> Result<pb::TaskStreams> {
+async fn opened(task: &str, output: &mut Streaming<pb::EnterOutput>, credit: &Room) -> Result<pb::TaskStreams> {
     let mut streams = pb::TaskStreams::default();
     loop {
         let message = output.message().await.answered();
         match message.with_context(|| task.to_owned())?.and_then(|message| message.what) {
-            Some(Output::Streams(told)) => streams = told,
-            Some(Output::Room(bytes)) => room.grant(bytes),
+            Some(Output::Streams(received)) => streams = received,
+            Some(Output::Room(bytes)) => credit.grant(bytes),
             Some(Output::Opened(_)) => return Ok(streams),
             Some(_) => {}
-            None => bail!("{task}: the node hung up"),
+            None => bail!("{task}: the node closed the connection"),
         }
     }
 }
@@ -185,15 +185,15 @@ async fn proxy(number: i32, sender: mpsc::Sender<pb::EnterInput>) {
     }
 }
 
-/// Reports the last interruption that this command waits for. At the next one the process ends, whatever it does.
-async fn count_interruptions(impatient: mpsc::Sender<()>) {
+/// Reports the last interrupt that this command tolerates. The next one exits the process unconditionally.
+async fn count_interruptions(interrupt_sender: mpsc::Sender<()>) {
     let Ok(mut signals) = signal(SignalKind::interrupt()) else { return };
     for _ in 0..INTERRUPTIONS_MAX {
         if signals.recv().await.is_none() {
             return;
         }
     }
-    let _ = impatient.send(()).await;
+    let _ = interrupt_sender.send(()).await;
     if signals.recv().await.is_some() {
         std::process::exit(Exit::Interrupted as i32);
     }
@@ -206,8 +206,8 @@ mod tests {
     #[tokio::test]
     async fn the_third_interruption_frees_the_terminal() {
         let mut signals = signal(SignalKind::interrupt()).expect("a handler");
-        let (impatient, mut interrupted) = mpsc::channel(1);
-        let counting = tokio::spawn(count_interruptions(impatient));
+        let (interrupt_sender, mut interrupted) = mpsc::channel(1);
+        let counting = tokio::spawn(count_interruptions(interrupt_sender));
         tokio::task::yield_now().await;
         for _ in 0..INTERRUPTIONS_MAX {
             assert!(interrupted.try_recv().is_err(), "the task may still heed it");
@@ -224,25 +224,25 @@ mod tests {
         assert_eq!("ctrl-p,ctrl-q".parse(), Ok(Keys(vec![16, 17])));
         assert_eq!("a,ctrl-@,ctrl-[".parse(), Ok(Keys(vec![b'a', 0, 27])));
         assert_eq!("".parse(), Ok(Keys(Vec::new())));
-        for wrong in ["ctrl-", "ctrl-1", "ab", "ctrl-p,"] {
-            assert!(wrong.parse::<Keys>().is_err(), "{wrong}");
+        for last_error in ["ctrl-", "ctrl-1", "ab", "ctrl-p,"] {
+            assert!(last_error.parse::<Keys>().is_err(), "{last_error}");
         }
     }
 
     #[test]
     fn keys_are_found_wherever_reads_are_cut_and_nothing_else_is_lost() {
-        let mut typed = Typed { keys: vec![16, 17], seen: 0 };
+        let mut typed = DetachKeyMatcher { keys: vec![16, 17], seen: 0 };
         assert_eq!(typed.take(b"ab\x10"), (b"ab".to_vec(), false));
         assert_eq!(typed.take(b"c"), (b"\x10c".to_vec(), false));
         assert_eq!(typed.take(b"\x10\x10"), (b"\x10".to_vec(), false));
         assert_eq!(typed.take(b"\x11rest"), (Vec::new(), true));
-        let mut none = Typed { keys: Vec::new(), seen: 0 };
+        let mut none = DetachKeyMatcher { keys: Vec::new(), seen: 0 };
         assert_eq!(none.take(b"\x10\x11"), (b"\x10\x11".to_vec(), false));
     }
 
     #[test]
     fn keys_that_repeat_themselves_are_found() {
-        let typed = |text: &[u8]| Typed { keys: b"aab".to_vec(), seen: 0 }.take(text);
+        let typed = |text: &[u8]| DetachKeyMatcher { keys: b"aab".to_vec(), seen: 0 }.take(text);
         assert_eq!(typed(b"aaab"), (b"a".to_vec(), true));
         assert_eq!(typed(b"aacaab"), (b"aac".to_vec(), true));
         assert_eq!(typed(b"xaa"), (b"x".to_vec(), false));

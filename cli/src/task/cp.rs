@@ -13,18 +13,18 @@ use std::path::{Path, PathBuf};
 use tokio::sync::mpsc;
 use tonic::Streaming;
 
-/// The size of one piece of a file, in bytes.
-const CHUNK: usize = 32 * 1024;
-/// The number of pieces that wait for the disk.
-const AHEAD: usize = 16;
+/// Chunk size in bytes.
+const CHUNK_BYTES: usize = 32 * 1024;
+/// The number of chunks buffered for the disk.
+const BUFFERED_MESSAGES: usize = 16;
 
 /// Copy files between a task and this machine; `-` is a tar archive on standard input or output
 #[derive(Debug, clap::Args)]
 pub struct Cp {
-    /// Keep owners, and the permissions that depend on them
+    /// Archive mode: preserve ownership and the permissions that depend on it
     #[arg(short, long)]
     archive: bool,
-    /// Follow a symbolic link that is the source
+    /// Follow the source if it is a symbolic link
     #[arg(short = 'L', long)]
     follow_link: bool,
     /// Do not print how much was copied
@@ -40,18 +40,18 @@ pub struct Cp {
 #[derive(Debug, PartialEq, Eq)]
 enum CopyPath<'a> {
     Task(&'a str, &'a str),
-    Here(&'a str),
+    Local(&'a str),
     Stream,
 }
 
-fn place(text: &str) -> CopyPath<'_> {
+fn parse_path(text: &str) -> CopyPath<'_> {
     match text.split_once(':') {
         _ if text == "-" => CopyPath::Stream,
         // A local path with a colon is written with ./ before it.
         Some((task, path)) if !task.is_empty() && !task.contains('/') && !task.starts_with('.') => {
             CopyPath::Task(task, path)
         }
-        _ => CopyPath::Here(text),
+        _ => CopyPath::Local(text),
     }
 }
 
@@ -62,81 +62,81 @@ fn is_contents(path: &str) -> bool {
 
 impl Cp {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        match (place(&self.source), place(&self.destination)) {
-            (CopyPath::Task(task, path), to @ (CopyPath::Here(_) | CopyPath::Stream)) => {
+        match (parse_path(&self.source), parse_path(&self.destination)) {
+            (CopyPath::Task(task, path), to @ (CopyPath::Local(_) | CopyPath::Stream)) => {
                 let what = || format!("cannot copy {}", self.source);
-                self.outward(cx, task, path, to).await.with_context(what)
+                self.copy_from_task(cx, task, path, to).await.with_context(what)
             }
-            (from @ (CopyPath::Here(_) | CopyPath::Stream), CopyPath::Task(task, path)) => {
+            (from @ (CopyPath::Local(_) | CopyPath::Stream), CopyPath::Task(task, path)) => {
                 let what = || format!("cannot copy to {}", self.destination);
-                self.inward(cx, from, task, path).await.with_context(what)
+                self.copy_to_task(cx, from, task, path).await.with_context(what)
             }
             (CopyPath::Task(..), CopyPath::Task(..)) => {
-                let failure = Failure::usage("between two tasks nothing can be copied in one step");
+                let failure = Failure::usage("copying between two tasks is not supported");
                 bail!(
                     failure.help("copy to this machine first, or pipe: rswarm cp A:/x - | rswarm cp - B:/y")
                 )
             }
             _ => {
-                let failure = Failure::usage("one of the two must be in a task");
-                bail!(failure.help("write it TASK:PATH, for example web.1:/etc/hosts"))
+                let failure = Failure::usage("either the source or the destination must be in a task");
+                bail!(failure.help("use TASK:PATH, for example web.1:/etc/hosts"))
             }
         }
     }
 
-    async fn outward(&self, cx: &mut Context, task: &str, path: &str, to: CopyPath<'_>) -> Result<()> {
+    async fn copy_from_task(&self, cx: &mut Context, task: &str, path: &str, to: CopyPath<'_>) -> Result<()> {
         if to == CopyPath::Stream && io::stdout().is_terminal() {
-            bail!(Failure::usage("an archive is nothing to read: send it to a file or a pipe"));
+            bail!(Failure::usage("cannot write an archive to a terminal; redirect it to a file or a pipe"));
         }
         let path = absolute(path);
         let follow = self.follow_link || is_contents(&path);
-        let door = pb::CopyDoor { path: path.clone(), follow, ..Default::default() };
-        let (_sender, output) = enter(&mut cx.client().await?, task, Door::Copy(door)).await?;
-        let CopyPath::Here(here) = to else {
+        let stream_options = pb::CopyDoor { path: path.clone(), follow, ..Default::default() };
+        let (_sender, output) = enter(&mut cx.client().await?, task, Door::Copy(stream_options)).await?;
+        let CopyPath::Local(here) = to else {
             return receive(output, |bytes| Ok(cx.out.raw().write_all(bytes)?)).await;
         };
-        let (sender, receiver) = mpsc::channel::<io::Result<bytes::Bytes>>(AHEAD);
+        let (sender, receiver) = mpsc::channel::<io::Result<bytes::Bytes>>(BUFFERED_MESSAGES);
         let target = Target {
             replace: false,
             name: Some(name_of(Path::new(&path))),
             contents: is_contents(&path),
             archive: self.archive,
         };
-        let there = std::path::absolute(here).context("there is no current directory")?;
+        let there = std::path::absolute(here).context("cannot determine the current directory")?;
         let there = with_slash(there, here);
         let work = tokio::task::spawn_blocking(move || {
-            let reader = Pieces { receiver, piece: bytes::Bytes::new() };
+            let reader = ChunkReader { receiver, chunk: bytes::Bytes::new() };
             files::unpack(&files::root()?, &there, &target, reader)
         });
         let mut copied = 0;
         let received = receive_into(output, &sender, &mut copied).await;
         drop(sender);
-        let unpacked = work.await.context("the unpacking has panicked")?;
+        let unpacked = work.await.context("the thread that extracts the archive panicked")?;
         received?;
         unpacked.with_context(|| here.to_owned())?;
-        self.tell(cx, copied, &format!("to {here}"))
+        self.print_summary(cx, copied, &format!("to {here}"))
     }
 
-    async fn inward(&self, cx: &mut Context, from: CopyPath<'_>, task: &str, path: &str) -> Result<()> {
-        let mut door =
+    async fn copy_to_task(&self, cx: &mut Context, from: CopyPath<'_>, task: &str, path: &str) -> Result<()> {
+        let mut stream_options =
             pb::CopyDoor { path: absolute(path), into: true, archive: self.archive, ..Default::default() };
         let here = match from {
-            CopyPath::Here(here) => {
-                let source = std::path::absolute(here).context("there is no current directory")?;
+            CopyPath::Local(here) => {
+                let source = std::path::absolute(here).context("cannot determine the current directory")?;
                 let name = name_of(&source);
-                door.name = name.into_string().map_err(|name| anyhow::anyhow!("{name:?} is not UTF-8"))?;
-                door.contents = is_contents(here);
+                stream_options.name = name.into_string().map_err(|name| anyhow::anyhow!("{name:?} is not UTF-8"))?;
+                stream_options.contents = is_contents(here);
                 Some(source)
             }
             CopyPath::Stream | CopyPath::Task(..) => None,
         };
-        let (sender, mut output) = enter(&mut cx.client().await?, task, Door::Copy(door)).await?;
+        let (sender, mut output) = enter(&mut cx.client().await?, task, Door::Copy(stream_options)).await?;
         let follow = self.follow_link || here.as_ref().is_some_and(|_| is_contents(&self.source));
         let work = tokio::task::spawn_blocking(move || -> io::Result<u64> {
-            let mut writer = Sent { sender, count: 0 };
+            let mut writer = TaskWriter { sender, count: 0 };
             match here {
                 Some(path) => {
-                    let mut buffered = io::BufWriter::with_capacity(CHUNK, &mut writer);
+                    let mut buffered = io::BufWriter::with_capacity(CHUNK_BYTES, &mut writer);
                     files::pack(&files::root()?, &path, follow, &mut buffered)?;
                     buffered.flush()?;
                 }
@@ -144,14 +144,14 @@ impl Cp {
                     io::copy(&mut io::stdin().lock(), &mut writer)?;
                 }
             }
-            writer.say(Input::End(true))?;
+            writer.send_input(Input::End(true))?;
             Ok(writer.count)
         });
         let answered = receive(&mut output, |_| Ok(())).await;
         drop(output);
-        let sent = work.await.context("the packing has panicked")?;
+        let sent = work.await.context("the thread that creates the archive panicked")?;
         match (answered, sent) {
-            (Ok(()), Ok(count)) => self.tell(cx, count, &format!("to {task}:{path}")),
+            (Ok(()), Ok(count)) => self.print_summary(cx, count, &format!("to {task}:{path}")),
             // If the daemon closed the stream, its error explains why.
             (Err(error), Err(sent)) if sent.kind() == io::ErrorKind::BrokenPipe => Err(error),
             (_, Err(sent)) => Err(sent).with_context(|| self.source.clone()),
@@ -159,9 +159,9 @@ impl Cp {
         }
     }
 
-    fn tell(&self, cx: &mut Context, bytes: u64, words: &str) -> Result<()> {
+    fn print_summary(&self, cx: &mut Context, bytes: u64, message: &str) -> Result<()> {
         if !self.quiet && io::stderr().is_terminal() {
-            writeln!(cx.err, "copied {} {words}", crate::output::units::memory(bytes))?;
+            writeln!(cx.err, "copied {} {message}", crate::output::units::memory(bytes))?;
         }
         Ok(())
     }
@@ -200,7 +200,7 @@ async fn receive(
             _ => {}
         }
     }
-    bail!("the node hung up before all was copied")
+    bail!("the node closed the connection before the copy was complete")
 }
 
 async fn receive_into(
@@ -208,13 +208,13 @@ async fn receive_into(
     sender: &mpsc::Sender<io::Result<bytes::Bytes>>,
     copied: &mut u64,
 ) -> Result<()> {
-    let cut = || io::Error::new(io::ErrorKind::UnexpectedEof, "the archive is cut off");
+    let cut = || io::Error::new(io::ErrorKind::UnexpectedEof, "the archive is truncated");
     loop {
         let what = match output.message().await {
             Ok(Some(message)) => message.what,
             Ok(None) => {
                 let _ = sender.send(Err(cut())).await;
-                bail!("the node hung up before all was copied");
+                bail!("the node closed the connection before the copy was complete");
             }
             Err(status) => {
                 let _ = sender.send(Err(cut())).await;
@@ -239,41 +239,41 @@ async fn receive_into(
     }
 }
 
-struct Pieces {
+struct ChunkReader {
     receiver: mpsc::Receiver<io::Result<bytes::Bytes>>,
-    piece: bytes::Bytes,
+    chunk: bytes::Bytes,
 }
 
-impl Read for Pieces {
+impl Read for ChunkReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.piece.is_empty() {
+        while self.chunk.is_empty() {
             match self.receiver.blocking_recv() {
-                Some(piece) => self.piece = piece?,
+                Some(chunk) => self.chunk = chunk?,
                 None => return Ok(0),
             }
         }
-        let count = buffer.len().min(self.piece.len());
-        buffer[..count].copy_from_slice(&self.piece.split_to(count));
+        let count = buffer.len().min(self.chunk.len());
+        buffer[..count].copy_from_slice(&self.chunk.split_to(count));
         Ok(count)
     }
 }
 
 /// A writer that sends the bytes to the task.
-struct Sent {
+struct TaskWriter {
     sender: mpsc::Sender<pb::EnterInput>,
     count: u64,
 }
 
-impl Sent {
-    fn say(&self, what: Input) -> io::Result<()> {
+impl TaskWriter {
+    fn send_input(&self, what: Input) -> io::Result<()> {
         self.sender.blocking_send(input(what)).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 }
 
-impl Write for Sent {
+impl Write for TaskWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let count = bytes.len().min(CHUNK);
-        self.say(Input::Data(bytes::Bytes::copy_from_slice(&bytes[..count])))?;
+        let count = bytes.len().min(CHUNK_BYTES);
+        self.send_input(Input::Data(bytes::Bytes::copy_from_slice(&bytes[..count])))?;
         self.count += count as u64;
         Ok(count)
     }
@@ -289,11 +289,11 @@ mod tests {
 
     #[test]
     fn paths_in_tasks_are_recognised_as_in_docker() {
-        assert_eq!(place("web.1:/etc/hosts"), CopyPath::Task("web.1", "/etc/hosts"));
-        assert_eq!(place("web.1:"), CopyPath::Task("web.1", ""));
-        assert_eq!(place("./a:b"), CopyPath::Here("./a:b"));
-        assert_eq!(place("/a:b"), CopyPath::Here("/a:b"));
-        assert_eq!(place("-"), CopyPath::Stream);
+        assert_eq!(parse_path("web.1:/etc/hosts"), CopyPath::Task("web.1", "/etc/hosts"));
+        assert_eq!(parse_path("web.1:"), CopyPath::Task("web.1", ""));
+        assert_eq!(parse_path("./a:b"), CopyPath::Local("./a:b"));
+        assert_eq!(parse_path("/a:b"), CopyPath::Local("/a:b"));
+        assert_eq!(parse_path("-"), CopyPath::Stream);
         assert!(is_contents("web/.") && is_contents(".") && !is_contents("web/a."));
         assert_eq!(with_slash("/a/b".into(), "b/"), Path::new("/a/b/"));
     }

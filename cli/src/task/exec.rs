@@ -23,29 +23,29 @@ pub struct Exec {
     options: ExecOptions,
     #[command(flatten)]
     streams: Streams,
-    /// Task: a name such as `web.1`, an id, the beginning of one, or a service of this directory's project
+    /// Task name (such as `web.1`), ID, ID prefix, or a service of this directory's project
     task: String,
     /// Command and its arguments
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true, value_name = "COMMAND")]
     command: Vec<String>,
 }
 
-/// The surroundings of a command in a task.
+/// The environment of a command in a task.
 #[derive(Debug, clap::Args)]
 pub struct ExecOptions {
-    /// Start the command, and do not wait for it
+    /// Run the command in the background
     #[arg(short, long)]
     detach: bool,
     /// Set an environment variable; NAME alone takes the value from this shell
     #[arg(short, long = "env", value_name = "NAME=VALUE")]
     env: Vec<String>,
-    /// Read environment variables from a file with one on each line
+    /// Read environment variables from a file, one per line
     #[arg(long, value_name = "FILE")]
     env_file: Vec<PathBuf>,
     /// Run as this user: `user[:group]`, by name or number
     #[arg(short, long, value_name = "USER")]
     user: Option<String>,
-    /// Run in this directory
+    /// Working directory inside the container
     #[arg(short, long, value_name = "DIR")]
     workdir: Option<String>,
 }
@@ -56,7 +56,7 @@ pub struct Streams {
     /// Forward standard input
     #[arg(short, long)]
     pub interactive: bool,
-    /// Give the command a terminal
+    /// Allocate a pseudo-TTY
     #[arg(short, long)]
     pub tty: bool,
 }
@@ -70,7 +70,7 @@ impl Exec {
 }
 
 impl ExecOptions {
-    /// Runs a command in a task, and ends with its exit code.
+    /// Runs a command in a task, and exits with its exit code.
     pub async fn run(
         self,
         cx: &mut Context,
@@ -82,9 +82,9 @@ impl ExecOptions {
         let stdin = std::io::stdin();
         if streams.tty && streams.interactive && !self.detach && !stdin.is_terminal() {
             let failure = Failure::failed("standard input is not a terminal");
-            bail!(failure.help("leave out -t to pass on what comes from a file or a pipe"));
+            bail!(failure.help("omit -t to forward input from a file or a pipe"));
         }
-        let door = pb::ExecDoor {
+        let stream_options = pb::ExecDoor {
             args: command,
             env: variables(&self.env_file, self.env)?,
             user: self.user.unwrap_or_default(),
@@ -93,18 +93,18 @@ impl ExecOptions {
             tty: streams.tty.then(window),
             detach: self.detach,
         };
-        let with_stdin = door.stdin;
-        let (sender, mut output) = enter(client, task, Door::Exec(door)).await?;
-        let room = Room::default();
+        let with_stdin = stream_options.stdin;
+        let (sender, mut output) = enter(client, task, Door::Exec(stream_options)).await?;
+        let credit = Room::default();
         loop {
             let message = output.message().await.answered().with_context(|| task.to_owned())?;
             match message.and_then(|message| message.what) {
                 Some(Output::Opened(_)) if self.detach => return Ok(()),
                 Some(Output::Opened(_)) => break,
-                Some(Output::Room(bytes)) => room.grant(bytes),
+                Some(Output::Room(bytes)) => credit.grant(bytes),
                 Some(Output::Failed(failed)) => return Err(unstarted(cx, task, &failed)?),
                 Some(_) => {}
-                None => bail!("{task}: the node hung up"),
+                None => bail!("{task}: the node closed the connection"),
             }
         }
         let _raw = (streams.tty && with_stdin).then(Raw::enter).flatten();
@@ -112,11 +112,11 @@ impl ExecOptions {
             tokio::spawn(resize(sender.clone()));
         }
         if with_stdin {
-            let (sender, room) = (sender.clone(), room.clone());
-            let pass_on = move || feed(&sender, &room, |bytes| (bytes.to_vec(), false));
-            std::thread::Builder::new().name("stdin".into()).spawn(pass_on)?;
+            let (sender, credit) = (sender.clone(), credit.clone());
+            let forward = move || feed(&sender, &credit, |bytes| (bytes.to_vec(), false));
+            std::thread::Builder::new().name("stdin".into()).spawn(forward)?;
         }
-        show(cx, task, "the command", &mut output, &room).await
+        show(cx, task, "the command", &mut output, &credit).await
     }
 }
 

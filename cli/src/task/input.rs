@@ -8,11 +8,11 @@ use std::io::Read;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use tokio::sync::mpsc;
 
-/// The most that is read at once, in bytes.
-const CHUNK: usize = 32 * 1024;
+/// Maximum number of bytes per read.
+const CHUNK_BYTES: usize = 32 * 1024;
 
-/// The total number of bytes that the other side accepts. There is no limit until it sends one; older versions
-/// never do.
+/// Flow-control credit: the total number of bytes that the peer accepts. There is no limit until it sends one; older
+/// versions never do.
 #[derive(Clone, Default)]
 pub struct Room(Arc<(Mutex<Option<u64>>, Condvar)>);
 
@@ -35,19 +35,19 @@ impl Room {
 
 /// Forwards standard input until its end, or until `take` returns true; returns which of the two happened. The
 /// bytes that `take` returns are forwarded. Runs on a thread of its own, because a read from a terminal cannot
-/// be cancelled.
+/// be canceled.
 pub fn feed(
     sender: &mpsc::Sender<pb::EnterInput>,
-    room: &Room,
+    credit: &Room,
     mut take: impl FnMut(&[u8]) -> (Vec<u8>, bool),
 ) -> bool {
     let mut stdin = std::io::stdin().lock();
-    let mut buffer = vec![0; CHUNK];
+    let mut buffer = vec![0; CHUNK_BYTES];
     let mut sent = 0;
     while let Ok(count @ 1..) = stdin.read(&mut buffer) {
         let (bytes, over) = take(&buffer[..count]);
         if !bytes.is_empty() {
-            room.wait(sent);
+            credit.wait(sent);
             sent += bytes.len() as u64;
             if sender.blocking_send(input(Input::Data(bytes.into()))).is_err() {
                 return false;
@@ -67,15 +67,15 @@ mod tests {
 
     #[test]
     fn input_is_unlimited_until_the_other_side_sends_a_limit() {
-        let room = Room::default();
-        room.wait(u64::MAX);
-        room.grant(10);
-        room.wait(9);
+        let credit = Room::default();
+        credit.wait(u64::MAX);
+        credit.grant(10);
+        credit.wait(9);
         let waiting = std::thread::spawn({
-            let room = room.clone();
-            move || room.wait(10)
+            let credit = credit.clone();
+            move || credit.wait(10)
         });
-        room.grant(20);
+        credit.grant(20);
         waiting.join().unwrap();
     }
 }

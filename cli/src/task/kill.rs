@@ -7,19 +7,19 @@ use rswarm_control::model::signal_number;
 use rswarm_proto::v1::task_ask::What;
 use std::io::Write as _;
 
-/// Send a signal to the first process of tasks
+/// Send a signal to the main process of tasks
 #[derive(Debug, clap::Args)]
 pub struct Kill {
     /// Signal: a name such as HUP or SIGRTMIN+3, or a number
     #[arg(short, long, default_value = "KILL", value_parser = signal)]
     signal: i32,
-    /// Tasks: names such as `web.1`, ids, or the beginnings of ids
+    /// Task names (such as `web.1`), IDs or ID prefixes
     #[arg(required = true, value_name = "TASK")]
     tasks: Vec<String>,
 }
 
 impl Kill {
-    /// Carries the command out. The cluster treats the end of a killed task like any other end.
+    /// Runs the command. The cluster treats a killed task like any other that exits.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
         cx.each(&self.tasks, async |cx, task| {
@@ -37,7 +37,7 @@ impl Kill {
 }
 
 fn signal(text: &str) -> Result<i32, String> {
-    signal_number(text).ok_or_else(|| "there is no such signal".to_owned())
+    signal_number(text).ok_or_else(|| "invalid signal".to_owned())
 }
 
 #[cfg(test)]

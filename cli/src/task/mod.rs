@@ -25,7 +25,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 /// The number of input messages that wait for a slow network.
-const AHEAD: usize = 16;
+const BUFFERED_MESSAGES: usize = 16;
 
 async fn ask(client: &mut Client, task: &str, what: pb::task_ask::What) -> Result<pb::TaskAnswer> {
     send(client, pb::TaskAsk { task: task.into(), what: what.into(), ..Default::default() }).await
@@ -40,37 +40,37 @@ async fn send(client: &mut Client, ask: pb::TaskAsk) -> Result<pb::TaskAnswer> {
 async fn enter(
     client: &mut Client,
     task: &str,
-    door: Door,
+    stream_options: Door,
 ) -> Result<(mpsc::Sender<pb::EnterInput>, Streaming<pb::EnterOutput>)> {
     let open = |task: String| {
-        let (sender, receiver) = mpsc::channel(AHEAD);
-        // The channel is empty, so it has room.
-        let _ = sender.try_send(input(Input::Open(pb::EnterOpen { task, door: Some(door.clone()) })));
+        let (sender, receiver) = mpsc::channel(BUFFERED_MESSAGES);
+        // The channel is empty, so this cannot fail.
+        let _ = sender.try_send(input(Input::Open(pb::EnterOpen { task, door: Some(stream_options.clone()) })));
         (sender, ReceiverStream::new(receiver))
     };
     let (mut sender, messages) = open(task.into());
-    let mut answer = client.tasks.enter(messages).await;
-    if answer.as_ref().is_err_and(local_tasks::is_without_leader)
+    let mut response = client.tasks.enter(messages).await;
+    if response.as_ref().is_err_and(local_tasks::is_without_leader)
         && let Some(id) = local_tasks::running_task(client, task).await
     {
         let messages;
         (sender, messages) = open(id);
-        answer = client.containers.enter(messages).await;
+        response = client.containers.enter(messages).await;
     }
-    Ok((sender, answer.answered().with_context(|| task.to_owned())?))
+    Ok((sender, response.answered().with_context(|| task.to_owned())?))
 }
 
 fn input(what: Input) -> pb::EnterInput {
     pb::EnterInput { what: Some(what) }
 }
 
-/// Prints the output of a program in a task, and ends with its exit code. `whose` names the program in errors.
+/// Prints the output of a process in a task, and exits with its exit code. `subject` names the process in errors.
 async fn show(
     cx: &mut Context,
     task: &str,
-    whose: &str,
+    subject: &str,
     output: &mut Streaming<pb::EnterOutput>,
-    room: &Room,
+    credit: &Room,
 ) -> Result<()> {
     while let Some(message) = output.message().await.answered().with_context(|| task.to_owned())? {
         match message.what {
@@ -82,12 +82,12 @@ async fn show(
                 cx.err.raw().write_all(&bytes)?;
                 cx.err.flush()?;
             }
-            Some(Output::Room(bytes)) => room.grant(bytes),
+            Some(Output::Room(bytes)) => credit.grant(bytes),
             Some(Output::ExitCode(0)) => return Ok(()),
             Some(Output::ExitCode(code)) => bail!(Ended(u8::try_from(code).unwrap_or(1))),
             Some(Output::Failed(failed)) => bail!(Failure::failed(format!("{task}: {}", failed.words))),
             _ => {}
         }
     }
-    bail!("{task}: the node hung up; how {whose} ended is not known")
+    bail!("{task}: the node closed the connection; the exit status of {subject} is unknown")
 }

@@ -6,18 +6,18 @@ use anyhow::Result;
 use rswarm_proto::v1::task_ask::What;
 use std::io::Write as _;
 
-/// Suspend every process of tasks
+/// Pause all processes in tasks
 #[derive(Debug, clap::Args)]
 pub struct Pause {
-    /// Tasks: names such as `web.1`, ids, or the beginnings of ids
+    /// Task names (such as `web.1`), IDs or ID prefixes
     #[arg(required = true, value_name = "TASK")]
     tasks: Vec<String>,
 }
 
-/// Let the processes of paused tasks continue
+/// Unpause all processes in tasks
 #[derive(Debug, clap::Args)]
 pub struct Unpause {
-    /// Tasks: names such as `web.1`, ids, or the beginnings of ids
+    /// Task names (such as `web.1`), IDs or ID prefixes
     #[arg(required = true, value_name = "TASK")]
     tasks: Vec<String>,
 }

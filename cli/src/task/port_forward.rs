@@ -13,18 +13,18 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
-/// The most that is read at once, in bytes.
-const CHUNK: usize = 32 * 1024;
+/// Maximum number of bytes per read.
+const CHUNK_BYTES: usize = 32 * 1024;
 
-/// Reach ports of a running task from this machine
+/// Forward local ports to a running task
 #[derive(Debug, clap::Args)]
 pub struct PortForward {
     /// Address to listen on
     #[arg(long, value_name = "IP", default_value = "127.0.0.1")]
     address: IpAddr,
-    /// Task: a name such as `web.1`, an id, or the beginning of one
+    /// Task name (such as `web.1`), ID or ID prefix
     task: String,
-    /// Local port and port in the task; local port 0 takes a free one, and a single number stands for both
+    /// Local and task port; a local port of 0 picks a free one, and a single number is used for both
     #[arg(required = true, value_name = "[LOCAL:]REMOTE")]
     ports: Vec<Ports>,
 }
@@ -42,14 +42,14 @@ impl FromStr for Ports {
         let (local, remote) = text.split_once(':').unwrap_or((text, text));
         let port = |text: &str| text.parse::<u16>().map_err(|_| format!("`{text}` is not a port"));
         match (port(local)?, port(remote)?) {
-            (_, 0) => Err("a task has no port 0".into()),
+            (_, 0) => Err("the remote port must not be 0".into()),
             (local, remote) => Ok(Self { local, remote }),
         }
     }
 }
 
 impl PortForward {
-    /// Carries the command out, until it is interrupted.
+    /// Runs until interrupted.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
         // This checks that the task exists, so that the error comes at once and not with the first connection.
@@ -80,27 +80,27 @@ async fn listen(
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
-                let _ = problem.send(format!("cannot take a connection: {error}")).await;
-                // Most likely there are no free file descriptors, so other connections must end first.
+                let _ = problem.send(format!("cannot accept a connection: {error}")).await;
+                // Most likely there are no free file descriptors, so other connections must close first.
                 tokio::time::sleep(std::time::Duration::from_millis(100)).await;
                 continue;
             }
         };
         let (client, task, problem) = (client.clone(), task.clone(), problem.clone());
         tokio::spawn(async move {
-            if let Err(error) = carry(stream, client, &task, port).await {
+            if let Err(error) = forward_connection(stream, client, &task, port).await {
                 let _ = problem.send(format!("{error:#}")).await;
             }
         });
     }
 }
 
-async fn carry(stream: TcpStream, mut client: Client, task: &str, port: u16) -> Result<()> {
-    let door = Door::Forward(pb::ForwardDoor { port: port.into() });
-    let (sender, mut output) = enter(&mut client, task, door).await?;
+async fn forward_connection(stream: TcpStream, mut client: Client, task: &str, port: u16) -> Result<()> {
+    let stream_options = Door::Forward(pb::ForwardDoor { port: port.into() });
+    let (sender, mut output) = enter(&mut client, task, stream_options).await?;
     let (mut reader, mut writer) = stream.into_split();
     let inward = tokio::spawn(async move {
-        let mut buffer = vec![0; CHUNK];
+        let mut buffer = vec![0; CHUNK_BYTES];
         while let Ok(count @ 1..) = reader.read(&mut buffer).await {
             let data = bytes::Bytes::copy_from_slice(&buffer[..count]);
             if sender.send(input(Input::Data(data))).await.is_err() {
@@ -108,7 +108,7 @@ async fn carry(stream: TcpStream, mut client: Client, task: &str, port: u16) -> 
             }
         }
         let _ = sender.send(input(Input::End(true))).await;
-        // The answer may take longer, so the stream stays open until the other side closes it.
+        // The response may take longer, so the stream stays open until the other side closes it.
         sender.closed().await;
     });
     let outward = async {

@@ -12,13 +12,13 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::time::Duration;
 
-/// The time between two measurements, over which the use of the CPU is calculated.
+/// The sampling interval, over which CPU usage is calculated.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Show the resources that running tasks use
+/// Display live resource usage of running tasks
 #[derive(Debug, clap::Args)]
 pub struct Stats {
-    /// Services or tasks; by default all running tasks
+    /// Services or tasks (default: all running tasks)
     #[arg(value_name = "SERVICE|TASK")]
     of: Vec<String>,
     /// Print once, instead of every second
@@ -27,7 +27,7 @@ pub struct Stats {
     /// `table`, `table TEMPLATE`, `json`, `raw`, or a template such as '{{.Name}} {{.CPUPerc}}'
     #[arg(long, value_name = "FORMAT")]
     format: Option<String>,
-    /// Accepted for compatibility; ids are always printed in full
+    /// Accepted for compatibility; IDs are always printed in full
     #[arg(long, hide = true)]
     no_trunc: bool,
     /// Accepted for compatibility; only running tasks are shown
@@ -59,7 +59,7 @@ impl Stats {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
         let options = Options { format: self.format.clone(), ..Options::default() };
-        let mut before = look(&mut client, &self.of).await?;
+        let mut before = sample(&mut client, &self.of).await?;
         if let Ok(status) = client.status_without_headroom().await {
             let unmeasured = status.troubles.iter().filter(|problem| problem.kind == Kind::Cgroup.word());
             cx.warn(&Vec::from_iter(
@@ -68,9 +68,9 @@ impl Stats {
         }
         loop {
             tokio::time::sleep(INTERVAL).await;
-            let now = look(&mut client, &self.of).await?;
+            let now = sample(&mut client, &self.of).await?;
             let rows: Vec<Struct> =
-                now.values().map(|answer| row(answer, before.get(&answer.task_id))).collect();
+                now.values().map(|response| row(response, before.get(&response.task_id))).collect();
             let text = LISTING.print(&rows, "ID", &options)?;
             if cx.live && !self.no_stream {
                 // Moves to the top left corner, and erases the screen.
@@ -86,8 +86,8 @@ impl Stats {
     }
 }
 
-/// The resources used, by task id. A task that ends meanwhile is left out.
-async fn look(client: &mut Client, of: &[String]) -> Result<BTreeMap<String, pb::TaskAnswer>> {
+/// Resource usage by task ID. Omits tasks that exit in the meantime.
+async fn sample(client: &mut Client, of: &[String]) -> Result<BTreeMap<String, pb::TaskAnswer>> {
     let services = client.services(&[]).await?.services;
     let named = |name: &String| {
         services.iter().any(|service| {
@@ -105,15 +105,15 @@ async fn look(client: &mut Client, of: &[String]) -> Result<BTreeMap<String, pb:
         found.extend(client.tasks(request).await?.tasks);
     }
     let running = found.into_iter().filter(|task| task.observed() == pb::Observed::Running);
-    let answers = join_all(running.map(|task| {
+    let responses = join_all(running.map(|task| {
         let mut client = client.clone();
         async move { ask(&mut client, &task.id, What::Stats).await }
     }));
-    Ok(answers.await.into_iter().flatten().map(|answer| (answer.task_id.clone(), answer)).collect())
+    Ok(responses.await.into_iter().flatten().map(|response| (response.task_id.clone(), response)).collect())
 }
 
-fn row(answer: &pb::TaskAnswer, before: Option<&pb::TaskAnswer>) -> Struct {
-    let now = answer.usage.unwrap_or_default();
+fn row(response: &pb::TaskAnswer, before: Option<&pb::TaskAnswer>) -> Struct {
+    let now = response.usage.unwrap_or_default();
     let earlier = before.and_then(|before| before.usage).filter(|earlier| earlier.at_ns < now.at_ns);
     // For a task that has just started, there is no earlier measurement.
     let busy = earlier.map(|earlier| {
@@ -132,10 +132,10 @@ fn row(answer: &pb::TaskAnswer, before: Option<&pb::TaskAnswer>) -> Struct {
         )
     });
     Struct::new("stats")
-        .with("ID", answer.task_id.as_str())
-        .with("Container", answer.task_id.as_str())
-        .with("Name", answer.task_name.as_str())
-        .with("Node", answer.node_name.as_str())
+        .with("ID", response.task_id.as_str())
+        .with("Container", response.task_id.as_str())
+        .with("Name", response.task_name.as_str())
+        .with("Node", response.node_name.as_str())
         .with("CPUPerc", busy.map_or("--".to_owned(), percent))
         .with("MemUsage", format!("{} / {}", memory(now.memory_bytes), memory(now.memory_limit_bytes)))
         .with("MemPerc", percent(now.memory_bytes as f64 * 100.0 / limit as f64))
@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn a_share_of_the_cpu_is_of_the_time_between_two_looks() {
-        let answer = |at_ns, cpu_ns| pb::TaskAnswer {
+        let response = |at_ns, cpu_ns| pb::TaskAnswer {
             task_id: "0t1".into(),
             task_name: "web.1".into(),
             node_name: "n1".into(),
@@ -170,7 +170,7 @@ mod tests {
             }),
             ..Default::default()
         };
-        let (before, now) = (answer(1_000_000_000, 0), answer(3_000_000_000, 3_000_000_000));
+        let (before, now) = (response(1_000_000_000, 0), response(3_000_000_000, 3_000_000_000));
         let rows = [row(&now, Some(&before)), row(&now, None)];
         let format = "{{.Name}} {{.CPUPerc}} {{.MemUsage}} {{.MemPerc}} {{.NetIO}} {{.PIDs}} {{.Pressure}}";
         let options = Options { format: Some(format.into()), ..Options::default() };

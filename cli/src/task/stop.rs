@@ -6,22 +6,22 @@ use anyhow::Result;
 use rswarm_proto::v1::task_ask::What;
 use std::io::Write as _;
 
-/// Stop tasks in an orderly way
+/// Stop tasks gracefully
 ///
-/// The first process gets the stop signal, and is killed if it has not ended in time. The service starts another task,
-/// if its restart policy says so. To stop a service, scale it to 0: `rswarm service scale web=0`.
+/// The main process receives the stop signal, and is killed if it does not exit in time. The service starts a
+/// replacement according to its restart policy. To stop a service, scale it to 0: `rswarm service scale web=0`.
 #[derive(Debug, clap::Args)]
 pub struct Stop {
-    /// Time to end before the task is killed; the default is the stop grace period of its service
+    /// Seconds to wait before killing the task (default: the service's stop grace period)
     #[arg(short, long, alias = "time", value_name = "SECONDS")]
     timeout: Option<u32>,
-    /// Tasks: names such as `web.1`, ids, or the beginnings of ids
+    /// Task names (such as `web.1`), IDs or ID prefixes
     #[arg(required = true, value_name = "TASK")]
     tasks: Vec<String>,
 }
 
 impl Stop {
-    /// Carries the command out, and waits until the tasks have ended.
+    /// Runs the command and waits until the tasks have stopped.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
         let grace_ns = self.timeout.map(|seconds| u64::from(seconds) * 1_000_000_000);

@@ -10,15 +10,15 @@ use rswarm_proto::v1::task_ask::What;
 /// List the processes of a running task
 #[derive(Debug, clap::Args)]
 pub struct Top {
-    /// Task: a name such as `web.1`, an id, or the beginning of one
+    /// Task name (such as `web.1`), ID or ID prefix
     task: String,
 }
 
 impl Top {
-    /// Carries the command out. Process ids are those on the task's node.
+    /// Runs the command. PIDs are those on the task's node.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let answer = ask(&mut cx.client().await?, &self.task, What::Top).await?;
-        cx.print(&render(&answer.processes, now_ms()))
+        let response = ask(&mut cx.client().await?, &self.task, What::Top).await?;
+        cx.print(&render(&response.processes, now_ms()))
     }
 }
 

@@ -8,7 +8,7 @@ use serde_json::Value as Json;
 /// An image, as `image inspect` shows it.
 pub fn details(details: &pb::ImageDetails) -> Result<Value> {
     let config: Json =
-        serde_json::from_slice(&details.config).context("the image's configuration is damaged")?;
+        serde_json::from_slice(&details.config).context("the image configuration is corrupt")?;
     let text = |name: &str| config.get(name).and_then(Json::as_str).unwrap_or_default().to_owned();
     let image = details.image.clone().unwrap_or_default();
     let layers: Vec<String> = details.layers.iter().map(|layer| layer.diff_id.clone()).collect();
@@ -30,19 +30,19 @@ pub fn details(details: &pb::ImageDetails) -> Result<Value> {
         .into())
 }
 
-/// The image's settings for its process. The usual fields are there even if they are empty, so that a template
+/// The image's settings for its process. The standard fields are there even if they are empty, so that a template
 /// can refer to them.
 fn process(config: &Json) -> Struct {
-    const USUAL: [&str; 9] =
+    const STANDARD_FIELDS: [&str; 9] =
         ["User", "ExposedPorts", "Env", "Entrypoint", "Cmd", "Volumes", "WorkingDir", "StopSignal", "Labels"];
     let field = |name: &str| config.get(name).map_or(Value::Nil, from_json);
-    let mut shown = USUAL.iter().fold(Struct::new("Config"), |shown, name| shown.with(*name, field(name)));
+    let mut rendered = STANDARD_FIELDS.iter().fold(Struct::new("Config"), |rendered, name| rendered.with(*name, field(name)));
     for (name, value) in config.as_object().into_iter().flatten() {
-        if !USUAL.contains(&name.as_str()) {
-            shown = shown.with(name.clone(), from_json(value));
+        if !STANDARD_FIELDS.contains(&name.as_str()) {
+            rendered = rendered.with(name.clone(), from_json(value));
         }
     }
-    shown
+    rendered
 }
 
 fn from_json(json: &Json) -> Value {

@@ -5,7 +5,7 @@ use anyhow::{Context as _, Result};
 use pb::change_volume_request::{self as request, Action};
 use std::io::Write as _;
 
-/// Make a node's copy of a volume the current one, and restart its tasks on it
+/// Make a node's copy of a volume current, and restart its tasks with that copy
 #[derive(Debug, clap::Args)]
 pub struct Adopt {
     /// Name of the volume

@@ -100,7 +100,7 @@ pub async fn confirms_abandoning(cx: &mut Context, node: &str) -> Result<bool> {
         needed.map(|(volume, services)| format!("{} ({})", volume.name, services.join(", "))).collect();
     Ok(needed.is_empty()
         || cx.confirms_removal(&format!(
-            "the node, and its services will start without their data: {}",
+            "the node; its services will start without their data: {}",
             needed.join(", ")
         ))?)
 }

@@ -9,20 +9,19 @@ use std::io::Write as _;
 /// Create a volume on this node
 #[derive(Debug, clap::Args)]
 pub struct Create {
-    /// Name of the volume; made up if left out
+    /// Volume name (default: generated)
     #[arg(value_name = "VOLUME")]
     name: Option<String>,
-    /// The name, as older scripts for Docker give it
+    /// Volume name, as passed by older Docker scripts
     #[arg(long = "name", value_name = "VOLUME", hide = true, conflicts_with = "name")]
     named: Option<String>,
-    /// A label; may be repeated
+    /// Set a label (repeatable)
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = short::label)]
     labels: Vec<(String, String)>,
-    /// Storage of the volume, if not a directory of this node: `type`, `device` and `o`, as `mount` takes
-    /// them; may be repeated
+    /// Mount option for storage other than a local directory: `type`, `device` or `o`, as for `mount` (repeatable)
     #[arg(short, long = "opt", value_name = "KEY=VALUE", value_parser = short::label)]
     options: Vec<(String, String)>,
-    /// Volume driver; `local` is the only one
+    /// Volume driver (only `local` is supported)
     #[arg(short, long, default_value = "local", value_parser = ["local"])]
     driver: String,
 }
@@ -35,7 +34,7 @@ impl Create {
             options: self.options.into_iter().collect(),
         };
         let made = cx.client().await?.local.create_volume(request).await.answered();
-        writeln!(cx.out, "{}", made.context("cannot make the volume")?.name)?;
+        writeln!(cx.out, "{}", made.context("cannot create the volume")?.name)?;
         Ok(())
     }
 }

@@ -5,10 +5,10 @@ use anyhow::{Context as _, Result};
 use pb::change_volume_request::{Action, Plain};
 use std::io::Write as _;
 
-/// Clear what `status` reports about volumes, and keep their stale copies
+/// Dismiss the volume problems that `status` reports, keeping any stale copies
 #[derive(Debug, clap::Args)]
 pub struct Dismiss {
-    /// Names
+    /// Volume names
     #[arg(required = true, value_name = "VOLUME")]
     volumes: Vec<String>,
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::io::{IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
 
-/// Write the files of a volume, from any node, as a tar archive
+/// Export a volume from any node as a tar archive
 #[derive(Debug, clap::Args)]
 pub struct Export {
     /// Name of the volume
@@ -28,7 +28,7 @@ impl Export {
         let output = self.output.filter(|path| path.as_os_str() != "-");
         if output.is_none() && std::io::stdout().is_terminal() {
             return Err(Failure::usage("standard output is a terminal")
-                .help("name a file with --output")
+                .help("specify a file with --output")
                 .into());
         }
         let (mut client, name) = (cx.client().await?, self.volume);
@@ -43,7 +43,7 @@ impl Export {
         if !nested.is_empty() {
             let nested = Vec::from_iter(nested).join(", ");
             cx.warn(&[format!(
-                "the archive lacks the paths inside {name} that have their own volumes: {nested}"
+                "the archive omits paths inside {name} that have their own volumes: {nested}"
             )])?;
         }
         // An archive gets its name only when it is complete.
@@ -65,7 +65,8 @@ impl Export {
         {
             if chunk.is_in_use {
                 cx.warn(&[format!(
-                    "a running task has {name}, so the archive may be inconsistent; stop a database first"
+                    "{name} is in use by a running task, so the archive may be inconsistent; stop databases \
+                     before exporting"
                 )])?;
             }
             match &mut file {

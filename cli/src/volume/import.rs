@@ -19,22 +19,22 @@ const CHUNK_BYTES: usize = 256 << 10;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Create a volume from a directory, a tar archive or a Docker volume of this machine
+/// Create a volume from a directory, a tar archive or a local Docker volume
 #[derive(Debug, clap::Args)]
 pub struct Import {
     /// Name of the volume
     #[arg(value_name = "VOLUME")]
     volume: String,
-    /// A directory, an archive (also with gzip or zstd), or `-` for an archive on standard input
+    /// Directory, tar archive (optionally gzip or zstd), or `-` for an archive on standard input
     #[arg(value_name = "SOURCE")]
     source: PathBuf,
-    /// SOURCE is the name of a Docker volume
+    /// Treat SOURCE as the name of a Docker volume
     #[arg(long)]
     from_docker: bool,
     /// Move the volume to this node afterwards
     #[arg(long, value_name = "NODE")]
     to: Option<String>,
-    /// If the volume exists, restart its tasks on the imported files, and keep the present copy as stale
+    /// If the volume exists, restart its tasks with the imported files and keep the current copy as stale
     #[arg(long)]
     replace: bool,
 }
@@ -48,15 +48,15 @@ impl Import {
             None => None,
         };
         let listed = cluster::list_if_known(cx).await?;
-        let known = listed.iter().flat_map(|listed| &listed.volumes).find(|listed| listed.name == *name);
-        let exists = known.is_some_and(|known| !known.copies.is_empty());
+        let existing = listed.iter().flat_map(|listed| &listed.volumes).find(|listed| listed.name == *name);
+        let exists = existing.is_some_and(|existing| !existing.copies.is_empty());
         if exists && !self.replace {
-            return Err(Failure::failed(format!("volume `{name}` exists already"))
-                .help("--replace uses the imported files instead")
+            return Err(Failure::failed(format!("volume `{name}` already exists"))
+                .help("use --replace to switch to the imported files")
                 .into());
         }
         let what = || format!("cannot import `{name}`");
-        if known.is_some() {
+        if existing.is_some() {
             // Only a manager can put the imported files to use.
             client.nodes().await.with_context(what)?;
         }
@@ -65,7 +65,7 @@ impl Import {
         if listed.is_some() {
             let here = client.brief_status().await?;
             await_report(cx, name, &here.node_id, generation).await?;
-            if known.is_some() {
+            if existing.is_some() {
                 let generation = Some(generation).filter(|_| exists);
                 let adopted = cluster::switch_copy(
                     cx,
@@ -168,7 +168,7 @@ async fn await_report(cx: &Context, name: &str, node: &str, generation: u64) -> 
         }
         anyhow::ensure!(
             Instant::now() < deadline,
-            "the files are imported, but the managers do not know that yet"
+            "the files were imported, but the managers have not registered them yet"
         );
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -177,18 +177,18 @@ async fn await_report(cx: &Context, name: &str, node: &str, generation: u64) -> 
 /// The directory of a Docker volume. Docker itself may be stopped or removed already.
 async fn docker_volume(name: &Path) -> Result<PathBuf> {
     let name = name.to_str().filter(|name| rswarm_control::model::is_volume_name(name));
-    let name = name.ok_or_else(|| Failure::usage("with --from-docker, SOURCE is the name of a volume"))?;
+    let name = name.ok_or_else(|| Failure::usage("with --from-docker, SOURCE must be a volume name"))?;
     let format = "{{.Driver}} {{len .Options}} {{.Mountpoint}}";
-    let asked = tokio::process::Command::new("docker")
+    let inspected = tokio::process::Command::new("docker")
         .args(["volume", "inspect", "--format", format, name])
         .output()
         .await;
-    let Some(output) = asked.ok().filter(|output| output.status.success()) else {
+    let Some(output) = inspected.ok().filter(|output| output.status.success()) else {
         return Ok(Path::new("/var/lib/docker/volumes").join(name).join("_data"));
     };
     let output = String::from_utf8_lossy(&output.stdout);
     let path = output.trim_end().strip_prefix("local 0 ").map(PathBuf::from);
     path.ok_or_else(|| {
-        Failure::failed(format!("Docker's volume `{name}` has no files of its own on this machine")).into()
+        Failure::failed(format!("Docker volume `{name}` does not store its data on this machine")).into()
     })
 }

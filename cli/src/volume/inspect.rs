@@ -4,10 +4,10 @@ use crate::output::{Struct, Value, inspect};
 use crate::{Context, pb};
 use anyhow::Result;
 
-/// Show all details of volumes on this node
+/// Display detailed information on this node's volumes
 #[derive(Debug, clap::Args)]
 pub struct Inspect {
-    /// Names
+    /// Volume names
     #[arg(required = true, value_name = "VOLUME")]
     volumes: Vec<String>,
     /// `json`, or a template such as '{{.Mountpoint}}'

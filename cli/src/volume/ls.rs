@@ -4,7 +4,7 @@ use crate::output::{Listing, Options, Struct, Value, filter};
 use crate::{Context, pb};
 use anyhow::Result;
 
-/// List the volumes on this node, or on all
+/// List the volumes on this node or in the cluster
 #[derive(Debug, clap::Args)]
 pub struct Ls {
     #[command(flatten)]
@@ -43,14 +43,14 @@ impl Ls {
 
 fn render(volumes: &[pb::Volume], options: &Options) -> Result<String> {
     let filters = &options.filters;
-    let shown = |volume: &&pb::Volume| {
+    let matching = |volume: &&pb::Volume| {
         let dangling = |wanted: &str| filter::is_true(wanted) == volume.users.is_empty();
         filter::any(filters, "name", |part| volume.name.contains(part))
             && filter::any(filters, "driver", |driver| driver == "local")
             && filter::any(filters, "dangling", dangling)
             && filter::labels(filters, "label", &volume.labels)
     };
-    let rows: Vec<Struct> = volumes.iter().filter(shown).map(row).collect();
+    let rows: Vec<Struct> = volumes.iter().filter(matching).map(row).collect();
     LISTING.print(&rows, "Name", options)
 }
 

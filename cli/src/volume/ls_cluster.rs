@@ -26,7 +26,7 @@ pub async fn run(cx: &mut Context, options: &Options) -> Result<()> {
     filter::known(&options.filters, &["name", "node", "state"])?;
     let mut client = cx.client().await?;
     let listed = super::cluster::list(&mut client).await?;
-    // Sizes are a courtesy: nodes that are down, or slow to count, have none.
+    // Sizes are best effort: nodes that are down or slow to measure report none.
     let measured = match options.quiet {
         true => None,
         false => client.control.measure_volumes(pb::MeasureVolumesRequest { moves_only: false }).await.ok(),

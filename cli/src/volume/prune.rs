@@ -10,13 +10,13 @@ use std::io::Write as _;
 /// Remove unused volumes from this node
 #[derive(Debug, clap::Args)]
 pub struct Prune {
-    /// Also remove volumes whose names were chosen by users
+    /// Remove all unused volumes, not just anonymous ones
     #[arg(short, long)]
     all: bool,
-    /// Do not ask for confirmation
+    /// Do not prompt for confirmation
     #[arg(short, long)]
     force: bool,
-    /// Only volumes that match: label=NAME[=VALUE]; may be repeated
+    /// Filter by label=NAME[=VALUE] (repeatable)
     #[arg(long = "filter", value_name = "KEY=VALUE")]
     filters: Vec<Filter>,
 }
@@ -26,7 +26,7 @@ impl Prune {
         filter::known(&self.filters, &["label"])?;
         let volumes = super::volumes(cx, Vec::new()).await?;
         let listed = super::cluster::list_if_known(cx).await;
-        let listed = listed.context("cannot find out which volumes services need")?.unwrap_or_default();
+        let listed = listed.context("cannot determine which volumes are needed by services")?.unwrap_or_default();
         let is_needed =
             |name: &str| listed.volumes.iter().any(|it| it.name == name && !it.services.is_empty());
         let unwanted = |volume: &&pb::Volume| {
@@ -38,11 +38,11 @@ impl Prune {
         };
         let unwanted: Vec<&pb::Volume> = volumes.iter().filter(unwanted).collect();
         if unwanted.is_empty() {
-            writeln!(cx.out, "There is nothing to remove")?;
+            writeln!(cx.out, "No unused volumes to remove")?;
             return Ok(());
         }
         let names: Vec<&str> = unwanted.iter().map(|volume| volume.name.as_str()).collect();
-        if !self.force && !cx.confirms_removal(&format!("with all their files: {}", names.join(", ")))? {
+        if !self.force && !cx.confirms_removal(&format!("these volumes and all their data: {}", names.join(", ")))? {
             return Ok(());
         }
         let mut client = cx.client().await?;

@@ -25,13 +25,13 @@ pub struct Move {
     /// Name of the volume
     #[arg(value_name = "VOLUME")]
     volume: String,
-    /// The node to move it to [default: the one with the fewest tasks that can run its services]
+    /// Destination node [default: the eligible node with the fewest tasks]
     #[arg(long, value_name = "NODE")]
     to: Option<String>,
-    /// Abort before anything stops if the last round of copying is expected to take longer
+    /// Abort before stopping anything if the final copy pass is expected to take longer than this
     #[arg(long, value_name = "DURATION", value_parser = short::parse_duration)]
     max_downtime: Option<Duration>,
-    /// Return once the move has begun
+    /// Exit as soon as the move has started
     #[arg(short, long)]
     detach: bool,
     /// Abort the volume's move
@@ -123,7 +123,7 @@ async fn follow(
             )
             .await;
             settled
-                .with_context(|| format!("`{name}` was moved, but {} does not run yet", service.spec.name))?;
+                .with_context(|| format!("`{name}` was moved, but {} is not running yet", service.spec.name))?;
         }
     }
     Ok(())
@@ -169,7 +169,7 @@ async fn await_arrival(
             let state = match current {
                 Some(current) if current.finalizing => {
                     let estimate = Duration::from_nanos(incoming.map_or(0, |copy| copy.last_round_ns));
-                    format!("stopping its tasks for the last round, about {:.1} s", estimate.as_secs_f64())
+                    format!("stopping its tasks for the final copy pass, about {:.1} s", estimate.as_secs_f64())
                 }
                 Some(_) => copied(size, cx.live),
                 None if has_arrived => "moved".to_owned(),

@@ -5,10 +5,10 @@ use anyhow::{Context as _, Result};
 use pb::change_volume_request::{Action, Plain};
 use std::io::Write as _;
 
-/// Restart the tasks of volumes with empty ones, and keep the present copies as stale
+/// Restart tasks with empty volumes, keeping the current copies as stale
 #[derive(Debug, clap::Args)]
 pub struct Reset {
-    /// Names
+    /// Volume names
     #[arg(required = true, value_name = "VOLUME")]
     volumes: Vec<String>,
 }

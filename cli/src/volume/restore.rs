@@ -4,7 +4,7 @@ use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
 use std::io::Write as _;
 
-/// Replace an unused volume on this node by one of its snapshots
+/// Restore an unused volume on this node from a snapshot
 #[derive(Debug, clap::Args)]
 pub struct Restore {
     /// Name of the volume

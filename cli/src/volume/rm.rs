@@ -8,7 +8,7 @@ use std::io::Write as _;
 /// Remove volumes with their files and snapshots from this node
 #[derive(Debug, clap::Args)]
 pub struct Rm {
-    /// Names
+    /// Volume names
     #[arg(required = true, value_name = "VOLUME")]
     volumes: Vec<String>,
     /// Do not fail if a volume does not exist

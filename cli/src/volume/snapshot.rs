@@ -4,7 +4,7 @@ use crate::{Answered, Context, pb};
 use anyhow::{Context as _, Result};
 use std::io::Write as _;
 
-/// Copy the present state of a volume on this node
+/// Take a snapshot of a volume on this node
 #[derive(Debug, clap::Args)]
 pub struct Snapshot {
     /// Name of the volume
@@ -20,7 +20,7 @@ impl Snapshot {
         let Self { volume, snapshot } = self;
         let request = pb::SnapshotVolumeRequest { name: volume.clone(), snapshot: snapshot.clone() };
         let done = cx.client().await?.local.snapshot_volume(request).await.answered();
-        done.with_context(|| format!("cannot copy `{volume}`"))?;
+        done.with_context(|| format!("cannot snapshot `{volume}`"))?;
         writeln!(cx.out, "{snapshot}")?;
         Ok(())
     }

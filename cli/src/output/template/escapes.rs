@@ -1,7 +1,7 @@
 //! `\t` and `\n` in the text around the actions of a template.
 
-/// The template with `\t` and `\n` replaced by the characters that they stand for, because a shell passes them on
-/// as they were typed. Actions stay as they are: their quoted texts have escapes of their own.
+/// Expands `\t` and `\n` in a template, because the shell passes them through literally. Actions are left unchanged,
+/// since their string literals have their own escapes.
 pub fn unescaped(template: &str) -> String {
     let characters = |text: &str| text.replace("\\t", "\t").replace("\\n", "\n");
     let (mut done, mut rest) = (String::new(), template);
@@ -15,7 +15,7 @@ pub fn unescaped(template: &str) -> String {
     done + &characters(rest)
 }
 
-/// The length of the action with which a text begins. A quoted text may contain `}}`.
+/// The length of the action at the start of `text`. A string literal may contain `}}`.
 fn length(text: &str) -> usize {
     let mut quote = None;
     let mut chars = text.char_indices();

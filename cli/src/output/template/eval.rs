@@ -4,20 +4,20 @@ use super::parse::{Block, Kind, Node, Operand, Pipeline, Tree};
 use super::{ExecError, functions};
 use crate::output::value::Value;
 
-/// The depth of `{{template}}` calls above which a template is refused.
+/// Maximum depth of `{{template}}` calls.
 const CALLS_MAX: usize = 100;
 
 pub(super) struct Run<'a> {
     pub source: &'a str,
     pub tree: &'a Tree,
     pub out: String,
-    /// Set for the heading of a table, where functions that change texts do nothing.
+    /// Set for a table header, where string functions have no effect.
     pub heading: bool,
     pub variables: Vec<(String, Value)>,
     pub calls: usize,
 }
 
-/// The way in which a block ended.
+/// The control flow after a block.
 #[derive(PartialEq)]
 enum Flow {
     On,
@@ -82,7 +82,7 @@ impl Run<'_> {
         };
         self.calls += 1;
         if self.calls > CALLS_MAX {
-            return Err(self.error(at, name, "the template calls itself without end"));
+            return Err(self.error(at, name, "exceeded maximum template depth"));
         }
         let outer = std::mem::replace(&mut self.variables, vec![(String::new(), value.clone())]);
         self.block(block, &value)?;
@@ -154,7 +154,7 @@ impl Run<'_> {
     }
 
     fn command(&mut self, words: &[Operand], last: Option<Value>, dot: &Value) -> Result<Value, ExecError> {
-        let (first, rest) = words.split_first().expect("a command has a word");
+        let (first, rest) = words.split_first().expect("a command has at least one operand");
         let Kind::Function(name) = &first.kind else {
             if !rest.is_empty() || last.is_some() {
                 return Err(self.error(first.at, &text(first), "can't give argument to non-function"));
@@ -213,7 +213,7 @@ impl Run<'_> {
             },
             Value::Map(mut values) => Ok(values.remove(name).unwrap_or(Value::Nil)),
             Value::Nil => {
-                let why = format!("nil has no field {name}; ask for it inside {{{{with}}}} or {{{{if}}}}");
+                let why = format!("nil has no field {name}; guard it with {{{{with}}}} or {{{{if}}}}");
                 Err(self.error(operand.at, &text(operand), &why))
             }
             Value::List(_) => missing("list"),

@@ -3,7 +3,7 @@
 use crate::output::value::Value;
 use std::fmt::Write;
 
-/// The values one after another, with a space between two values if neither is a text.
+/// The values one after another, with a space between two values if neither is a string.
 pub(super) fn print(values: &[Value]) -> String {
     let mut text = String::new();
     for (index, value) in values.iter().enumerate() {
@@ -12,7 +12,7 @@ pub(super) fn print(values: &[Value]) -> String {
         if spaced {
             text.push(' ');
         }
-        write!(text, "{value}").expect("a string takes everything");
+        write!(text, "{value}").expect("writing to a String cannot fail");
     }
     text
 }
@@ -67,19 +67,19 @@ pub(super) fn printf(format: &str, values: &[Value]) -> String {
             None => out.push_str("%!(NOVERB)"),
             Some('%') => out.push('%'),
             Some(verb) => match values.next() {
-                None => write!(out, "%!{verb}(MISSING)").expect("a string takes everything"),
+                None => write!(out, "%!{verb}(MISSING)").expect("writing to a String cannot fail"),
                 Some(value) => pad(&mut out, &spec, &one(verb, &spec, value)),
             },
         }
     }
     let rest: Vec<String> = values.map(|value| format!("{}={value}", kind(value))).collect();
     if !rest.is_empty() {
-        write!(out, "%!(EXTRA {})", rest.join(", ")).expect("a string takes everything");
+        write!(out, "%!(EXTRA {})", rest.join(", ")).expect("writing to a String cannot fail");
     }
     out
 }
 
-#[allow(clippy::cast_precision_loss, reason = "as the language of these templates converts")]
+#[allow(clippy::cast_precision_loss, reason = "matches Go's conversion")]
 fn one(verb: char, spec: &Spec, value: &Value) -> String {
     let sign = |negative: bool, digits: String| match (negative, spec.plus, spec.space) {
         (true, _, _) => format!("-{digits}"),

@@ -6,7 +6,7 @@ use std::cmp::Ordering;
 
 type Result = std::result::Result<Value, String>;
 
-/// Calls a function. In a heading, functions that change texts return their argument.
+/// Calls a function. In a table header, string functions return their argument unchanged.
 pub(super) fn call(name: &str, arguments: &[Value], heading: bool) -> Result {
     if heading && matches!(name, "json" | "split" | "join" | "title" | "lower" | "upper" | "pad" | "truncate")
     {
@@ -56,7 +56,7 @@ pub(super) fn call(name: &str, arguments: &[Value], heading: bool) -> Result {
             }
         }
         ("truncate", [value, length]) => text(string(value)?.chars().take(count(length)?).collect()),
-        _ if NAMES.contains(&name) => Err("wrong number or kind of arguments".into()),
+        _ if NAMES.contains(&name) => Err("wrong number or type of arguments".into()),
         _ => Err(format!("function {name:?} not defined")),
     }
 }
@@ -82,7 +82,7 @@ fn string(value: &Value) -> std::result::Result<&str, String> {
     }
 }
 
-#[allow(clippy::cast_precision_loss, reason = "as the language of these templates compares")]
+#[allow(clippy::cast_precision_loss, reason = "matches Go's comparison")]
 fn compare(one: &Value, other: &Value) -> Option<Ordering> {
     match (one, other) {
         (Value::Int(one), Value::Int(other)) => Some(one.cmp(other)),
@@ -110,7 +110,7 @@ fn length(value: &Value) -> Result {
 
 fn index(value: &Value, key: &Value) -> Result {
     match (value, key) {
-        // A missing label is an empty text, because labels are texts.
+        // A missing label is an empty string, because label values are strings.
         (Value::Map(values), Value::Str(key)) => {
             Ok(values.get(key).cloned().unwrap_or(Value::Str(String::new())))
         }
@@ -134,7 +134,7 @@ fn slice(value: &Value, bounds: &[Value]) -> Result {
         Some(Value::Int(bound)) => {
             usize::try_from(*bound).ok().filter(|bound| *bound <= default).ok_or("index out of range")
         }
-        Some(_) => Err("cannot index slice with that"),
+        Some(_) => Err("slice index must be an integer"),
     };
     let cut = |length: usize| {
         let from = match bounds.first() {
@@ -149,7 +149,7 @@ fn slice(value: &Value, bounds: &[Value]) -> Result {
             let (from, to) = cut(text.len())?;
             text.get(from..to)
                 .map(Into::into)
-                .ok_or_else(|| "the text cannot be cut within a character".into())
+                .ok_or_else(|| "slice index is not on a character boundary".into())
         }
         Value::List(values) => {
             let (from, to) = cut(values.len())?;

@@ -77,7 +77,7 @@ fn comment(source: &str, at: usize) -> Result<Option<(usize, bool)>, SyntaxError
     if !body.starts_with("/*") {
         return Ok(None);
     }
-    let unclosed = || SyntaxError::new(source, at, "the comment is not closed by */}}");
+    let unclosed = || SyntaxError::new(source, at, "unclosed comment: expected */}}");
     let end = body.find("*/").ok_or_else(unclosed)?;
     let after = &body[end + 2..];
     let trimmed = after.trim_start();
@@ -113,7 +113,7 @@ fn token(source: &str, at: usize) -> Result<(usize, Token), SyntaxError> {
     let name = |from: usize| {
         rest[from..].find(|c: char| !c.is_alphanumeric() && c != '_').map_or(rest.len(), |n| n + from)
     };
-    let Some(first) = rest.chars().next() else { return error("the action is not closed by }}") };
+    let Some(first) = rest.chars().next() else { return error("unclosed action: expected }}") };
     Ok(match first {
         '|' => (1, Token::Pipe),
         ',' => (1, Token::Comma),
@@ -124,13 +124,13 @@ fn token(source: &str, at: usize) -> Result<(usize, Token), SyntaxError> {
         '"' => quoted(source, at)?,
         '`' => match rest[1..].find('`') {
             Some(end) => (end + 2, Token::Str(rest[1..=end].into())),
-            None => return error("the text is not closed by `"),
+            None => return error("unterminated raw quoted string"),
         },
         '\'' => {
             let mut chars = rest[1..].chars();
             match (chars.next(), chars.next()) {
                 (Some(c), Some('\'')) if c != '\\' => (c.len_utf8() + 2, Token::Int(i64::from(u32::from(c)))),
-                _ => return error("a character is written 'x'"),
+                _ => return error("malformed character constant: expected 'x'"),
             }
         }
         '$' => (name(1), Token::Variable(rest[1..name(1)].into())),
@@ -177,12 +177,12 @@ fn quoted(source: &str, at: usize) -> Result<(usize, Token), SyntaxError> {
                 Some((_, 'r')) => '\r',
                 Some((_, c @ ('"' | '\\' | '\''))) => c,
                 Some((_, c)) => {
-                    return Err(SyntaxError::new(source, at, &format!("\\{c} means nothing in a text")));
+                    return Err(SyntaxError::new(source, at, &format!("unknown escape sequence \\{c}")));
                 }
                 None => break,
             }),
             c => text.push(c),
         }
     }
-    Err(SyntaxError::new(source, at, "the text is not closed by \""))
+    Err(SyntaxError::new(source, at, "unterminated quoted string"))
 }

@@ -28,7 +28,7 @@ pub struct SyntaxError {
     why: String,
 }
 
-/// An error of a template with a certain value.
+/// An error from executing a template.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("template parsing error: template: :{place}: executing \"\" at <{what}>: {why}")]
 pub struct ExecError {
@@ -78,7 +78,7 @@ impl Template {
         Ok(Self { source: source.into(), tree: parse::parse(source)? })
     }
 
-    /// The template filled with `value`.
+    /// Renders the template with `value`.
     ///
     /// # Errors
     /// If the template refers to something that the value does not have.
@@ -86,7 +86,7 @@ impl Template {
         self.run(value, false)
     }
 
-    /// The heading of a table whose rows this template makes. Functions that change texts do nothing in it.
+    /// Renders the header of a table whose rows use this template. String functions have no effect in it.
     ///
     /// # Errors
     /// If the template refers to something that the headings do not have.

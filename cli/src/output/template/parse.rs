@@ -57,7 +57,7 @@ pub(super) struct Tree {
     pub defined: BTreeMap<String, Block>,
 }
 
-/// The depth of nesting above which a template is refused.
+/// Maximum nesting depth.
 const DEPTH_MAX: usize = 100;
 
 pub(super) fn parse(source: &str) -> Result<Tree, SyntaxError> {

@@ -1,11 +1,11 @@
-//! The commands that people look for under another word or at another place: `service delete` is `service rm`, and
-//! `scale` is `service scale`.
+//! Suggestions for commands that exist under another name or group: `service delete` is `service rm`, and `scale` is
+//! `service scale`.
 
-use super::NEVER_MEANT;
+use super::NEVER_SUGGESTED;
 use clap::Command;
 
-/// Commands, and other words for them.
-const WORDS: &[(&str, &[&str])] = &[
+/// Commands and their synonyms.
+const SYNONYMS: &[(&str, &[&str])] = &[
     ("create", &["add", "make", "new"]),
     ("inspect", &["describe", "get", "info", "show", "view"]),
     ("logs", &["log"]),
@@ -15,51 +15,51 @@ const WORDS: &[(&str, &[&str])] = &[
     ("update", &["change", "edit", "modify", "set"]),
 ];
 
-/// The usual word for a command.
-pub fn usual(word: &str) -> &str {
-    WORDS.iter().find(|(_, others)| others.contains(&word)).map_or(word, |(usual, _)| *usual)
+/// The canonical name of a command.
+pub fn canonical(word: &str) -> &str {
+    SYNONYMS.iter().find(|(_, others)| others.contains(&word)).map_or(word, |(canonical, _)| *canonical)
 }
 
-/// The command of the same group that has another word: `rm` for `delete`.
-pub fn beside(group: &Command, unknown: &str) -> Option<String> {
-    let meant = usual(unknown);
+/// Suggests a synonym in the same group: `rm` for `delete`.
+pub fn synonym_in_group(group: &Command, unknown: &str) -> Option<String> {
+    let meant = canonical(unknown);
     if meant == unknown {
         return None;
     }
-    Some(format!("there is a command `{}`", known(group, meant)?.get_name()))
+    Some(format!("did you mean `{}`?", known(group, meant)?.get_name()))
 }
 
 /// The command whose words are typed in the other order: `service rm` for `delete service`.
-pub fn reversed(program: &Command, unknown: &str, next: &str) -> Option<String> {
-    let single = next.strip_suffix('s').filter(|single| known(program, single).is_some());
-    let group = known(program, single.unwrap_or(next))?;
-    let command = match usual(unknown) {
+pub fn reversed(root: &Command, unknown: &str, next: &str) -> Option<String> {
+    let single = next.strip_suffix('s').filter(|single| known(root, single).is_some());
+    let group = known(root, single.unwrap_or(next))?;
+    let command = match canonical(unknown) {
         "inspect" if single.is_some() => "ls",
-        usual => usual,
+        canonical => canonical,
     };
-    Some(format!("there is a command `{} {}`", group.get_name(), known(group, command)?.get_name()))
+    Some(format!("did you mean `{} {}`?", group.get_name(), known(group, command)?.get_name()))
 }
 
-/// The command that stands without the group: `exec` for `service exec`.
-pub fn above(program: &Command, path: &str, unknown: &str) -> Option<String> {
-    let command = known(program, unknown).filter(|command| !NEVER_MEANT.contains(&command.get_name()))?;
-    Some(format!("`rswarm {}` stands without `{path}`", command.get_name()))
+/// Suggests a top-level command: `exec` for `service exec`.
+pub fn top_level(root: &Command, path: &str, unknown: &str) -> Option<String> {
+    let command = known(root, unknown).filter(|command| !NEVER_SUGGESTED.contains(&command.get_name()))?;
+    Some(format!("use `rswarm {}`, without `{path}`", command.get_name()))
 }
 
-/// The commands that belong to groups: `service scale` for `scale`.
-pub fn below(program: &Command, unknown: &str) -> Option<String> {
-    // The verbs of labs are about machines that do not exist.
-    let groups = program.get_subcommands().filter(|group| !group.is_hide_set() && group.get_name() != "lab");
+/// Suggests subcommands of groups: `service scale` for `scale`.
+pub fn in_groups(root: &Command, unknown: &str) -> Option<String> {
+    // Lab commands act on simulated machines, so they are never suggested.
+    let groups = root.get_subcommands().filter(|group| !group.is_hide_set() && group.get_name() != "lab");
     let found: Vec<String> = groups
         .filter_map(|group| {
-            let command = known(group, unknown).or_else(|| known(group, usual(unknown)))?;
+            let command = known(group, unknown).or_else(|| known(group, canonical(unknown)))?;
             Some(format!("`{} {}`", group.get_name(), command.get_name()))
         })
         .collect();
     match found.as_slice() {
         [] => None,
-        [one] => Some(format!("there is a command {one}")),
-        [first @ .., last] => Some(format!("there are commands {} and {last}", first.join(", "))),
+        [one] => Some(format!("did you mean {one}?")),
+        [first @ .., last] => Some(format!("did you mean {} or {last}?", first.join(", "))),
     }
 }
 

@@ -1,8 +1,8 @@
 //! The tips below an error about an unknown command or option.
 //!
-//! They come from tables, because the parser's own tips are the words that look most alike: `status` for
-//! `start`. A word for a command that stands elsewhere leads there. A word with a single slip is corrected, unless
-//! the command behind it would change the membership of this machine.
+//! They come from tables, because clap only suggests similar spellings: `status` for `start`. A synonym or misplaced
+//! command points to the right one. A single typo is corrected, unless the suggested command would change this
+//! machine's cluster membership.
 
 mod elsewhere;
 
@@ -15,13 +15,13 @@ const COMMANDS: &str = include_str!("commands.txt");
 const OPTIONS: &str = include_str!("options.txt");
 const CONFLICTS: &str = include_str!("conflicts.txt");
 
-/// Commands that are never the correction of another word.
-const NEVER_MEANT: [&str; 6] = ["down", "drill", "leave", "rejoin", "restore", "update"];
+/// Commands that are never suggested as a correction.
+const NEVER_SUGGESTED: [&str; 6] = ["down", "drill", "leave", "rejoin", "restore", "update"];
 
 /// Replaces the parser's tips by ours.
-pub fn replace(mut error: Error, program: &Command, words: &[OsString]) -> Error {
+pub fn replace(mut error: Error, root: &Command, args: &[OsString]) -> Error {
     if error.source().is_some_and(|cause| cause.to_string().contains("invalid digit")) {
-        let tip = "write a whole number, such as 3";
+        let tip = "expected an integer, such as 3";
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
         return error;
     }
@@ -33,9 +33,9 @@ pub fn replace(mut error: Error, program: &Command, words: &[OsString]) -> Error
     let Some(ContextValue::String(unknown)) = unknown else { return error };
     // Of an option that excludes another, the value's description follows.
     let unknown = unknown.split(' ').next().unwrap_or_default();
-    let (path, command) = command_before(unknown, program, words);
+    let (path, command) = command_before(unknown, root, args);
     let tip = match error.kind() {
-        ErrorKind::InvalidSubcommand => of_command(program, &path, command, unknown, words),
+        ErrorKind::InvalidSubcommand => of_command(root, &path, command, unknown, args),
         ErrorKind::UnknownArgument => of_option(&path, unknown, command),
         _ => listed(CONFLICTS, &path, unknown).or_else(|| listed(CONFLICTS, "", unknown)),
     };
@@ -49,9 +49,9 @@ pub fn replace(mut error: Error, program: &Command, words: &[OsString]) -> Error
 }
 
 /// The command that the words before `unknown` lead to, and its path: `service update`.
-fn command_before<'a>(unknown: &str, program: &'a Command, words: &[OsString]) -> (String, &'a Command) {
-    let (mut path, mut command) = (Vec::new(), program);
-    let before = words.iter().skip(1).map(|word| word.to_string_lossy());
+fn command_before<'a>(unknown: &str, root: &'a Command, args: &[OsString]) -> (String, &'a Command) {
+    let (mut path, mut command) = (Vec::new(), root);
+    let before = args.iter().skip(1).map(|word| word.to_string_lossy());
     for word in before.take_while(|word| word.split('=').next() != Some(unknown)) {
         if let Some(next) = command.find_subcommand(&*word) {
             path.push(next.get_name());
@@ -65,39 +65,39 @@ fn command_before<'a>(unknown: &str, program: &'a Command, words: &[OsString]) -
 const GROUPS: [&str; 2] = ["compose", "container"];
 
 fn of_command(
-    program: &Command,
+    root: &Command,
     path: &str,
     command: &Command,
     unknown: &str,
-    words: &[OsString],
+    args: &[OsString],
 ) -> Option<String> {
-    let next = words.iter().skip(1).skip_while(|word| *word != unknown).nth(1);
+    let next = args.iter().skip(1).skip_while(|word| *word != unknown).nth(1);
     let next = next.map(|word| word.to_string_lossy()).unwrap_or_default();
     let tip = |group: &str, word: &str| listed(COMMANDS, group, word);
     if path.is_empty() {
-        let tip = elsewhere::reversed(program, unknown, &next)
+        let tip = elsewhere::reversed(root, unknown, &next)
             .or_else(|| GROUPS.contains(&unknown).then(|| tip("", &next)).flatten())
             .or_else(|| tip("", unknown))
-            .or_else(|| tip("", elsewhere::usual(unknown)));
-        let is_harmless = !NEVER_MEANT.contains(&elsewhere::usual(unknown));
+            .or_else(|| tip("", elsewhere::canonical(unknown)));
+        let is_harmless = !NEVER_SUGGESTED.contains(&elsewhere::canonical(unknown));
         return tip
-            .or_else(|| slip(command, unknown))
-            .or_else(|| is_harmless.then(|| elsewhere::beside(program, unknown)).flatten())
-            .or_else(|| elsewhere::below(program, unknown));
+            .or_else(|| suggest_typo(command, unknown))
+            .or_else(|| is_harmless.then(|| elsewhere::synonym_in_group(root, unknown)).flatten())
+            .or_else(|| elsewhere::in_groups(root, unknown));
     }
     tip(path, unknown)
-        .or_else(|| elsewhere::beside(command, unknown))
-        .or_else(|| tip(path, elsewhere::usual(unknown)))
+        .or_else(|| elsewhere::synonym_in_group(command, unknown))
+        .or_else(|| tip(path, elsewhere::canonical(unknown)))
         .or_else(|| tip("", unknown))
-        .or_else(|| slip(command, unknown))
-        .or_else(|| elsewhere::above(program, path, unknown))
+        .or_else(|| suggest_typo(command, unknown))
+        .or_else(|| elsewhere::top_level(root, path, unknown))
 }
 
-/// The command that was probably meant by a word with a slip.
-fn slip(command: &Command, unknown: &str) -> Option<String> {
+/// Suggests the command that was probably mistyped.
+fn suggest_typo(command: &Command, unknown: &str) -> Option<String> {
     let known = command.get_subcommands().filter(|known| !known.is_hide_set()).map(Command::get_name);
-    let mut known = known.filter(|known| !NEVER_MEANT.contains(known));
-    Some(format!("there is a command `{}`", known.find(|known| is_slip(unknown, known))?))
+    let mut known = known.filter(|known| !NEVER_SUGGESTED.contains(known));
+    Some(format!("did you mean `{}`?", known.find(|known| is_typo(unknown, known))?))
 }
 
 fn of_option(path: &str, unknown: &str, command: &Command) -> Option<String> {
@@ -115,7 +115,7 @@ fn of_option(path: &str, unknown: &str, command: &Command) -> Option<String> {
     listed(OPTIONS, path, unknown)
         .or_else(|| listed(OPTIONS, group, unknown))
         .or_else(|| listed(OPTIONS, "", unknown).filter(|tip| fits(tip, command)))
-        .or_else(|| Some(format!("there is an option `--{}`", names.find(|known| is_slip(name, known))?)))
+        .or_else(|| Some(format!("did you mean `--{}`?", names.find(|known| is_typo(name, known))?)))
 }
 
 /// Whether the command has the options that a tip for any command names.
@@ -131,20 +131,20 @@ fn fits(tip: &str, command: &Command) -> bool {
 fn rows(table: &'static str) -> impl Iterator<Item = (&'static str, Vec<&'static str>, &'static str)> {
     table.lines().filter_map(|line| {
         let (path, rest) = line.split_once(" | ")?;
-        let (words, tip) = rest.split_once(" | ")?;
-        Some((if path == "*" { "" } else { path }, words.split(' ').collect(), tip))
+        let (args, tip) = rest.split_once(" | ")?;
+        Some((if path == "*" { "" } else { path }, args.split(' ').collect(), tip))
     })
 }
 
 /// The tip for a word after a command.
 fn listed(table: &'static str, path: &str, word: &str) -> Option<String> {
-    let row = rows(table).find(|(command, words, _)| *command == path && words.contains(&word));
+    let row = rows(table).find(|(command, args, _)| *command == path && args.contains(&word));
     row.map(|(_, _, tip)| tip.to_owned())
 }
 
-/// Whether one letter that was added, left out, replaced or exchanged with its neighbour makes one word the other.
-/// Words of two letters are too much alike for that.
-fn is_slip(one: &str, other: &str) -> bool {
+/// Whether the words differ by one insertion, deletion, substitution or adjacent transposition (Damerau-Levenshtein
+/// distance 1). Two-letter words are too similar for this test.
+fn is_typo(one: &str, other: &str) -> bool {
     if one.len() <= 2 {
         return false;
     }
@@ -242,19 +242,19 @@ mod tests {
     #[test]
     fn a_command_is_found_under_other_words() {
         for (line, told) in [
-            ("rswarm service delete web", "there is a command `rm`"),
-            ("rswarm service show web", "there is a command `inspect`"),
-            ("rswarm secret edit key", "there is a command `update`"),
-            ("rswarm delete service web", "there is a command `service rm`"),
-            ("rswarm get nodes", "there is a command `node ls`"),
-            ("rswarm describe node n1", "there is a command `node inspect`"),
-            ("rswarm tasks", "there is a command `ps`"),
-            ("rswarm scale web=3", "there is a command `service scale`"),
-            ("rswarm rollback web", "there are commands `service rollback` and `stack rollback`"),
-            ("rswarm service exec web sh", "`rswarm exec` stands without `service`"),
+            ("rswarm service delete web", "did you mean `rm`"),
+            ("rswarm service show web", "did you mean `inspect`"),
+            ("rswarm secret edit key", "did you mean `update`"),
+            ("rswarm delete service web", "did you mean `service rm`"),
+            ("rswarm get nodes", "did you mean `node ls`"),
+            ("rswarm describe node n1", "did you mean `node inspect`"),
+            ("rswarm tasks", "did you mean `ps`"),
+            ("rswarm scale web=3", "did you mean `service scale`"),
+            ("rswarm rollback web", "did you mean `service rollback` or `stack rollback`"),
+            ("rswarm service exec web sh", "use `rswarm exec`, without `service`"),
             ("rswarm node add n2", "`rswarm join-token worker` prints"),
             ("rswarm stack show shop", "`rswarm stack services STACK`"),
-            ("rswarm context use default", "the docker command has contexts"),
+            ("rswarm context use default", "contexts belong to the Docker CLI"),
             // The commands that are called so do more than was meant.
             ("rswarm node leave n1", "none"),
             ("rswarm service down web", "none"),
@@ -269,18 +269,18 @@ mod tests {
     #[test]
     fn a_tip_about_an_option_fits_the_command() {
         for (line, told) in [
-            ("rswarm -c x service ls", "another daemon is named by its socket"),
+            ("rswarm -c x service ls", "select another daemon by its socket"),
             ("rswarm network inspect -v back", "`rswarm service inspect SERVICE`"),
             (
                 "rswarm image inspect --platform linux/arm64 nginx",
                 "`rswarm image pull --platform linux/arm64 NAME`",
             ),
             ("rswarm update --cpus 2 web.1", "`rswarm service update --limit-cpu 1.5 SERVICE`"),
-            ("rswarm service update --memory 1g web", "it is called `--limit-memory 512m`"),
+            ("rswarm service update --memory 1g web", "use `--limit-memory 512m`"),
             ("rswarm volume ls -m", "none"),
             ("rswarm top web.1 aux", "the columns are those of `ps -ef`"),
             ("rswarm service ls web", "`--filter name=web` selects by name"),
-            ("rswarm network create --subnet 10.1.0.0/24 --subnet 10.2.0.0/24 a", "a network has one block"),
+            ("rswarm network create --subnet 10.1.0.0/24 --subnet 10.2.0.0/24 a", "a network has only one subnet"),
         ] {
             assert!(tip(line).starts_with(told), "{line}: {}", tip(line));
         }
@@ -312,11 +312,11 @@ mod tests {
 
     #[test]
     fn words_with_a_tip_are_no_commands() {
-        let program = <Program as clap::CommandFactory>::command();
-        for (group, words, _) in rows(COMMANDS) {
+        let root = <Program as clap::CommandFactory>::command();
+        for (group, args, _) in rows(COMMANDS) {
             let group =
-                if group.is_empty() { &program } else { program.find_subcommand(group).expect(group) };
-            for word in words {
+                if group.is_empty() { &root } else { root.find_subcommand(group).expect(group) };
+            for word in args {
                 assert!(group.find_subcommand(word).is_none(), "{word} exists now; remove its tip");
             }
         }
@@ -327,12 +327,12 @@ mod tests {
         for (typed, meant) in
             [("servce", "service"), ("sservice", "service"), ("nose", "node"), ("lgos", "logs")]
         {
-            assert!(is_slip(typed, meant), "{typed}");
+            assert!(is_typo(typed, meant), "{typed}");
         }
         for (typed, other) in
             [("save", "leave"), ("kill", "drill"), ("ls", "ps"), ("node", "node"), ("a", "é"), ("", "ab")]
         {
-            assert!(!is_slip(typed, other), "{typed}");
+            assert!(!is_typo(typed, other), "{typed}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Waits until all of several services run as specified, and shows the progress of those that do not yet.
 
 use super::stream::messages;
-use super::{Options, TASKS_SHOWN_MAX, follow, last_words, lines, tell_end, timed_out, verdict};
+use super::{Options, TASKS_SHOWN_MAX, follow, print_log_tail, lines, print_outcome, timed_out, verdict};
 use crate::failure::report;
 use crate::{Client, Context, Exit, Failure, pb};
 use anyhow::Result;
@@ -12,7 +12,7 @@ use std::io::Write as _;
 use std::time::Instant;
 
 /// The number of services that are watched at the same time: a connection carries at most 200 calls.
-const AT_ONCE: usize = 64;
+const CONCURRENCY: usize = 64;
 
 impl Options {
     /// Whether as little as possible is printed.
@@ -20,7 +20,7 @@ impl Options {
         self.quiet
     }
 
-    /// Whether the command returns before the cluster has done what it asks for.
+    /// Whether the command returns without waiting for convergence.
     pub fn is_detached(&self) -> bool {
         self.detach
     }
@@ -64,7 +64,7 @@ impl Awaited {
 ///
 /// # Errors
 /// If a service will not run as specified without another request, or not in time, or if the user interrupts. Of
-/// several errors, the one whose exit code says most is returned, and the others are printed.
+/// several errors, the one with the most significant exit code is returned, and the others are printed.
 pub async fn all(
     cx: &mut Context,
     client: &mut Client,
@@ -82,12 +82,12 @@ pub async fn all(
             messages(client.clone(), service.request.clone()).map(move |message| (at, message))
         })
         .collect();
-    let mut messages = std::pin::pin!(stream::iter(streams).flatten_unordered(AT_ONCE));
+    let mut messages = std::pin::pin!(stream::iter(streams).flatten_unordered(CONCURRENCY));
     let mut waiting: Waiting =
         services.into_iter().map(|service| (service, pb::ServiceProgress::default())).enumerate().collect();
-    let (mut progress, mut wrong) = (cx.progress(), None);
-    // A terminal has room for some lines; elsewhere each line is printed once.
-    let room = if cx.live { TASKS_SHOWN_MAX + 2 } else { usize::MAX };
+    let (mut progress, mut last_error) = (cx.progress(), None);
+    // A terminal shows a limited number of lines; elsewhere each line is printed once.
+    let max_lines = if cx.live { TASKS_SHOWN_MAX + 2 } else { usize::MAX };
     let deadline = tokio::time::sleep(options.timeout);
     tokio::pin!(deadline);
     while !waiting.is_empty() {
@@ -99,20 +99,20 @@ pub async fn all(
             () = &mut deadline => {
                 for (service, last) in waiting.values() {
                     let late = timed_out(&service.name, last, options.timeout, service.request.removal);
-                    keep(cx, &mut wrong, late)?;
+                    keep(cx, &mut last_error, late)?;
                 }
                 break;
             }
             _ = tokio::signal::ctrl_c() => {
-                let failure = Failure::new(Exit::Interrupted, "interrupted; the operation goes on in the background");
+                let failure = Failure::new(Exit::Interrupted, "interrupted; the operation continues in the background");
                 let first = waiting.values().next().map(|(it, _)| follow(&it.name, it.request.removal));
                 let failure = first.into_iter().fold(failure, Failure::help);
-                keep(cx, &mut wrong, failure)?;
+                keep(cx, &mut last_error, failure)?;
                 break;
             }
         };
         let Some(waited) = waiting.get_mut(&at) else { continue };
-        if let Some(end) = heard(waited, message) {
+        if let Some(end) = record_progress(waited, message) {
             if cx.live {
                 progress.clear(&mut cx.err)?;
             }
@@ -120,27 +120,27 @@ pub async fn all(
                 // A failure is shown with the tasks that it concerns.
                 match waiting.get(&at).filter(|_| cx.live) {
                     Some(failed) => writeln!(cx.err, "{}", about(failed).join("\n"))?,
-                    None => progress.show(&mut cx.err, frame(&waiting, room))?,
+                    None => progress.show(&mut cx.err, frame(&waiting, max_lines))?,
                 }
             }
             let Some((service, last)) = waiting.remove(&at) else { continue };
             match end {
-                Ok(words) if !options.quiet => tell_end(cx, &service.name, &words, started)?,
+                Ok(detail) if !options.quiet => print_outcome(cx, &service.name, &detail, started)?,
                 Ok(_) => {}
                 Err(failure) => {
-                    last_words(cx, client, &last).await?;
-                    keep(cx, &mut wrong, failure)?;
+                    print_log_tail(cx, client, &last).await?;
+                    keep(cx, &mut last_error, failure)?;
                 }
             }
         }
         if !options.quiet {
-            progress.show(&mut cx.err, frame(&waiting, room))?;
+            progress.show(&mut cx.err, frame(&waiting, max_lines))?;
         }
     }
-    wrong.map_or(Ok(()), |failure| Err(failure.into()))
+    last_error.map_or(Ok(()), |failure| Err(failure.into()))
 }
 
-/// Keeps the failure whose exit code says most, so that the code does not depend on the order of events. Prints the other.
+/// Keeps the more significant failure, so that the exit code does not depend on the order of events. Prints the other.
 fn keep(cx: &mut Context, kept: &mut Option<Failure>, mut failure: Failure) -> Result<()> {
     const ORDER: [Exit; 6] = [
         Exit::TimedOut,
@@ -161,8 +161,8 @@ fn keep(cx: &mut Context, kept: &mut Option<Failure>, mut failure: Failure) -> R
     Ok(cx.err.write_all(report(&failure.into()).as_bytes())?)
 }
 
-/// The end of the wait for a service, if a message is the last that matters.
-fn heard(
+/// Records a progress message, and returns the result of the wait if the message is final.
+fn record_progress(
     (service, last): &mut (Awaited, pb::ServiceProgress),
     message: Result<pb::ServiceProgress, Failure>,
 ) -> Option<Result<String, Failure>> {
@@ -182,16 +182,16 @@ fn about((service, last): &(Awaited, pb::ServiceProgress)) -> Vec<String> {
     lines(&service.name, last, service.request.removal, wanted)
 }
 
-/// The lines about all services: also about their tasks, if there is room for them.
-fn frame(waiting: &Waiting, room: usize) -> Vec<String> {
-    let heard = waiting.values().filter(|(_, last)| last.state() != State::Unspecified);
-    let each: Vec<Vec<String>> = heard.map(about).collect();
-    if each.iter().map(Vec::len).sum::<usize>() <= room {
+/// The lines for all services, including their tasks if they fit.
+fn frame(waiting: &Waiting, max_lines: usize) -> Vec<String> {
+    let reported = waiting.values().filter(|(_, last)| last.state() != State::Unspecified);
+    let each: Vec<Vec<String>> = reported.map(about).collect();
+    if each.iter().map(Vec::len).sum::<usize>() <= max_lines {
         return each.concat();
     }
-    let more = each.len().saturating_sub(room);
+    let more = each.len().saturating_sub(max_lines);
     let mut heads: Vec<String> = each.into_iter().filter_map(|lines| lines.into_iter().next()).collect();
-    heads.truncate(room);
+    heads.truncate(max_lines);
     if more > 0 {
         heads.push(format!("and {more} more"));
     }

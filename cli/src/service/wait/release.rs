@@ -9,7 +9,7 @@ use pb::ReleaseOutcome as Outcome;
 use std::time::{Duration, Instant};
 use tonic::Code;
 
-const POLL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Waits until a release has ended. Its command began to wait at `started`.
 ///
@@ -47,13 +47,13 @@ pub async fn release(
         let reason = &release.reason;
         match release.outcome() {
             Outcome::Succeeded | Outcome::Unspecified => return Ok(()),
-            Outcome::Failed => return fail(Exit::NotConverged, format!("has failed: {reason}")),
+            Outcome::Failed => return fail(Exit::NotConverged, format!("failed: {reason}")),
             Outcome::RolledBack => return fail(Exit::RolledBack, format!("was rolled back: {reason}")),
             Outcome::Superseded => return fail(Exit::Superseded, format!("was superseded: {reason}")),
             Outcome::InProgress if started.elapsed() >= options.timeout => {
                 return fail(Exit::TimedOut, format!("has not finished after {}", duration(options.timeout)));
             }
-            Outcome::InProgress => tokio::time::sleep(POLL).await,
+            Outcome::InProgress => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }

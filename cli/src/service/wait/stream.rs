@@ -6,7 +6,7 @@ use pb::service_progress::State;
 use std::time::{Duration, Instant};
 use tonic::{Code, Status, Streaming};
 
-/// How long a wait goes on without contact to a leader.
+/// How long to keep waiting without contact with a leader.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause before another attempt.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -53,10 +53,10 @@ pub(super) fn messages(
     let next = |watch: Option<Watch>| async move {
         let mut watch = watch?;
         let message = watch.next().await;
-        let goes_on = |it: &pb::ServiceProgress| {
+        let continues = |it: &pb::ServiceProgress| {
             matches!(it.state(), State::Unspecified | State::Converging | State::Running)
         };
-        let watch = Some(watch).filter(|_| message.as_ref().is_ok_and(goes_on));
+        let watch = Some(watch).filter(|_| message.as_ref().is_ok_and(continues));
         Some((message, watch))
     };
     stream::unfold(Some(Watch { client, request, stream: None }), next).boxed_local()
