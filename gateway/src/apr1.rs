@@ -1,19 +1,19 @@
-//! Apache's hash of passwords, `$apr1$SALT$HASH`, which `htpasswd` makes unless it is told otherwise.
+//! Apache's MD5 password hash, `$apr1$SALT$HASH`, which is the default of `htpasswd`.
 
 use md5::{Digest as _, Md5};
 
-/// The beginning of such hashes.
-pub(crate) const BEGIN: &str = "$apr1$";
-/// The digits of the hash.
+/// The prefix of these hashes.
+pub(crate) const PREFIX: &str = "$apr1$";
+/// The base64 alphabet of the hash.
 const DIGITS: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 /// The bytes of the digest that make up each group of digits.
 const GROUPS: [[usize; 3]; 5] = [[0, 6, 12], [1, 7, 13], [2, 8, 14], [3, 9, 15], [4, 10, 5]];
-/// Rounds that make guesses slow.
+/// The number of rounds, which slows down brute-force attacks.
 const ROUNDS: usize = 1_000;
 
-/// Whether a hash is that of the password.
-pub(crate) fn is_right(password: &str, hash: &str) -> bool {
-    let parts = hash.strip_prefix(BEGIN).and_then(|rest| rest.split_once('$'));
+/// Whether the password matches the hash.
+pub(crate) fn password_matches(password: &str, hash: &str) -> bool {
+    let parts = hash.strip_prefix(PREFIX).and_then(|rest| rest.split_once('$'));
     parts.is_some_and(|(salt, expected)| digits(password.as_bytes(), salt.as_bytes()) == expected)
 }
 
@@ -40,7 +40,7 @@ fn digest(password: &[u8], salt: &[u8]) -> [u8; 16] {
         md5.finalize().into()
     };
     let mixed = md5(&[password, salt, password]);
-    let mut begin = [password, BEGIN.as_bytes(), salt].concat();
+    let mut begin = [password, PREFIX.as_bytes(), salt].concat();
     begin.extend(mixed.iter().cycle().take(password.len()));
     let mut left = password.len();
     while left > 0 {
@@ -67,8 +67,8 @@ mod tests {
             ("secret", "$apr1$abcdefgh$h9FWgUz3n9YxylKLlR5SQ/"),
             ("a much longer password than sixteen", "$apr1$x$Og5dgLEe.PEZAsGZeU/kp0"),
         ] {
-            assert!(is_right(password, hash) && !is_right("other", hash));
+            assert!(password_matches(password, hash) && !password_matches("other", hash));
         }
-        assert!(!is_right("", "$apr1$") && !is_right("", "") && !is_right("", "$apr1$x$"));
+        assert!(!password_matches("", "$apr1$") && !password_matches("", "") && !password_matches("", "$apr1$x$"));
     }
 }

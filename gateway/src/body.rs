@@ -1,4 +1,4 @@
-//! Bodies of requests and answers. They are passed on piece by piece, with their trailers, and never kept whole.
+//! Request and response bodies. They are streamed, including their trailers, and never fully buffered.
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderValue};
@@ -10,20 +10,20 @@ use std::error::Error;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-/// The reason why a body ends early.
-pub(crate) type Broken = Box<dyn Error + Send + Sync>;
-/// Any body.
-pub(crate) type Body = UnsyncBoxBody<Bytes, Broken>;
+/// An error while streaming a body.
+pub(crate) type BodyError = Box<dyn Error + Send + Sync>;
+/// A type-erased body.
+pub(crate) type Body = UnsyncBoxBody<Bytes, BodyError>;
 
 /// The content type of plain text.
 pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
 
-/// No body.
+/// An empty body.
 pub(crate) fn empty() -> Body {
     Empty::new().map_err(|never| match never {}).boxed_unsync()
 }
 
-/// A response of the gateway itself.
+/// A response that the gateway generates itself.
 pub(crate) fn reply(status: StatusCode, content_type: &'static str, text: String) -> Response<Body> {
     let mut response = Response::new(Full::new(text.into()).map_err(|never| match never {}).boxed_unsync());
     *response.status_mut() = status;
@@ -37,19 +37,19 @@ pub(crate) fn error(status: StatusCode, detail: &str) -> Response<Body> {
     reply(status, TEXT, format!("{status}{separator}{detail}\n"))
 }
 
-/// A body with something that exists as long as the body does, such as a place in a count.
-pub(crate) struct Holding<B, T> {
+/// A body that keeps a guard, such as a permit, alive until the body is dropped.
+pub(crate) struct GuardedBody<B, T> {
     body: B,
-    _held: T,
+    _guard: T,
 }
 
-impl<B, T> Holding<B, T> {
-    pub(crate) fn new(body: B, held: T) -> Self {
-        Self { body, _held: held }
+impl<B, T> GuardedBody<B, T> {
+    pub(crate) fn new(body: B, guard: T) -> Self {
+        Self { body, _guard: guard }
     }
 }
 
-impl<B: HttpBody + Unpin, T: Unpin> HttpBody for Holding<B, T> {
+impl<B: HttpBody + Unpin, T: Unpin> HttpBody for GuardedBody<B, T> {
     type Data = B::Data;
     type Error = B::Error;
 

@@ -1,4 +1,4 @@
-//! The words between a gateway and its daemon about ways to tasks: requests, and answers with sockets.
+//! The protocol with which a gateway requests task connections from its daemon. Responses carry sockets.
 
 use crate::table::Task;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
@@ -9,13 +9,13 @@ use std::os::fd::OwnedFd;
 use tokio::io::{AsyncWriteExt as _, Interest};
 use tokio::net::UnixStream;
 
-/// The most sockets in one answer.
+/// The maximum number of sockets in one response.
 pub const SOCKETS_MAX: usize = 32;
-/// The answer of a daemon that has reached the task, or made the sockets.
+/// Response: the daemon connected to the task, or created the sockets.
 pub const REACHED: u8 = 1;
-/// The answer of a daemon that could not.
+/// Response: the connection was refused, or the request failed.
 pub const REFUSED: u8 = 0;
-/// The answer of a daemon that has no way to the task at present.
+/// Response: the daemon currently has no route to the task.
 pub const NO_WAY: u8 = 2;
 
 /// The request for a connection: one line of JSON.
@@ -23,11 +23,11 @@ pub const NO_WAY: u8 = 2;
 pub struct Call {
     /// The task.
     pub task: Task,
-    /// The port there.
+    /// The task's port.
     pub port: u16,
 }
 
-/// The request for sockets that are not connected yet: one line of JSON, too.
+/// The request for unconnected sockets: also one line of JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Supply {
     /// The number of the network.
@@ -47,14 +47,14 @@ pub enum Request {
 }
 
 /// Sends a request.
-pub(crate) async fn ask(stream: &mut UnixStream, request: &impl Serialize) -> io::Result<()> {
+pub(crate) async fn send_request(stream: &mut UnixStream, request: &impl Serialize) -> io::Result<()> {
     let mut line = serde_json::to_vec(request)?;
     line.push(b'\n');
     stream.write_all(&line).await
 }
 
-/// The daemon's answer: one byte, and sockets.
-pub(crate) async fn answer(stream: &UnixStream) -> io::Result<(u8, Vec<OwnedFd>)> {
+/// Receives the daemon's response: a status byte and any sockets.
+pub(crate) async fn receive_response(stream: &UnixStream) -> io::Result<(u8, Vec<OwnedFd>)> {
     let receive = || -> io::Result<(u8, Vec<OwnedFd>)> {
         let mut byte = [0];
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SOCKETS_MAX))];
@@ -86,15 +86,15 @@ mod tests {
         let (daemon, gateway) = UnixStream::pair().expect("a pair");
         daemon.writable().await.expect("it is open");
         daemon.try_write(&[REACHED]).expect("there is room");
-        assert!(matches!(answer(&gateway).await, Ok((REACHED, sockets)) if sockets.is_empty()));
+        assert!(matches!(receive_response(&gateway).await, Ok((REACHED, sockets)) if sockets.is_empty()));
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut control = SendAncillaryBuffer::new(&mut space);
         let sockets = [daemon.as_fd()];
         control.push(SendAncillaryMessage::ScmRights(&sockets));
         sendmsg(&daemon, &[IoSlice::new(&[REACHED])], &mut control, SendFlags::empty())
             .expect("there is room");
-        assert!(matches!(answer(&gateway).await, Ok((REACHED, sockets)) if sockets.len() == 1));
+        assert!(matches!(receive_response(&gateway).await, Ok((REACHED, sockets)) if sockets.len() == 1));
         drop(daemon);
-        assert!(answer(&gateway).await.is_err());
+        assert!(receive_response(&gateway).await.is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! The certificate for each host, found by the name that a client asks for.
+//! Selects the certificate for a TLS connection by its server name (SNI).
 
 use crate::table::Certificate;
 use anyhow::{Context as _, Result};
@@ -14,51 +14,51 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
-/// The names of a certificate that hold for all hosts of a domain begin so.
+/// The prefix of a wildcard name.
 const WILDCARD: &str = "*.";
-/// The protocol in which an authority checks whether a host leads here (RFC 8737, TLS-ALPN-01).
-pub(crate) const CHECK: &[u8] = b"acme-tls/1";
+/// The ALPN protocol of the TLS-ALPN-01 challenge (RFC 8737).
+pub(crate) const ACME_TLS_ALPN: &[u8] = b"acme-tls/1";
 
-/// The certificates by the names of hosts, and of domains behind `*.`, each with its end in seconds since the epoch.
+/// Certificates by hostname or wildcard name, each with its expiry as a Unix timestamp.
 #[derive(Debug, Default)]
-struct Names(BTreeMap<String, (i64, Arc<CertifiedKey>)>);
+struct CertificateIndex(BTreeMap<String, (i64, Arc<CertifiedKey>)>);
 
-/// The certificates that count now.
+/// The certificates that are currently served.
 #[derive(Debug, Default)]
 pub(crate) struct Certificates {
-    /// Those from which `hosts` was made.
-    told: Mutex<Vec<Certificate>>,
-    hosts: ArcSwap<Names>,
+    /// The sources from which `hosts` was built.
+    host_sources: Mutex<Vec<Certificate>>,
+    hosts: ArcSwap<CertificateIndex>,
     /// The same for the certificates that users have added.
     own_sources: Mutex<Vec<Certificate>>,
-    own: ArcSwap<Names>,
-    checks: ArcSwap<Names>,
+    own: ArcSwap<CertificateIndex>,
+    challenges: ArcSwap<CertificateIndex>,
     default: ArcSwapOption<CertifiedKey>,
 }
 
-/// A way to put a certificate and its key together.
-type Join = fn(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) -> Result<CertifiedKey>;
+/// A function that combines a certificate chain with its key.
+type KeyLoader = fn(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) -> Result<CertifiedKey>;
 
 impl Certificates {
-    /// Replaces all certificates. One that cannot be used is reported and left out.
+    /// Replaces all certificates. Unusable ones are logged and skipped.
     pub(crate) fn replace(&self, certificates: &[Certificate]) {
-        Names::update(&self.hosts, &self.told, certificates);
+        CertificateIndex::update(&self.hosts, &self.host_sources, certificates);
     }
 
     /// Replaces the certificates that users have added.
     pub(crate) fn replace_own(&self, certificates: &[Certificate]) {
-        Names::update(&self.own, &self.own_sources, certificates);
+        CertificateIndex::update(&self.own, &self.own_sources, certificates);
     }
 
-    /// Replaces the certificates for authorities that check a host.
-    pub(crate) fn replace_checks(&self, certificates: &[Certificate]) {
-        self.checks.store(Arc::new(Names::new(certificates, join_unread)));
+    /// Replaces the TLS-ALPN-01 challenge certificates.
+    pub(crate) fn replace_challenges(&self, certificates: &[Certificate]) {
+        self.challenges.store(Arc::new(CertificateIndex::new(certificates, load_challenge_key)));
     }
 
     /// Sets the certificate for clients without SNI, unless there is one already.
     pub(crate) fn set_default(&self, certificate: Option<&Certificate>) {
         if self.default.load().is_none() {
-            self.default.store(certificate.and_then(|it| read(&it.pem, join).ok()).map(|(_, key)| key));
+            self.default.store(certificate.and_then(|it| read(&it.pem, load_key).ok()).map(|(_, key)| key));
         }
     }
 
@@ -70,11 +70,11 @@ impl Certificates {
     /// The certificate for a host.
     fn find(&self, host: &str) -> Option<Arc<CertifiedKey>> {
         let own = self.own.load().find(host);
-        let found = own.clone().filter(|(until, _)| *until > now()).or_else(|| self.hosts.load().find(host));
+        let found = own.clone().filter(|(expires_at, _)| *expires_at > now()).or_else(|| self.hosts.load().find(host));
         found.or(own).map(|(_, key)| key)
     }
 
-    /// The settings for clients' connections.
+    /// The TLS configuration for client connections.
     ///
     /// # Errors
     /// If TLS is not available.
@@ -82,51 +82,51 @@ impl Certificates {
         let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
         let config = config.with_safe_default_protocol_versions().context("TLS is not available")?;
         let mut config = config.with_no_client_auth().with_cert_resolver(self.clone());
-        let protocols: [&[u8]; 3] = [b"h2", b"http/1.1", CHECK];
+        let protocols: [&[u8]; 3] = [b"h2", b"http/1.1", ACME_TLS_ALPN];
         config.alpn_protocols = protocols.map(<[u8]>::to_vec).into();
         Ok(Arc::new(config))
     }
 }
 
-impl Names {
+impl CertificateIndex {
     fn update(names: &ArcSwap<Self>, sources: &Mutex<Vec<Certificate>>, certificates: &[Certificate]) {
         let mut sources = sources.lock().unwrap_or_else(PoisonError::into_inner);
         // Most tables only change tasks, which must not wait for thousands of keys.
         if *sources != certificates {
-            names.store(Arc::new(Self::new(certificates, join)));
+            names.store(Arc::new(Self::new(certificates, load_key)));
             *sources = certificates.to_vec();
         }
     }
 
-    /// Of several certificates for a host, the one that is valid for longest counts.
-    fn new(certificates: &[Certificate], join: Join) -> Self {
+    /// If a host has several certificates, the one that expires last is used.
+    fn new(certificates: &[Certificate], load_key: KeyLoader) -> Self {
         let usable = certificates.iter().filter_map(|certificate| {
-            let read = read(&certificate.pem, join);
+            let read = read(&certificate.pem, load_key);
             read.inspect_err(|error| {
-                tracing::warn!(secret = certificate.name, "a certificate cannot be used: {error:#}");
+                tracing::warn!(secret = certificate.name, "skipping unusable certificate: {error:#}");
             })
             .ok()
         });
         let mut usable: Vec<(Subject, Arc<CertifiedKey>)> = usable.collect();
-        usable.sort_by_key(|(subject, _)| subject.until);
+        usable.sort_by_key(|(subject, _)| subject.expires_at);
         let names = usable.into_iter().flat_map(|(subject, key)| {
-            let Subject { hosts, until } = subject;
-            hosts.into_iter().map(move |host| (host, (until, key.clone())))
+            let Subject { hosts, expires_at } = subject;
+            hosts.into_iter().map(move |host| (host, (expires_at, key.clone())))
         });
         Self(names.collect())
     }
 
-    /// The certificate for a host. That of its domain may outlive its own.
+    /// The certificate for a host. Falls back to a wildcard certificate if the host's own is missing or has expired.
     fn find(&self, host: &str) -> Option<(i64, Arc<CertifiedKey>)> {
         let Self(names) = self;
         let host = host.to_ascii_lowercase();
-        let of_domain = || names.get(&format!("{WILDCARD}{}", host.split_once('.')?.1));
+        let wildcard = || names.get(&format!("{WILDCARD}{}", host.split_once('.')?.1));
         let own = names.get(&host);
-        own.filter(|(until, _)| *until > now()).or_else(of_domain).or(own).cloned()
+        own.filter(|(expires_at, _)| *expires_at > now()).or_else(wildcard).or(own).cloned()
     }
 }
 
-/// In seconds since the epoch.
+/// The current Unix timestamp, in seconds.
 fn now() -> i64 {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     i64::try_from(now.as_secs()).unwrap_or(i64::MAX)
@@ -134,72 +134,73 @@ fn now() -> i64 {
 
 impl ResolvesServerCert for Certificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let is_check = hello.alpn().is_some_and(|mut protocols| protocols.any(|protocol| protocol == CHECK));
+        let is_challenge = hello.alpn().is_some_and(|mut protocols| protocols.any(|protocol| protocol == ACME_TLS_ALPN));
         match hello.server_name() {
-            Some(host) if is_check => self.checks.load().find(host).map(|(_, key)| key),
+            Some(host) if is_challenge => self.challenges.load().find(host).map(|(_, key)| key),
             Some(host) => self.find(host),
-            None => self.default.load_full().filter(|_| !is_check),
+            None => self.default.load_full().filter(|_| !is_challenge),
         }
     }
 }
 
-/// The hosts of a certificate, and until when it is valid, in seconds since the epoch.
+/// The DNS names of a certificate, and its expiry as a Unix timestamp.
 struct Subject {
     hosts: Vec<String>,
-    until: i64,
+    expires_at: i64,
 }
 
-/// The certificate and the key in a PEM file.
-fn read(pem: &str, join: Join) -> Result<(Subject, Arc<CertifiedKey>)> {
+/// Parses the certificate and the key in a PEM file.
+fn read(pem: &str, load_key: KeyLoader) -> Result<(Subject, Arc<CertifiedKey>)> {
     let chain: Result<Vec<CertificateDer<'static>>, _> =
         CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-    let chain = chain.map_err(|error| anyhow::anyhow!("it is not valid PEM: {error}"))?;
+    let chain = chain.map_err(|error| anyhow::anyhow!("invalid PEM: {error}"))?;
     let key = PrivateKeyDer::from_pem_slice(pem.as_bytes())
         .ok()
-        .context("it has no unencrypted private key in PEM")?;
-    let subject = subject(chain.first().context("it has no certificate in PEM")?)?;
-    Ok((subject, Arc::new(join(chain, key)?)))
+        .context("no unencrypted private key found in the PEM data")?;
+    let subject = subject(chain.first().context("no certificate found in the PEM data")?)?;
+    Ok((subject, Arc::new(load_key(chain, key)?)))
 }
 
-fn join(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Result<CertifiedKey> {
+fn load_key(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Result<CertifiedKey> {
     CertifiedKey::from_der(chain, key, &ring::default_provider()).map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => {
             anyhow::anyhow!("the private key does not match the first certificate")
         }
-        _ => anyhow::anyhow!("its key is not RSA of 2048 bits or more, P-256, P-384 or Ed25519"),
+        _ => anyhow::anyhow!("the private key is not RSA of 2048 bits or more, P-256, P-384 or Ed25519"),
     })
 }
 
-/// Joins a certificate for authorities, which has a critical part that no other program understands.
-fn join_unread(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Result<CertifiedKey> {
+/// Like [`load_key`], but does not parse the certificate: a TLS-ALPN-01 certificate has a critical extension that only
+/// ACME servers understand.
+fn load_challenge_key(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Result<CertifiedKey> {
     let key =
-        ring::default_provider().key_provider.load_private_key(key).context("the key cannot be used")?;
+        ring::default_provider().key_provider.load_private_key(key).context("unusable private key")?;
     Ok(CertifiedKey::new(chain, key))
 }
 
-/// Checks that a PEM file has a certificate for some host, and its private key.
+/// Checks that a PEM file contains a certificate with a DNS name, and its private key.
 ///
 /// # Errors
 /// If gateways could not use it.
 pub fn check_key_pair(pem: &str) -> Result<()> {
-    read(pem, join).map(drop)
+    read(pem, load_key).map(drop)
 }
 
-/// The hosts and the domains, behind `*.`, of a certificate in PEM.
+/// The DNS names of a PEM certificate, including wildcards.
 ///
 /// # Errors
-/// If it cannot be read, or is for no host.
+/// If it cannot be parsed, or has no DNS name.
 pub fn certificate_names(pem: &str) -> Result<Vec<String>> {
     let certificate = CertificateDer::from_pem_slice(pem.as_bytes());
     let certificate =
-        certificate.map_err(|error| anyhow::anyhow!("it has no certificate in PEM: {error}"))?;
+        certificate.map_err(|error| anyhow::anyhow!("no certificate found in the PEM data: {error}"))?;
     Ok(subject(&certificate)?.hosts)
 }
 
 fn subject(certificate: &CertificateDer<'_>) -> Result<Subject> {
     let (_, parsed) =
-        X509Certificate::from_der(certificate).ok().context("the certificate cannot be read")?;
-    let names = parsed.subject_alternative_name().ok().context("the certificate's names cannot be read")?;
+        X509Certificate::from_der(certificate).ok().context("cannot parse the certificate")?;
+    let names = parsed.subject_alternative_name().ok().context("cannot parse the subject alternative names")?;
     let names = names.into_iter().flat_map(|names| &names.value.general_names);
     let hosts = names.filter_map(|name| match name {
         GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
@@ -210,7 +211,7 @@ fn subject(certificate: &CertificateDer<'_>) -> Result<Subject> {
     let usage = parsed.extended_key_usage().ok().flatten();
     let is_for_servers = usage.is_none_or(|usage| usage.value.any || usage.value.server_auth);
     anyhow::ensure!(is_for_servers, "the extended key usage of the first certificate lacks serverAuth");
-    Ok(Subject { hosts, until: parsed.validity().not_after.timestamp() })
+    Ok(Subject { hosts, expires_at: parsed.validity().not_after.timestamp() })
 }
 
 #[cfg(test)]
@@ -240,8 +241,8 @@ mod tests {
     #[test]
     fn certificates_are_read_once() {
         let (certificates, certificate) = (Certificates::default(), certificate(&["a.test"]));
-        let read = |told: &[Certificate]| {
-            certificates.replace(told);
+        let read = |host_sources: &[Certificate]| {
+            certificates.replace(host_sources);
             certificates.find("a.test")
         };
         let first = read(std::slice::from_ref(&certificate)).expect("a certificate");
@@ -258,7 +259,7 @@ mod tests {
         let (_, key) = other.pem.split_once(begin).expect("a key");
         let mixed = Certificate { name: "mixed".into(), pem: format!("{chain}{begin}{key}") };
         for pem in ["", "noise", chain, &mixed.pem] {
-            assert!(read(pem, join).is_err(), "{pem}");
+            assert!(read(pem, load_key).is_err(), "{pem}");
         }
         let certificates = Certificates::default();
         certificates.replace(&[mixed, good]);
@@ -286,12 +287,12 @@ mod tests {
 
     #[test]
     fn a_certificate_that_has_ended_does_not_hide_that_of_the_domain() {
-        let (ended, of_domain) = (valid_until(2020, "a.test"), valid_until(2200, "*.test"));
-        for (told, expected) in
-            [(vec![ended.1.clone()], &ended.0), (vec![ended.1.clone(), of_domain.1.clone()], &of_domain.0)]
+        let (ended, wildcard) = (valid_until(2020, "a.test"), valid_until(2200, "*.test"));
+        for (host_sources, expected) in
+            [(vec![ended.1.clone()], &ended.0), (vec![ended.1.clone(), wildcard.1.clone()], &wildcard.0)]
         {
             let certificates = Certificates::default();
-            certificates.replace(&told);
+            certificates.replace(&host_sources);
             let found = certificates.find("a.test").expect("a certificate");
             assert_eq!(found.cert[0].to_vec(), *expected);
         }
@@ -330,8 +331,8 @@ mod tests {
         let made = params.self_signed(&key).expect("a certificate");
         let check = Certificate { name: "a".into(), pem: format!("{}{}", made.pem(), key.serialize_pem()) };
         let certificates = Certificates::default();
-        certificates.replace_checks(&[check]);
-        assert!(certificates.checks.load().find("a.test").is_some());
+        certificates.replace_challenges(&[check]);
+        assert!(certificates.challenges.load().find("a.test").is_some());
         assert!(certificates.find("a.test").is_none());
     }
 }

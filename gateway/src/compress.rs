@@ -1,6 +1,6 @@
-//! Answers that are compressed on the way. Each piece is sent at once, so events and long answers are not held back.
+//! Streaming response compression. Each chunk is flushed immediately, so event streams are not delayed.
 
-use crate::body::{Body, Broken};
+use crate::body::{Body, BodyError};
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -17,26 +17,26 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Shorter answers do not get smaller.
+/// Shorter responses do not benefit from compression.
 const BYTES_MIN: u64 = 1_024;
-/// Parts of types whose contents are text.
-const TEXTS: [&str; 7] = ["text/", "json", "javascript", "xml", "wasm", "svg", "font/ttf"];
+/// Substrings of compressible content types.
+const COMPRESSIBLE_TYPES: [&str; 7] = ["text/", "json", "javascript", "xml", "wasm", "svg", "font/ttf"];
 
-/// The most answers that are compressed at the same time. Each needs some 300 KB, and clients can ask for thousands of answers
-/// that they never take.
-const AT_ONCE: usize = 1_024;
+/// The maximum number of responses that are compressed concurrently. Each needs about 300 KB, and clients can request
+/// thousands of responses that they never read.
+const ENCODERS_MAX: usize = 1_024;
 
-/// The places for answers that are compressed. The others are sent as they are.
+/// The permits for compression. A response that gets no permit is sent uncompressed.
 pub(crate) struct Encoders(Arc<Semaphore>);
 
 impl Default for Encoders {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(AT_ONCE)))
+        Self(Arc::new(Semaphore::new(ENCODERS_MAX)))
     }
 }
 
-/// Whether a client understands compressed answers.
-pub(crate) fn is_understood(headers: &HeaderMap) -> bool {
+/// Whether the client accepts gzip.
+pub(crate) fn accepts_gzip(headers: &HeaderMap) -> bool {
     let codings = headers.get_all(ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
     codings.flat_map(|value| value.split(',')).any(|coding| {
         let (name, weight) = coding.split_once(';').unwrap_or((coding, ""));
@@ -45,27 +45,27 @@ pub(crate) fn is_understood(headers: &HeaderMap) -> bool {
     })
 }
 
-/// Compresses an answer if that is worth it, and allowed.
-pub(crate) fn compress(mut response: Response<Body>, Encoders(places): &Encoders) -> Response<Body> {
+/// Compresses a response if that is worthwhile and allowed.
+pub(crate) fn compress(mut response: Response<Body>, Encoders(permits): &Encoders) -> Response<Body> {
     let is_long = response.body().size_hint().upper().is_none_or(|bytes| bytes >= BYTES_MIN);
     let headers = response.headers_mut();
     let has = |headers: &HeaderMap, name: HeaderName, part: &str| {
         let value = headers.get(name).and_then(|value| value.to_str().ok());
         value.is_some_and(|value| value.contains(part))
     };
-    let is_text = TEXTS.iter().any(|part| has(headers, CONTENT_TYPE, part));
+    let is_text = COMPRESSIBLE_TYPES.iter().any(|part| has(headers, CONTENT_TYPE, part));
     let is_fixed = headers.contains_key(CONTENT_ENCODING)
         || headers.contains_key(CONTENT_RANGE)
         || has(headers, CACHE_CONTROL, "no-transform");
     if !is_text || is_fixed || !is_long {
         return response;
     }
-    let Ok(place) = places.clone().try_acquire_owned() else { return response };
+    let Ok(permit) = permits.clone().try_acquire_owned() else { return response };
     headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     headers.append(VARY, HeaderValue::from_static("accept-encoding"));
     headers.remove(CONTENT_LENGTH);
     headers.remove(ACCEPT_RANGES);
-    // The bytes are no longer those that the tag stands for, though their meaning is.
+    // The bytes change but their meaning does not, so the ETag becomes weak.
     if let Some(tag) = headers.get(ETAG).filter(|tag| tag.as_bytes().starts_with(b"\""))
         && let Ok(weak) = HeaderValue::from_bytes(&[b"W/", tag.as_bytes()].concat())
     {
@@ -73,26 +73,26 @@ pub(crate) fn compress(mut response: Response<Body>, Encoders(places): &Encoders
     }
     response.map(|body| {
         let encoder = GzEncoder::new(Vec::new(), Compression::fast());
-        Compressed { body, encoder: Some(encoder), last: None, _place: place }.boxed_unsync()
+        Compressed { body, encoder: Some(encoder), last: None, _permit: permit }.boxed_unsync()
     })
 }
 
 struct Compressed {
     body: Body,
     encoder: Option<GzEncoder<Vec<u8>>>,
-    /// The trailers, which follow after the end of the compressed bytes.
+    /// The trailers, which follow the compressed data.
     last: Option<Frame<Bytes>>,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl HttpBody for Compressed {
     type Data = Bytes;
-    type Error = Broken;
+    type Error = BodyError;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Broken>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         loop {
             if self.encoder.is_none() {
                 return Poll::Ready(self.last.take().map(Ok));
@@ -124,7 +124,7 @@ mod tests {
     use std::io::Read as _;
 
     fn accepts(codings: &'static str) -> bool {
-        is_understood(&[(ACCEPT_ENCODING, HeaderValue::from_static(codings))].into_iter().collect())
+        accepts_gzip(&[(ACCEPT_ENCODING, HeaderValue::from_static(codings))].into_iter().collect())
     }
 
     #[test]

@@ -19,30 +19,30 @@ pub(crate) fn preflight(cors: &Cors, request: &Request<Body>) -> Option<Response
         return None;
     }
     let mut response = Response::new(empty());
-    let head = response.headers_mut();
-    allow(cors, origin, head);
-    headers::set(head, "access-control-allow-headers", &cors.allow_headers);
-    headers::set(head, "access-control-allow-methods", &cors.allow_methods);
-    headers::set(head, "access-control-max-age", &cors.max_age.to_string());
+    let header_map = response.headers_mut();
+    allow(cors, origin, header_map);
+    headers::set(header_map, "access-control-allow-headers", &cors.allow_headers);
+    headers::set(header_map, "access-control-allow-methods", &cors.allow_methods);
+    headers::set(header_map, "access-control-max-age", &cors.max_age.to_string());
     Some(response)
 }
 
 /// Adds the headers for an origin to a task's response.
-pub(crate) fn add(cors: &Cors, origin: &str, head: &mut HeaderMap) {
-    allow(cors, origin, head);
+pub(crate) fn add(cors: &Cors, origin: &str, header_map: &mut HeaderMap) {
+    allow(cors, origin, header_map);
     if !cors.expose_headers.is_empty() {
-        headers::set(head, "access-control-expose-headers", &cors.expose_headers);
+        headers::set(header_map, "access-control-expose-headers", &cors.expose_headers);
     }
     if cors.adds_vary {
-        head.append(VARY, HeaderValue::from_static("Origin"));
+        header_map.append(VARY, HeaderValue::from_static("Origin"));
     }
 }
 
-fn allow(cors: &Cors, origin: &str, head: &mut HeaderMap) {
+fn allow(cors: &Cors, origin: &str, header_map: &mut HeaderMap) {
     if let Some(allowed) = cors.allowed(origin).filter(|allowed| !allowed.is_empty()) {
-        headers::set(head, "access-control-allow-origin", allowed);
+        headers::set(header_map, "access-control-allow-origin", allowed);
     }
     if cors.allow_credentials {
-        headers::set(head, "access-control-allow-credentials", "true");
+        headers::set(header_map, "access-control-allow-credentials", "true");
     }
 }

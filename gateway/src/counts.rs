@@ -1,5 +1,5 @@
-//! The requests of each version of each service: how many there were, how they ended, and how long clients waited for
-//! answers. Requests that no task has answered count for the service alone.
+//! Request metrics for each version of each service: counts, status classes and latencies. Requests that no task
+//! responded to are attributed to the service, without a version.
 
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
@@ -8,21 +8,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// Upper bounds of the groups in which latencies are counted, in milliseconds. Slower answers are a last group.
+/// The upper bounds of the latency buckets, in milliseconds. Slower responses go into an overflow bucket.
 pub const LATENCIES_MS: [u32; 13] = [1, 2, 5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000];
-/// How many versions of a service are remembered after their last task.
+/// How many versions of a service are retained after their last task is gone.
 const VERSIONS_MAX: usize = 8;
 
-/// The requests that one version of a service has answered since the gateway started.
+/// The request metrics of one version of a service since the gateway started.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Count {
     /// The service's name.
     pub service: String,
-    /// The version of the spec of the tasks that have answered; 0 for requests that no task has answered.
+    /// The spec version of the tasks that responded; 0 for requests that no task responded to.
     pub version: u64,
-    /// The number of answers of each class, from `1xx` to `5xx`.
+    /// The number of responses in each status class, from `1xx` to `5xx`.
     pub classes: [u64; 5],
-    /// The number of answers in each group of [`LATENCIES_MS`], and of slower ones.
+    /// The number of responses in each bucket of [`LATENCIES_MS`], and in the overflow bucket.
     pub latencies: [u64; LATENCIES_MS.len() + 1],
     /// The sum of all latencies, in microseconds.
     pub latency_us: u64,
@@ -31,9 +31,9 @@ pub struct Count {
     pub aborted: u64,
 }
 
-/// The running count of a version.
+/// The live counters of a version.
 #[derive(Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct Counters {
     pub(crate) service: String,
     pub(crate) version: u64,
     classes: [AtomicU64; 5],
@@ -42,8 +42,8 @@ pub(crate) struct Tally {
     aborted: AtomicU64,
 }
 
-impl Tally {
-    /// Counts an answer that has begun after `latency`.
+impl Counters {
+    /// Records a response whose headers were ready after `latency`.
     pub(crate) fn add(&self, status: StatusCode, latency: Duration) {
         let one = |counts: &[AtomicU64], at: usize| {
             if let Some(count) = counts.get(at) {
@@ -76,19 +76,19 @@ impl Tally {
     }
 }
 
-/// All counts.
+/// The counters of all services and versions.
 #[derive(Debug, Default)]
-pub(crate) struct Counts(Mutex<BTreeMap<(String, u64), Arc<Tally>>>);
+pub(crate) struct Counts(Mutex<BTreeMap<(String, u64), Arc<Counters>>>);
 
 impl Counts {
-    /// The count of a version.
-    pub(crate) fn of(&self, service: &str, version: u64) -> Arc<Tally> {
+    /// The counters of a version, created on first use.
+    pub(crate) fn of(&self, service: &str, version: u64) -> Arc<Counters> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let new = || Arc::new(Tally { service: service.to_owned(), version, ..Tally::default() });
+        let new = || Arc::new(Counters { service: service.to_owned(), version, ..Counters::default() });
         all.entry((service.to_owned(), version)).or_insert_with(new).clone()
     }
 
-    /// Forgets other services, and the oldest versions.
+    /// Drops the counters of all other services, and of the oldest versions.
     pub(crate) fn keep(&self, services: &BTreeSet<&str>) {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|(service, _), _| services.contains(service.as_str()));
@@ -101,11 +101,11 @@ impl Counts {
         }
     }
 
-    /// Those with any request.
+    /// The metrics of the versions that have received requests.
     pub(crate) fn all(&self) -> Vec<Count> {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.values()
-            .map(|tally| tally.count())
+            .map(|counters| counters.count())
             .filter(|count| count.classes != [0; 5] || count.aborted > 0)
             .collect()
     }

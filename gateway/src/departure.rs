@@ -1,5 +1,5 @@
-//! Connections to tasks that have left the table. A task that drains still acknowledges packets and may take its time.
-//! One whose node was lost does not, and its requests must not wait as long as they would for a daemon's restart.
+//! Connections to tasks that were removed from the table. A draining task still acknowledges packets and may take its
+//! time. A task on a lost node does not, and its requests must time out sooner than they would for a daemon restart.
 
 use crate::table::{Table, Task};
 use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle, set_tcp_keepintvl, set_tcp_user_timeout};
@@ -12,13 +12,13 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
-/// How long a task that has left the table may acknowledge nothing.
-const SILENCE_MAX_MS: u32 = 5_000;
+/// The `TCP_USER_TIMEOUT` for a task that was removed from the table.
+const USER_TIMEOUT_MS: u32 = 5_000;
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The tasks of the latest table.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Listed(watch::Sender<BTreeSet<Task>>);
+pub(crate) struct ActiveTasks(watch::Sender<BTreeSet<Task>>);
 
 /// A connection that shortens its timeout when its task leaves the table.
 pub(crate) struct TaskStream {
@@ -26,14 +26,14 @@ pub(crate) struct TaskStream {
     departure: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
 }
 
-impl Listed {
-    pub(crate) fn follow(&self, table: &Table) {
+impl ActiveTasks {
+    pub(crate) fn track(&self, table: &Table) {
         let tasks: BTreeSet<Task> =
             table.services.iter().flat_map(|service| &service.tasks).copied().collect();
-        self.0.send_if_modified(|known| {
-            let has_lost = !known.is_subset(&tasks);
-            *known = tasks;
-            has_lost
+        self.0.send_if_modified(|current| {
+            let has_removals = !current.is_subset(&tasks);
+            *current = tasks;
+            has_removals
         });
     }
 
@@ -45,11 +45,11 @@ impl Listed {
 }
 
 impl TaskStream {
-    /// Looks at the table whenever the socket has to wait.
+    /// Checks the table whenever the socket would block.
     fn watch<T>(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if polled.is_pending() && self.departure.as_mut().is_some_and(|it| it.as_mut().poll(cx).is_ready()) {
             self.departure = None;
-            set_tcp_user_timeout(&self.socket, SILENCE_MAX_MS)?;
+            set_tcp_user_timeout(&self.socket, USER_TIMEOUT_MS)?;
             set_tcp_keepintvl(&self.socket, PROBE_INTERVAL)?;
             set_socket_keepalive(&self.socket, true)?;
             set_tcp_keepidle(&self.socket, PROBE_INTERVAL)?;
@@ -112,15 +112,15 @@ mod tests {
         let socket =
             TcpStream::connect(listener.local_addr().expect("an address")).await.expect("it listens");
         let (mut server, _) = listener.accept().await.expect("a connection");
-        let (listed, task) = (Listed::default(), Task { network: 7, address: Ipv4Addr::LOCALHOST });
+        let (active_tasks, task) = (ActiveTasks::default(), Task { network: 7, address: Ipv4Addr::LOCALHOST });
         let services = vec![Service { tasks: vec![task], ..Service::default() }];
-        listed.follow(&Table { services, ..Table::default() });
-        let mut stream = listed.stream(socket, task);
-        for timeout in [0, SILENCE_MAX_MS] {
+        active_tasks.track(&Table { services, ..Table::default() });
+        let mut stream = active_tasks.stream(socket, task);
+        for timeout in [0, USER_TIMEOUT_MS] {
             let (read, written) = tokio::join!(biased; stream.read_u8(), server.write_u8(7));
             assert_eq!((read.ok(), written.ok()), (Some(7), Some(())));
             assert_eq!(tcp_user_timeout(&stream.socket), Ok(timeout));
-            listed.follow(&Table::default());
+            active_tasks.track(&Table::default());
         }
     }
 }

@@ -1,10 +1,10 @@
 //! Validates a request, finds its route, and counts the outcome.
 
 use crate::body::{Body, TEXT, empty, error, reply};
-use crate::counts::Tally;
+use crate::counts::Counters;
 use crate::exchange::{Aborted, EarlyResponse, Exchange};
 use crate::gateway::Gateway;
-use crate::guests::Place;
+use crate::guests::ConnectionPermit;
 use crate::log::Line;
 use crate::origin::{self, Arrival, Origin};
 use crate::silence::Activity;
@@ -25,41 +25,41 @@ use std::time::Instant;
 /// The client's side of a connection.
 pub(crate) struct Client {
     pub(crate) address: SocketAddr,
-    /// The port at which the client has arrived.
+    /// The local port that the client connected to.
     pub(crate) port: u16,
     pub(crate) is_tls: bool,
-    /// The host for which the client has got a certificate.
+    /// The server name (SNI) for which the client received a certificate.
     pub(crate) server_name: Option<String>,
     pub(crate) activity: Arc<Activity>,
     /// The connection's permit, which a tunnel keeps.
-    pub(crate) place: Arc<Place>,
+    pub(crate) permit: Arc<ConnectionPermit>,
 }
 
 /// Counts a request as aborted if it is dropped first, which happens when its client disconnects.
-struct Pending<'a>(Option<&'a Tally>);
+struct Pending<'a>(Option<&'a Counters>);
 
 impl Gateway {
     /// Responds to a request, counts it, and logs it if that is enabled.
-    pub(crate) async fn account(&self, client: &Client, request: Request<Incoming>) -> Response<Body> {
-        let begun = Instant::now();
+    pub(crate) async fn handle_request(&self, client: &Client, request: Request<Incoming>) -> Response<Body> {
+        let started = Instant::now();
         let view = self.view();
         let line = view.settings.log.then(|| {
             let address = origin::client(client.address.ip(), request.headers(), &view.settings);
             Line::new(address, &authority(&request).unwrap_or_default(), &request)
         });
         let mut response = self.respond(&view, client, request).await.unwrap_or_else(|early| *early);
-        let tally = response.extensions_mut().remove::<Arc<Tally>>();
-        match &tally {
-            Some(tally) if response.extensions().get::<Aborted>().is_some() => tally.add_aborted(),
-            Some(tally) => tally.add(response.status(), begun.elapsed()),
+        let counters = response.extensions_mut().remove::<Arc<Counters>>();
+        match &counters {
+            Some(counters) if response.extensions().get::<Aborted>().is_some() => counters.add_aborted(),
+            Some(counters) => counters.add(response.status(), started.elapsed()),
             None => {}
         }
         let Some(line) = line else { return response };
-        let by = tally.as_ref().map(|tally| (tally.service.as_str(), tally.version));
-        line.follow(response, by, begun, self.log.clone()).map(|body| body.boxed_unsync())
+        let by = counters.as_ref().map(|counters| (counters.service.as_str(), counters.version));
+        line.track(response, by, started, self.log.clone()).map(|body| body.boxed_unsync())
     }
 
-    /// The response of a route carries the tally of the service's version that gave it.
+    /// The response of a route carries the counters of the service version that produced it.
     async fn respond(
         &self,
         view: &View,
@@ -80,7 +80,7 @@ impl Gateway {
             [CONNECTION, UPGRADE].map(|name| head.get(&name).cloned().map(|value| (name, value)));
         headers::strip(head);
         headers::join_cookies(head);
-        origin.introduce(head);
+        origin.set_forwarding_headers(head);
         let (service, route) = {
             // Rules see the gateway's own forwarding headers, and never a client's.
             let headers = |name: &str| {
@@ -114,10 +114,10 @@ impl Gateway {
             cookies: Vec::new(),
             in_flight: Vec::new(),
         };
-        let mut pending = Pending(Some(&service.tally));
+        let mut pending = Pending(Some(&service.counters));
         let mut response = exchange.run(route, upgrade).await;
         pending.0 = None;
-        response.extensions_mut().get_or_insert_with(|| service.tally.clone());
+        response.extensions_mut().get_or_insert_with(|| service.counters.clone());
         Ok(response)
     }
 
@@ -128,11 +128,11 @@ impl Gateway {
         request: &Request<Incoming>,
     ) -> Result<(String, String, String), EarlyResponse> {
         let invalid = |detail: &str| Box::new(error(StatusCode::BAD_REQUEST, detail));
-        let authority = authority(request).filter(|_| !upgrade::is_for_proxies(request));
+        let authority = authority(request).filter(|_| !upgrade::is_proxy_connect(request));
         let authority = authority.ok_or_else(|| invalid("the request must have one Host header"))?;
         if request.headers().contains_key(TRANSFER_ENCODING) {
-            // Another server on the way may believe the other length, and see another request in the body.
-            if client.activity.names_length() {
+            // Another server on the path may use the other length, which allows request smuggling.
+            if client.activity.has_content_length() {
                 return Err(invalid("the request has both Content-Length and Transfer-Encoding"));
             }
             if !headers::is_only_chunked(request.headers()) {
@@ -141,7 +141,7 @@ impl Gateway {
         }
         let host = address::host(&authority).map_err(|why| invalid(&why.to_string()))?;
         let path = address::path(request.uri().path()).map_err(|why| invalid(&why.to_string()))?;
-        // Browsers use a connection for all hosts of its certificate, though some may have one of their own.
+        // Browsers reuse a connection for all hosts in its certificate, although some may have their own certificate.
         let is_misdirected = match &client.server_name {
             Some(name) => *name != host && !self.certificates.are_shared(name, &host),
             None => {
@@ -173,7 +173,7 @@ impl Gateway {
             return (Request::from_parts(head, empty()), None);
         }
         let connection = (head.version < Version::HTTP_2).then(|| client.activity.clone());
-        let (body, upload) = ClientBody::new(body, connection, self.patience.within, expects);
+        let (body, upload) = ClientBody::new(body, connection, self.timeouts.body, expects);
         (Request::from_parts(head, body.boxed_unsync()), Some(upload))
     }
 }
@@ -201,7 +201,7 @@ fn find_route<'v>(
     }
 }
 
-/// The host that a request is for, as the client has written it.
+/// The authority of a request, as the client sent it.
 fn authority(request: &Request<Incoming>) -> Option<String> {
     let mut hosts = request.headers().get_all(HOST).iter();
     let host = hosts.next().map(HeaderValue::to_str).transpose().ok()?;
@@ -213,6 +213,6 @@ fn authority(request: &Request<Incoming>) -> Option<String> {
 
 impl Drop for Pending<'_> {
     fn drop(&mut self) {
-        self.0.inspect(|tally| tally.add_aborted());
+        self.0.inspect(|counters| counters.add_aborted());
     }
 }

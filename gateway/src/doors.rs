@@ -1,12 +1,12 @@
-//! The ports of a gateway: connections of clients, with and without TLS, and the protocols on them.
+//! The gateway's listeners: accepts client connections, terminates TLS, and serves HTTP/1 and HTTP/2.
 
-use crate::body::Holding;
-use crate::certificates::CHECK;
+use crate::body::GuardedBody;
+use crate::certificates::ACME_TLS_ALPN;
 use crate::dispatch::Client;
 use crate::gateway::Gateway;
-use crate::guests::{self, Place};
-use crate::opening::Opened;
-use crate::silence::{Activity, HEAD_BYTES_MAX, Watched};
+use crate::guests::{self, ConnectionPermit};
+use crate::opening::PeekedStream;
+use crate::silence::{Activity, HEADER_BYTES_MAX, MonitoredStream};
 use anyhow::{Context as _, Result};
 use http::header::UPGRADE;
 use http::{Method, Request};
@@ -27,49 +27,50 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// How long a client may take for its TLS handshake.
-const HANDSHAKE: Duration = Duration::from_secs(10);
-/// The most requests at once on one connection.
+/// The timeout for a client's TLS handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The maximum number of concurrent requests on one connection.
 const STREAMS_MAX: u32 = 128;
-/// The most bytes of bodies that a client of HTTP/2 may send before a task takes them, and the most that wait for the client
-/// in each answer. Together with the heads, they bound the memory for a connection.
-const RECEIVED_MAX: u32 = 1 << 20;
-const WAITING_MAX: usize = 64 << 10;
-/// How long a gateway that closes waits for the first request of a connection, which may be on its way. Its table gets older.
-const FIRST_REQUEST: Duration = Duration::from_secs(5);
-/// How long the end of a silent client's connection may take.
-const FAREWELL: Duration = Duration::from_secs(1);
-/// The pause after a connection that could not be accepted, such as when there are too many open files.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(50);
+/// The HTTP/2 receive window, and the send buffer of each response. Together with the header limit, they bound the
+/// memory use of a connection.
+const RECEIVE_WINDOW_BYTES: u32 = 1 << 20;
+const SEND_BUFFER_BYTES: usize = 64 << 10;
+/// How long a gateway that is shutting down waits for a connection's first request, which may be in transit. Its table
+/// becomes stale meanwhile.
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The grace period for closing a connection that has timed out.
+const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(1);
+/// The delay after `accept` fails, for example because there are too many open files.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// An accepted connection.
 struct Accepted {
     address: SocketAddr,
     port: u16,
     is_tls: bool,
-    /// The host that the client has named in its TLS handshake.
+    /// The server name (SNI) from the TLS handshake.
     server_name: Option<String>,
-    place: Arc<Place>,
+    permit: Arc<ConnectionPermit>,
     closing: CancellationToken,
 }
 
 impl Gateway {
-    /// Answers the clients of a port until `closing`. Returns when the last request is answered; tunnels go on by
-    /// themselves.
+    /// Serves a port until `closing` is canceled. Returns after the last response; tunnels keep running in the
+    /// background.
     ///
     /// # Errors
-    /// If the port has no address, or TLS is not available.
+    /// If the listener's address cannot be read, or TLS is not available.
     pub async fn serve(
         self: Arc<Self>,
         listener: TcpListener,
         is_tls: bool,
         closing: CancellationToken,
     ) -> Result<()> {
-        let port = listener.local_addr().context("the port has no address")?.port();
+        let port = listener.local_addr().context("cannot get the listener's address")?.port();
         let acceptor = if is_tls { Some(TlsAcceptor::from(self.certificates.config()?)) } else { None };
         let connections = TaskTracker::new();
         loop {
-            let permit = self.places.clone().acquire_owned().await?;
+            let global_permit = self.permits.clone().acquire_owned().await?;
             let accepted = tokio::select! {
                 () = closing.cancelled() => break,
                 accepted = listener.accept() => accepted,
@@ -78,18 +79,18 @@ impl Gateway {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     tracing::warn!(port, %error, "cannot accept a connection");
-                    sleep(ACCEPT_AGAIN).await;
+                    sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 }
             };
             let is_trusted = self.view().settings.trusts(address.ip());
-            let Some(place) = self.guests.seat(address.ip(), is_trusted, permit) else {
-                tracing::debug!(client = %address, "a client has too many connections");
+            let Some(permit) = self.guests.try_acquire(address.ip(), is_trusted, global_permit) else {
+                tracing::debug!(client = %address, "client exceeded its connection limit");
                 continue;
             };
-            let (place, closing) = (Arc::new(place), closing.clone());
-            let accepted = Accepted { address, port, is_tls, server_name: None, place, closing };
-            connections.spawn(self.clone().welcome(stream, acceptor.clone(), accepted));
+            let (permit, closing) = (Arc::new(permit), closing.clone());
+            let accepted = Accepted { address, port, is_tls, server_name: None, permit, closing };
+            connections.spawn(self.clone().handle_connection(stream, acceptor.clone(), accepted));
         }
         drop(listener);
         connections.close();
@@ -97,102 +98,102 @@ impl Gateway {
         Ok(())
     }
 
-    async fn welcome(
+    async fn handle_connection(
         self: Arc<Self>,
         stream: TcpStream,
         acceptor: Option<TlsAcceptor>,
         mut accepted: Accepted,
     ) {
         if let Err(error) = guests::prepare(&stream) {
-            tracing::debug!(client = %accepted.address, %error, "a client is gone already");
+            tracing::debug!(client = %accepted.address, %error, "client has already disconnected");
             return;
         }
-        let mut stream = Opened::new(stream);
+        let mut stream = PeekedStream::new(stream);
         let is_trusted = self.view().settings.trusts(accepted.address.ip());
         let opening = async {
-            let client = if is_trusted { stream.introduction().await? } else { None };
+            let client = if is_trusted { stream.read_proxy_header().await? } else { None };
             std::io::Result::Ok((client, acceptor.is_none() && stream.is_http2().await?))
         };
         // Proxies and browsers open connections before they need them.
         let opened = tokio::select! {
             biased;
-            opened = timeout(self.patience.idle, opening) => opened,
+            opened = timeout(self.timeouts.idle, opening) => opened,
             () = async {
                 accepted.closing.cancelled().await;
-                sleep(FIRST_REQUEST).await;
+                sleep(FIRST_REQUEST_TIMEOUT).await;
             } => return,
         };
         let (client, is_http2) = match opened {
             Ok(Ok(opened)) => opened,
             Ok(Err(error)) => {
-                return tracing::debug!(peer = %accepted.address, %error, "a connection has no request");
+                return tracing::debug!(peer = %accepted.address, %error, "connection failed before its first request");
             }
             Err(_) => return,
         };
         accepted.address = client.unwrap_or(accepted.address);
-        let Some(acceptor) = acceptor else { return self.speak(stream, is_http2, accepted).await };
-        match timeout(HANDSHAKE, acceptor.accept(stream)).await {
-            // The handshake was all that an authority wanted.
-            Ok(Ok(stream)) if stream.get_ref().1.alpn_protocol() == Some(CHECK) => {}
+        let Some(acceptor) = acceptor else { return self.serve_http(stream, is_http2, accepted).await };
+        match timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
+            // A TLS-ALPN-01 challenge needs only the handshake.
+            Ok(Ok(stream)) if stream.get_ref().1.alpn_protocol() == Some(ACME_TLS_ALPN) => {}
             Ok(Ok(stream)) => {
                 let session = stream.get_ref().1;
                 let is_http2 = session.alpn_protocol().is_some_and(|protocol| protocol == b"h2");
                 accepted.server_name = session.server_name().map(str::to_ascii_lowercase);
-                self.speak(stream, is_http2, accepted).await;
+                self.serve_http(stream, is_http2, accepted).await;
             }
-            Ok(Err(error)) => tracing::debug!(client = %accepted.address, %error, "no TLS"),
-            Err(_) => tracing::debug!(client = %accepted.address, "a client is silent in its handshake"),
+            Ok(Err(error)) => tracing::debug!(client = %accepted.address, %error, "TLS handshake failed"),
+            Err(_) => tracing::debug!(client = %accepted.address, "TLS handshake timed out"),
         }
     }
 
-    async fn speak<S>(self: Arc<Self>, stream: S, is_http2: bool, accepted: Accepted)
+    async fn serve_http<S>(self: Arc<Self>, stream: S, is_http2: bool, accepted: Accepted)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let Accepted { address, port, is_tls, server_name, place, closing } = accepted;
-        let activity = Activity::new(self.patience, is_http2);
-        let stream = TokioIo::new(Watched::new(stream, activity.clone()));
+        let Accepted { address, port, is_tls, server_name, permit, closing } = accepted;
+        let activity = Activity::new(self.timeouts, is_http2);
+        let stream = TokioIo::new(MonitoredStream::new(stream, activity.clone()));
         let client =
-            Arc::new(Client { address, port, is_tls, server_name, activity: activity.clone(), place });
-        let answer = service_fn(move |request: Request<Incoming>| {
+            Arc::new(Client { address, port, is_tls, server_name, activity: activity.clone(), permit });
+        let service = service_fn(move |request: Request<Incoming>| {
             let (gateway, client) = (self.clone(), client.clone());
-            // This must happen before hyper reads on.
+            // This must happen before hyper reads more data.
             let busy = client.activity.begin();
             let may_upgrade = request.headers().contains_key(UPGRADE) || request.method() == Method::CONNECT;
             for _ in 0..usize::from(may_upgrade) + usize::from(!request.body().is_end_stream()) {
                 client.activity.begin_body();
             }
             async move {
-                let response = gateway.account(&client, request).await;
-                Ok::<_, Infallible>(response.map(|body| Holding::new(body, busy).boxed_unsync()))
+                let response = gateway.handle_request(&client, request).await;
+                Ok::<_, Infallible>(response.map(|body| GuardedBody::new(body, busy).boxed_unsync()))
             }
         });
         if is_http2 {
             let mut builder = http2::Builder::new(TokioExecutor::new());
-            // TCP keepalive finds clients that are gone. A ping would time out behind a slow download.
+            // TCP keepalive detects dead clients. A ping would time out behind a slow download.
             builder.timer(TokioTimer::new());
-            builder.max_concurrent_streams(STREAMS_MAX).max_header_list_size(HEAD_BYTES_MAX as u32);
-            builder.initial_connection_window_size(RECEIVED_MAX).initial_stream_window_size(RECEIVED_MAX);
-            builder.max_send_buf_size(WAITING_MAX).enable_connect_protocol();
-            let connection = builder.serve_connection(stream, answer);
-            go_on(connection, |connection| connection.graceful_shutdown(), &activity, &closing).await;
+            builder.max_concurrent_streams(STREAMS_MAX).max_header_list_size(HEADER_BYTES_MAX as u32);
+            builder.initial_connection_window_size(RECEIVE_WINDOW_BYTES).initial_stream_window_size(RECEIVE_WINDOW_BYTES);
+            builder.max_send_buf_size(SEND_BUFFER_BYTES).enable_connect_protocol();
+            let connection = builder.serve_connection(stream, service);
+            drive_connection(connection, |connection| connection.graceful_shutdown(), &activity, &closing).await;
         } else {
             let mut builder = http1::Builder::new();
-            // Silence is watched here, for a whole connection.
+            // `Activity` enforces the timeouts for the whole connection.
             builder
                 .timer(TokioTimer::new())
                 .header_read_timeout(None::<Duration>)
-                .max_header_size(HEAD_BYTES_MAX);
+                .max_header_size(HEADER_BYTES_MAX);
             let connection =
-                builder.max_buf_size(HEAD_BYTES_MAX).serve_connection(stream, answer).with_upgrades();
-            go_on(connection, |connection| connection.graceful_shutdown(), &activity, &closing).await;
+                builder.max_buf_size(HEADER_BYTES_MAX).serve_connection(stream, service).with_upgrades();
+            drive_connection(connection, |connection| connection.graceful_shutdown(), &activity, &closing).await;
         }
     }
 }
 
-/// Lets a connection go on until it ends or its client is silent for too long. When the gateway closes, the requests that
-/// have begun are still answered, and the first one of a connection that has just been made.
-async fn go_on<C: Future<Output = hyper::Result<()>>>(
+/// Drives a connection until it closes or its client times out. When the gateway shuts down, it still serves in-flight
+/// requests, and the first request of a connection that was just accepted.
+async fn drive_connection<C: Future<Output = hyper::Result<()>>>(
     connection: C,
     finish: fn(Pin<&mut C>),
     activity: &Activity,
@@ -201,23 +202,23 @@ async fn go_on<C: Future<Output = hyper::Result<()>>>(
     let (mut connection, mut silence) = (pin!(connection), pin!(activity.silence()));
     let mut last = pin!(async {
         closing.cancelled().await;
-        let _ = timeout(FIRST_REQUEST, activity.has_served()).await;
+        let _ = timeout(FIRST_REQUEST_TIMEOUT, activity.has_served()).await;
     });
     let mut is_closing = false;
     loop {
         tokio::select! {
             biased;
-            ended = connection.as_mut() => {
-                if let Err(error) = ended {
-                    tracing::debug!(%error, "a client's connection broke");
+            result = connection.as_mut() => {
+                if let Err(error) = result {
+                    tracing::debug!(%error, "client connection failed");
                 }
                 return;
             }
             () = silence.as_mut() => {
-                tracing::debug!("a client was silent for too long");
-                // A client of HTTP/2 learns that no request of its own is lost.
+                tracing::debug!("client connection timed out");
+                // GOAWAY tells an HTTP/2 client that none of its requests were lost.
                 finish(connection.as_mut());
-                let _ = timeout(FAREWELL, connection.as_mut()).await;
+                let _ = timeout(SHUTDOWN_GRACE_PERIOD, connection.as_mut()).await;
                 return;
             }
             () = last.as_mut(), if !is_closing => {

@@ -1,9 +1,9 @@
 //! One request after its route is known: its middlewares, the task's response, and what the client gets instead if there
 //! is none.
 
-use crate::body::{Body, Broken, Holding, empty, error};
+use crate::body::{Body, BodyError, GuardedBody, empty, error};
 use crate::dispatch::Client;
-use crate::forward::{self, Answered, Failure};
+use crate::forward::{self, TaskResponse, Failure};
 use crate::gateway::Gateway;
 use crate::limits::InFlight;
 use crate::middleware::ResponseStep;
@@ -67,13 +67,13 @@ impl<'a> Exchange<'a> {
     ) -> Result<Response<Body>, EarlyResponse> {
         let mut request = self.upstream_request(route)?;
         if let Some(upgrade) = &upgrade {
-            upgrade.ask(request.headers_mut(), [self.gateway.number(), self.gateway.number()]);
+            upgrade.add_request_headers(request.headers_mut(), [self.gateway.number(), self.gateway.number()]);
         }
         let token = route.cookie.as_ref().and_then(|name| headers::cookie(request.headers(), name));
         let preferred = token.as_ref().and_then(|token| self.service.with_token(token));
         let sent = self.send(route, preferred, request).await;
-        let Answered { mut response, task, load } = sent.map_err(|failure| self.failed(failure))?;
-        let held = (load, std::mem::take(&mut self.in_flight));
+        let TaskResponse { mut response, task, load } = sent.map_err(|failure| self.failed(failure))?;
+        let guard = (load, std::mem::take(&mut self.in_flight));
         let mut response = if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let protocol = response.headers().get(UPGRADE).cloned();
             let (upgrade, protocol) =
@@ -84,16 +84,16 @@ impl<'a> Exchange<'a> {
             upgrade.accept(&mut response, protocol);
             // A connection of HTTP/2 is not idle as long as one of its streams is a tunnel.
             let busy = upgrade.is_stream.then(|| self.client.activity.begin());
-            tunnel::open(upgrade.side, task_side, (held, self.client.place.clone(), busy));
+            tunnel::open(upgrade.client_side, task_side, (guard, self.client.permit.clone(), busy));
             response
         } else {
-            passed_on(response, held)
+            forward_response(response, guard)
         };
         if let Some(name) = route.cookie.as_ref().filter(|_| token.is_none_or(|token| token != task.token()))
         {
-            headers::give_cookie(response.headers_mut(), name, &task.token(), self.origin.is_tls);
+            headers::set_session_cookie(response.headers_mut(), name, &task.token(), self.origin.is_tls);
         }
-        response.extensions_mut().insert(task.tally);
+        response.extensions_mut().insert(task.counters);
         Ok(response)
     }
 
@@ -131,7 +131,7 @@ impl<'a> Exchange<'a> {
         route: &Route,
         preferred: Option<&Task>,
         request: Request<Body>,
-    ) -> Result<Answered, Failure> {
+    ) -> Result<TaskResponse, Failure> {
         let forwarded = self.gateway.forward(self.service, route.target, preferred, request);
         let Some(timeout) = route.timeouts.response else { return forwarded.await };
         let upload = self.upload.clone();
@@ -167,10 +167,10 @@ impl<'a> Exchange<'a> {
     }
 }
 
-/// The response of a task. `held`, such as its load, exists until the client has all of it.
-pub(crate) fn passed_on(
+/// Forwards a task's response. `guard`, such as its load guard, lives until the client has received the whole body.
+pub(crate) fn forward_response(
     mut response: Response<Incoming>,
-    held: impl Unpin + Send + 'static,
+    guard: impl Unpin + Send + 'static,
 ) -> Response<Body> {
     if response.headers().contains_key(TRANSFER_ENCODING) {
         if !headers::is_only_chunked(response.headers()) {
@@ -181,5 +181,5 @@ pub(crate) fn passed_on(
     }
     headers::strip(response.headers_mut());
     *response.version_mut() = Version::HTTP_11;
-    response.map(|body| Holding::new(body.map_err(|error| -> Broken { error.into() }), held).boxed_unsync())
+    response.map(|body| GuardedBody::new(body.map_err(|error| -> BodyError { error.into() }), guard).boxed_unsync())
 }

@@ -1,10 +1,10 @@
-//! The way of a request to a task of its service. A request is sent again only if no task can have seen it, or if seeing it
-//! twice makes no difference.
+//! Forwards a request to a task of its service. A request is retried only if no task can have received it, or if it is
+//! idempotent.
 
 use crate::body::{Body, empty};
 use crate::gateway::Gateway;
 use crate::view::{Load, Service, Task};
-use crate::ways::{Goal, is_no_way};
+use crate::ways::{UpstreamTarget, is_unreachable};
 use http::header::{HOST, HeaderValue};
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{Method, Request, Response, Uri, Version};
@@ -14,28 +14,28 @@ use std::io;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How many tasks may refuse a request, or end without an answer.
-const TRIES: usize = 3;
-/// How long a request goes on looking for a way to a task, after the first attempt without one.
-const WAY_WITHIN: Duration = Duration::from_secs(5);
+/// The maximum number of attempts that are refused, or closed without a response.
+const ATTEMPTS_MAX: usize = 3;
+/// How long a request is retried while tasks are unreachable, measured from the first such failure.
+const UNREACHABLE_RETRY_PERIOD: Duration = Duration::from_secs(5);
 /// The same while connections time out, which also happens when a machine is only overloaded. Traefik waits as long.
-const CONNECT_WITHIN: Duration = Duration::from_secs(30);
-/// The connect timeout while there are other tasks to try. It doubles with each further attempt, up to the second value.
+const TIMEOUT_RETRY_PERIOD: Duration = Duration::from_secs(30);
+/// The connect timeout while there are other tasks to try. It then doubles with each attempt, up to the second value.
 const CONNECT_TIMEOUT: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(8)];
-/// The pause once all tasks have been tried and there was no way to the last.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+/// The delay before a retry, once all tasks have been tried and the last one was unreachable.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// The head of an answer, and the task that gives it.
-pub(crate) struct Answered {
+/// A response, and the task that sent it.
+pub(crate) struct TaskResponse {
     pub(crate) response: Response<Incoming>,
     pub(crate) task: Task,
     pub(crate) load: Load,
 }
 
-/// The reason why no task answers.
+/// Why no task responded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
-    /// The service has no task that takes connections.
+    /// The service has no task that accepts connections.
     NoTask,
     /// A task got the request, and closed the connection without a response.
     NoResponse,
@@ -46,82 +46,82 @@ pub(crate) enum Failure {
 }
 
 impl Gateway {
-    /// Sends a request to a task of the service, first to the `usual` one. The request counts as the task's load until the
-    /// result is dropped.
+    /// Sends a request to a task of the service, trying the `preferred` one first. The request adds to the task's load
+    /// until the result is dropped.
     pub(crate) async fn forward(
         &self,
         service: &Service,
         target: Target,
-        mut usual: Option<&Task>,
+        mut preferred: Option<&Task>,
         mut request: Request<Body>,
-    ) -> Result<Answered, Failure> {
-        let is_repeatable = request.body().is_end_stream() && can_be_seen_twice(request.method());
-        let (mut tried, mut failures, mut no_way_since) = (Vec::new(), 0, None);
+    ) -> Result<TaskResponse, Failure> {
+        let is_retryable = request.body().is_end_stream() && is_idempotent(request.method());
+        let (mut tried, mut failures, mut unreachable_since) = (Vec::new(), 0, None);
         let (mut connect_timeout, mut last) = (CONNECT_TIMEOUT[0], Failure::NoTask);
         self.count();
-        while failures < TRIES {
+        while failures < ATTEMPTS_MAX {
             // Tasks may have been replaced while the request waited.
             let newest = (!tried.is_empty()).then(|| self.view());
             let service = newest.as_ref().map_or(Some(service), |view| view.named(&service.name));
             let service = service.filter(|_| target.port != 0).ok_or(Failure::NoTask)?;
             let number = self.number();
-            let untried = usual.take().or_else(|| service.choose(number, &tried));
+            let untried = preferred.take().or_else(|| service.choose(number, &tried));
             // With a single task, only another connection is left to try.
             let task = untried.or_else(|| service.choose(number, &[])).ok_or(Failure::NoTask)?;
             if untried.is_some() {
-                tried.push(task.place);
+                tried.push(task.endpoint);
                 if task.is_avoided() && service.choose(number, &tried).is_some() {
                     continue;
                 }
             }
-            let goal = Goal::new(task.place, target);
-            let within = if untried.is_some() { CONNECT_TIMEOUT[0] } else { connect_timeout };
-            let connection = match self.idle.connect(&self.ways, goal, is_repeatable, within).await {
+            let upstream = UpstreamTarget::new(task.endpoint, target);
+            let time_limit = if untried.is_some() { CONNECT_TIMEOUT[0] } else { connect_timeout };
+            let connection = match self.idle.connect(&self.ways, upstream, is_retryable, time_limit).await {
                 Ok(connection) => connection,
                 Err(error) => {
-                    tracing::debug!(service = service.name, address = %task.place.address, %error, "no connection");
+                    tracing::debug!(service = service.name, address = %task.endpoint.address, %error, "cannot connect to task");
                     let limit;
                     (last, limit) = match error.kind() {
-                        io::ErrorKind::TimedOut => (Failure::Timeout, CONNECT_WITHIN),
-                        io::ErrorKind::InvalidData => (Failure::InvalidResponse, WAY_WITHIN),
-                        _ => (Failure::NoTask, WAY_WITHIN),
+                        io::ErrorKind::TimedOut => (Failure::Timeout, TIMEOUT_RETRY_PERIOD),
+                        io::ErrorKind::InvalidData => (Failure::InvalidResponse, UNREACHABLE_RETRY_PERIOD),
+                        _ => (Failure::NoTask, UNREACHABLE_RETRY_PERIOD),
                     };
                     if last == Failure::Timeout {
-                        connect_timeout = (within * 2).min(CONNECT_TIMEOUT[1]);
+                        connect_timeout = (time_limit * 2).min(CONNECT_TIMEOUT[1]);
                     }
-                    is_no_way(&error).then(|| task.note_unreachable());
-                    if !is_no_way(&error) {
+                    is_unreachable(&error).then(|| task.note_unreachable());
+                    if !is_unreachable(&error) {
                         failures += 1;
-                    } else if no_way_since.get_or_insert_with(Instant::now).elapsed() >= limit {
+                    } else if unreachable_since.get_or_insert_with(Instant::now).elapsed() >= limit {
                         break;
                     } else if untried.is_none() {
-                        sleep(LOOK_AGAIN).await;
+                        sleep(RETRY_DELAY).await;
                     }
                     continue;
                 }
             };
             let load = task.begin();
-            let spare = is_repeatable.then(|| copy(&request));
+            let spare = is_retryable.then(|| copy(&request));
             let mut error = match connection.send(request).await {
-                Ok(response) => return Ok(Answered { response, task: task.clone(), load }),
+                Ok(response) => return Ok(TaskResponse { response, task: task.clone(), load }),
                 Err(error) => error,
             };
-            tracing::debug!(service = service.name, address = %task.place.address, error = %error.error(), "no answer");
+            tracing::debug!(service = service.name, address = %task.endpoint.address, error = %error.error(), "no response from task");
             if error.error().is_parse() {
                 return Err(Failure::InvalidResponse);
             }
             (failures, last) = (failures + 1, Failure::NoResponse);
             request = match error.take_message() {
                 Some(unsent) => unsent,
-                None => spare.filter(|_| self.may_repeat()).ok_or(Failure::NoResponse)?,
+                None => spare.filter(|_| self.try_withdraw_retry()).ok_or(Failure::NoResponse)?,
             };
         }
         Err(last)
     }
 }
 
-/// Whether a task may get the same request twice.
-fn can_be_seen_twice(method: &Method) -> bool {
+/// Whether a method is idempotent, so that a task may receive the request twice.
+fn is_idempotent(method: &Method) -> bool {
     [Method::GET, Method::HEAD, Method::OPTIONS, Method::PUT, Method::DELETE].contains(method)
 }
 
@@ -135,7 +135,7 @@ fn copy(request: &Request<Body>) -> Request<Body> {
     copy
 }
 
-/// Addresses a request to a service in the words of its protocol. `rest` is the path with the query.
+/// Sets the version, host and URI of a request as the target's protocol requires. `rest` is the path and the query.
 pub(crate) fn address(request: &mut Request<Body>, target: Target, host: &str, rest: PathAndQuery) {
     let host = if target.keeps_host { host } else { "localhost" };
     let mut parts = http::uri::Parts::default();
@@ -154,6 +154,6 @@ pub(crate) fn address(request: &mut Request<Body>, target: Target, host: &str, r
             parts.scheme = parts.authority.is_some().then_some(Scheme::HTTP);
         }
     }
-    // All parts are valid by themselves, and complete.
+    // This cannot fail: the parts are valid and complete.
     *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
 }

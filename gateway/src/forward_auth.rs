@@ -1,8 +1,8 @@
 //! Forward authentication: another service sees the headers of each request, and decides whether it gets through.
 
 use crate::body::{empty, error};
-use crate::exchange::{EarlyResponse, Exchange, passed_on};
-use crate::forward::{self, Answered};
+use crate::exchange::{EarlyResponse, Exchange, forward_response};
+use crate::forward::{self, TaskResponse};
 use crate::headers;
 use http::header::{CONTENT_LENGTH, EXPECT, HeaderMap, SET_COOKIE};
 use http::{Request, StatusCode};
@@ -13,7 +13,7 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Exchange<'_> {
-    /// Asks the service. Any response other than a success goes to the client.
+    /// Calls the authentication service. Any response other than a success goes to the client.
     pub(crate) async fn authorize(&mut self, auth: &ForwardAuth) -> Result<(), EarlyResponse> {
         let failed =
             || Box::new(error(StatusCode::BAD_GATEWAY, "the authentication service is not available"));
@@ -24,24 +24,24 @@ impl Exchange<'_> {
         if auth.keeps_method {
             check.method_mut().clone_from(self.request.method());
         }
-        let head = check.headers_mut();
+        let header_map = check.headers_mut();
         for (name, value) in self.request.headers() {
             let is_listed = auth.request_headers.iter().any(|it| it.eq_ignore_ascii_case(name.as_str()));
             if is_listed || auth.request_headers.is_empty() || name.as_str().starts_with("x-forwarded-") {
-                head.append(name, value.clone());
+                header_map.append(name, value.clone());
             }
         }
-        head.remove(CONTENT_LENGTH);
-        head.remove(EXPECT);
-        headers::set(head, "x-forwarded-method", self.request.method().as_str());
+        header_map.remove(CONTENT_LENGTH);
+        header_map.remove(EXPECT);
+        headers::set(header_map, "x-forwarded-method", self.request.method().as_str());
         // The service must see the path that the task will, not another spelling of it.
         let query = self.target.find('?').map_or("", |at| &self.target[at..]);
-        headers::set(head, "x-forwarded-uri", &format!("{}{query}", self.path));
+        headers::set(header_map, "x-forwarded-uri", &format!("{}{query}", self.path));
         forward::address(&mut check, *target, authority, path.parse().map_err(|_| failed())?);
         let sent = tokio::time::timeout(TIMEOUT, self.gateway.forward(service, *target, None, check)).await;
-        let Answered { response, load, .. } = sent.ok().and_then(Result::ok).ok_or_else(failed)?;
+        let TaskResponse { response, load, .. } = sent.ok().and_then(Result::ok).ok_or_else(failed)?;
         if !response.status().is_success() {
-            return Err(Box::new(passed_on(response, load)));
+            return Err(Box::new(forward_response(response, load)));
         }
         copy_headers(auth, response.headers(), self.request.headers_mut());
         let is_listed =

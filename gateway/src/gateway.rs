@@ -3,13 +3,13 @@
 use crate::certificates::Certificates;
 use crate::compress::Encoders;
 use crate::counts::Count;
-use crate::guests::{CONNECTIONS, Guests};
+use crate::guests::{CONNECTIONS_MAX, ConnectionLimiter};
 use crate::limits::Limiters;
 use crate::log::Log;
 use crate::passwords::Passwords;
 use crate::silence::Patience;
 use crate::table::Table;
-use crate::tasks::Idle;
+use crate::tasks::ConnectionPool;
 use crate::view::View;
 use crate::ways::Ways;
 use arc_swap::ArcSwap;
@@ -19,70 +19,70 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use tokio::sync::Semaphore;
 
-/// A gateway: answers HTTP for the services of its table.
+/// A reverse proxy that serves HTTP for the services in its table.
 pub struct Gateway {
     pub(crate) certificates: Arc<Certificates>,
-    pub(crate) idle: Arc<Idle>,
+    pub(crate) idle: Arc<ConnectionPool>,
     pub(crate) limiters: Limiters,
     pub(crate) log: Log,
     pub(crate) passwords: Passwords,
-    pub(crate) patience: Patience,
+    pub(crate) timeouts: Patience,
     pub(crate) ways: Ways,
-    /// The places for connections of clients.
-    pub(crate) places: Arc<Semaphore>,
-    pub(crate) guests: Guests,
+    /// The permits for client connections.
+    pub(crate) permits: Arc<Semaphore>,
+    pub(crate) guests: ConnectionLimiter,
     pub(crate) encoders: Encoders,
     view: ArcSwap<View>,
     random: RandomState,
-    turn: AtomicU64,
-    repeats: AtomicI64,
+    random_counter: AtomicU64,
+    retry_budget: AtomicI64,
 }
 
-/// A repeated request costs as much as this many requests bring, so that at most a fifth are repeated.
-const REPEAT_COST: i64 = 5;
-/// The most that repeats can cost at once.
-const REPEATS_MAX: i64 = 100 * REPEAT_COST;
+/// The cost of a retry in the retry budget. Each request adds 1, so at most a fifth of all requests are retried.
+const RETRY_COST: i64 = 5;
+/// The maximum balance of the retry budget.
+const RETRY_BUDGET_MAX: i64 = 100 * RETRY_COST;
 
 impl Gateway {
     /// A gateway without routes, whose access log goes to this process's standard error.
-    pub fn new(ways: Ways, patience: Patience) -> Arc<Self> {
-        Self::with_log(ways, patience, Box::new(std::io::stderr()))
+    pub fn new(connector: Ways, timeouts: Patience) -> Arc<Self> {
+        Self::with_log(connector, timeouts, Box::new(std::io::stderr()))
     }
 
     /// A gateway without routes, with another output for its access log.
-    pub fn with_log(ways: Ways, patience: Patience, log: Box<dyn Write + Send>) -> Arc<Self> {
+    pub fn with_log(connector: Ways, timeouts: Patience, log: Box<dyn Write + Send>) -> Arc<Self> {
         Arc::new(Self {
             certificates: Arc::default(),
             idle: Arc::default(),
             limiters: Limiters::default(),
             log: Log::new(log),
             passwords: Passwords::default(),
-            patience,
-            ways,
-            places: Arc::new(Semaphore::new(CONNECTIONS)),
-            guests: Guests::default(),
+            timeouts,
+            ways: connector,
+            permits: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
+            guests: ConnectionLimiter::default(),
             encoders: Encoders::default(),
             view: ArcSwap::default(),
             random: RandomState::new(),
-            turn: AtomicU64::new(0),
-            repeats: AtomicI64::new(REPEATS_MAX),
+            random_counter: AtomicU64::new(0),
+            retry_budget: AtomicI64::new(RETRY_BUDGET_MAX),
         })
     }
 
-    /// Replaces the table. Requests that are being answered, and tunnels, go on with their tasks.
+    /// Replaces the table. In-flight requests and tunnels stay with their tasks.
     pub fn apply(&self, table: &Table) {
         self.certificates.replace(&table.certificates);
         self.certificates.replace_own(&table.own_certificates);
-        self.certificates.replace_checks(&table.checks);
+        self.certificates.replace_challenges(&table.checks);
         self.certificates.set_default(table.default_certificate.as_ref());
         self.view.store(Arc::new(View::new(table, &self.view())));
         let counts =
             |task: &crate::table::Task| table.services.iter().any(|service| service.tasks.contains(task));
-        let lost = self.ways.follow(table);
-        self.idle.sweep(|goal| counts(&goal.task) && !lost.contains(&goal.task.network));
+        let lost = self.ways.track(table);
+        self.idle.sweep(|upstream| counts(&upstream.task) && !lost.contains(&upstream.task.network));
     }
 
-    /// Gets sockets from the daemon, with which this gateway reaches tasks while no daemon runs. Never ends.
+    /// Refills the socket pool, with which the gateway reaches tasks while the daemon is down. Never returns.
     pub async fn supply(&self) {
         self.ways.supply().await;
     }
@@ -92,34 +92,34 @@ impl Gateway {
         self.view().counts.all()
     }
 
-    /// Returns when no connection is left, nor any tunnel.
+    /// Waits until all connections and tunnels have closed.
     pub async fn finished(&self) {
-        // The places are never closed.
-        let _ = self.places.acquire_many(CONNECTIONS as u32).await;
+        // The semaphore is never closed.
+        let _ = self.permits.acquire_many(CONNECTIONS_MAX as u32).await;
     }
 
     pub(crate) fn view(&self) -> Arc<View> {
         self.view.load_full()
     }
 
-    /// A number by which a task is chosen.
+    /// A pseudorandom number, such as for selecting a task.
     pub(crate) fn number(&self) -> u64 {
-        self.random.hash_one(self.turn.fetch_add(1, Ordering::Relaxed))
+        self.random.hash_one(self.random_counter.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Counts a request that pays for repeats.
+    /// Credits the retry budget for one request.
     pub(crate) fn count(&self) {
-        if self.repeats.load(Ordering::Relaxed) < REPEATS_MAX {
-            self.repeats.fetch_add(1, Ordering::Relaxed);
+        if self.retry_budget.load(Ordering::Relaxed) < RETRY_BUDGET_MAX {
+            self.retry_budget.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// Whether a request may be repeated. If all were, tasks that have too much to do would get even more.
-    pub(crate) fn may_repeat(&self) -> bool {
-        let left = self.repeats.fetch_sub(REPEAT_COST, Ordering::Relaxed);
-        if left < REPEAT_COST {
-            self.repeats.fetch_add(REPEAT_COST, Ordering::Relaxed);
+    /// Withdraws one retry from the budget, if possible. Unlimited retries would add load to overloaded tasks.
+    pub(crate) fn try_withdraw_retry(&self) -> bool {
+        let left = self.retry_budget.fetch_sub(RETRY_COST, Ordering::Relaxed);
+        if left < RETRY_COST {
+            self.retry_budget.fetch_add(RETRY_COST, Ordering::Relaxed);
         }
-        left >= REPEAT_COST
+        left >= RETRY_COST
     }
 }

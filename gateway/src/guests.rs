@@ -1,4 +1,4 @@
-//! The places for connections of clients. They are limited, and no single client gets all of them.
+//! Limits client connections, both in total and per client.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,55 +8,55 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// The most connections of clients at the same time.
-pub(crate) const CONNECTIONS: usize = 32 << 10;
-/// The most of them from one address.
-const OF_ONE_MAX: usize = CONNECTIONS / 2;
-/// After this silence, a client's machine is asked whether it still has the connection, up to [`PROBES`] times.
-const SILENCE: Duration = Duration::from_secs(180);
-const PROBE_EVERY: Duration = Duration::from_secs(30);
-const PROBES: u32 = 4;
-/// The most unsent bytes in a socket. By default, a socket becomes writable only when a third of its buffer has drained, so
-/// a slow client would look like a stalled one for minutes.
+/// The maximum number of concurrent client connections.
+pub(crate) const CONNECTIONS_MAX: usize = 32 << 10;
+/// The maximum number of connections from one address.
+const CONNECTIONS_PER_CLIENT_MAX: usize = CONNECTIONS_MAX / 2;
+/// The idle time before the first TCP keepalive probe. Up to [`KEEPALIVE_PROBES`] are sent.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(180);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
+const KEEPALIVE_PROBES: u32 = 4;
+/// The limit for unsent bytes in a socket (`TCP_NOTSENT_LOWAT`). By default, a socket becomes writable only when a
+/// third of its buffer has drained, so a slow client would look like a stalled one for minutes.
 const UNSENT_MAX: u32 = 128 << 10;
 
-/// The numbers of connections by their clients' addresses.
+/// The number of connections per client address.
 #[derive(Clone, Default)]
-pub(crate) struct Guests(Arc<Mutex<BTreeMap<IpAddr, usize>>>);
+pub(crate) struct ConnectionLimiter(Arc<Mutex<BTreeMap<IpAddr, usize>>>);
 
-/// A place that is taken until this is dropped.
-pub(crate) struct Place {
-    guests: Guests,
+/// A permit for one connection, released on drop.
+pub(crate) struct ConnectionPermit {
+    limiter: ConnectionLimiter,
     address: IpAddr,
     _permit: OwnedSemaphorePermit,
 }
 
-impl Guests {
+impl ConnectionLimiter {
     fn all(&self) -> MutexGuard<'_, BTreeMap<IpAddr, usize>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A place for a client; `None` if it has too many. A proxy that is trusted stands for many clients.
-    pub(crate) fn seat(
+    /// Returns a permit, or `None` if the client is at its limit. Trusted proxies are exempt: they serve many clients.
+    pub(crate) fn try_acquire(
         &self,
         address: IpAddr,
         is_trusted: bool,
         permit: OwnedSemaphorePermit,
-    ) -> Option<Place> {
+    ) -> Option<ConnectionPermit> {
         let address = network(address);
         let mut all = self.all();
         let count = all.entry(address).or_default();
-        if *count >= OF_ONE_MAX && !is_trusted {
+        if *count >= CONNECTIONS_PER_CLIENT_MAX && !is_trusted {
             return None;
         }
         *count += 1;
-        Some(Place { guests: self.clone(), address, _permit: permit })
+        Some(ConnectionPermit { limiter: self.clone(), address, _permit: permit })
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let mut all = self.guests.all();
+        let mut all = self.limiter.all();
         if let Some(count) = all.get_mut(&self.address) {
             *count -= 1;
             if *count == 0 {
@@ -74,15 +74,15 @@ pub(crate) fn network(address: IpAddr) -> IpAddr {
     }
 }
 
-/// Prepares a client's connection. If its machine is gone without a word, it ends: a web socket may be silent for days, and
-/// would keep its place for ever.
+/// Sets the socket options of a client connection. TCP keepalive closes it if the client's machine disappears: a
+/// WebSocket may be idle for days, and would otherwise hold its permit forever.
 pub(crate) fn prepare(stream: &TcpStream) -> io::Result<()> {
     use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepcnt, set_tcp_keepidle, set_tcp_keepintvl};
     stream.set_nodelay(true)?;
     socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_MAX)?;
-    set_tcp_keepidle(stream, SILENCE)?;
-    set_tcp_keepintvl(stream, PROBE_EVERY)?;
-    set_tcp_keepcnt(stream, PROBES)?;
+    set_tcp_keepidle(stream, KEEPALIVE_IDLE)?;
+    set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL)?;
+    set_tcp_keepcnt(stream, KEEPALIVE_PROBES)?;
     Ok(set_socket_keepalive(stream, true)?)
 }
 
@@ -94,18 +94,18 @@ mod tests {
 
     #[tokio::test]
     async fn one_client_never_gets_all_places() {
-        let (places, guests) = (Arc::new(Semaphore::new(CONNECTIONS)), Guests::default());
-        let seat = |address: &str, is_trusted| {
-            let permit = places.clone().try_acquire_owned().expect("there is room");
-            guests.seat(address.parse().expect("an address"), is_trusted, permit)
+        let (permits, limiter) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), ConnectionLimiter::default());
+        let try_acquire = |address: &str, is_trusted| {
+            let permit = permits.clone().try_acquire_owned().expect("there is room");
+            limiter.try_acquire(address.parse().expect("an address"), is_trusted, permit)
         };
-        let mut taken: Vec<Place> = std::iter::from_fn(|| seat("192.0.2.1", false)).collect();
-        assert_eq!((taken.len(), places.available_permits()), (OF_ONE_MAX, CONNECTIONS - OF_ONE_MAX));
-        assert!(seat("192.0.2.2", false).is_some() && seat("192.0.2.1", true).is_some());
+        let mut taken: Vec<ConnectionPermit> = std::iter::from_fn(|| try_acquire("192.0.2.1", false)).collect();
+        assert_eq!((taken.len(), permits.available_permits()), (CONNECTIONS_PER_CLIENT_MAX, CONNECTIONS_MAX - CONNECTIONS_PER_CLIENT_MAX));
+        assert!(try_acquire("192.0.2.2", false).is_some() && try_acquire("192.0.2.1", true).is_some());
         taken.pop();
-        assert!(seat("192.0.2.1", false).is_some(), "a place is free again");
+        assert!(try_acquire("192.0.2.1", false).is_some(), "a place is free again");
         taken.clear();
-        assert!(guests.all().is_empty() && places.available_permits() == CONNECTIONS);
+        assert!(limiter.all().is_empty() && permits.available_permits() == CONNECTIONS_MAX);
     }
 
     #[tokio::test]
@@ -117,6 +117,6 @@ mod tests {
         let (_client, (accepted, _)) = (client.expect("it listens"), accepted.expect("a client"));
         prepare(&accepted).expect("it is open");
         assert!(socket_keepalive(&accepted).expect("it is open"));
-        assert_eq!(tcp_keepidle(&accepted).expect("it is open"), SILENCE);
+        assert_eq!(tcp_keepidle(&accepted).expect("it is open"), KEEPALIVE_IDLE);
     }
 }

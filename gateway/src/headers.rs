@@ -1,12 +1,12 @@
-//! The fields of heads that a gateway removes, adds and changes.
+//! The HTTP headers that a gateway removes, adds and changes.
 
 use http::header::{
     CONNECTION, COOKIE, HOST, HeaderMap, HeaderName, HeaderValue, SET_COOKIE, TE, TRAILER, TRANSFER_ENCODING,
 };
 use std::collections::BTreeMap;
 
-/// Fields about one connection, which are not passed on. `Connection` names others.
-const OF_CONNECTION: [&str; 7] = [
+/// Hop-by-hop headers, which are not forwarded. `Connection` may list more.
+const HOP_BY_HOP: [&str; 7] = [
     "connection",
     "keep-alive",
     "proxy-authenticate",
@@ -16,9 +16,9 @@ const OF_CONNECTION: [&str; 7] = [
     "upgrade",
 ];
 
-/// Removes fields that are only for the connection on which they came. Trailers are passed on, so the wish for them is, too.
+/// Removes hop-by-hop headers. `TE: trailers` is preserved, because trailers are forwarded.
 pub(crate) fn strip(headers: &mut HeaderMap) {
-    if !headers.keys().any(|name| name == TE || OF_CONNECTION.contains(&name.as_str())) {
+    if !headers.keys().any(|name| name == TE || HOP_BY_HOP.contains(&name.as_str())) {
         return;
     }
     let named: Vec<HeaderName> = headers
@@ -34,7 +34,7 @@ pub(crate) fn strip(headers: &mut HeaderMap) {
     for name in named.iter().filter(|name| **name != HOST && **name != TRAILER) {
         headers.remove(name);
     }
-    for name in OF_CONNECTION {
+    for name in HOP_BY_HOP {
         headers.remove(name);
     }
     headers.remove(TE);
@@ -48,7 +48,7 @@ pub(crate) fn is_only_chunked(headers: &HeaderMap) -> bool {
     headers.get_all(TRANSFER_ENCODING).iter().all(|coding| coding.as_bytes().eq_ignore_ascii_case(b"chunked"))
 }
 
-/// Joins the cookies of HTTP/2, which may come in several fields, into the one that HTTP/1 knows.
+/// Joins the `Cookie` headers, of which HTTP/2 allows several, into the single one that HTTP/1 requires.
 pub(crate) fn join_cookies(headers: &mut HeaderMap) {
     let cookies: Vec<&[u8]> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
     if cookies.len() > 1
@@ -63,11 +63,11 @@ pub(crate) fn cookie(headers: &HeaderMap, name: &str) -> Option<String> {
     let fields = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok());
     let mut cookies =
         fields.flat_map(|value| value.split(';')).filter_map(|cookie| cookie.trim().split_once('='));
-    cookies.find(|(known, _)| *known == name).map(|(_, value)| value.to_owned())
+    cookies.find(|(candidate, _)| *candidate == name).map(|(_, value)| value.to_owned())
 }
 
-/// Gives a client a cookie for its session.
-pub(crate) fn give_cookie(headers: &mut HeaderMap, name: &str, value: &str, is_tls: bool) {
+/// Sets a session cookie.
+pub(crate) fn set_session_cookie(headers: &mut HeaderMap, name: &str, value: &str, is_tls: bool) {
     let secure = if is_tls { "; Secure" } else { "" };
     if let Ok(cookie) =
         HeaderValue::from_str(&format!("{name}={value}; Path=/; HttpOnly; SameSite=Lax{secure}"))
@@ -76,31 +76,31 @@ pub(crate) fn give_cookie(headers: &mut HeaderMap, name: &str, value: &str, is_t
     }
 }
 
-/// Sets fields, or removes those with an empty value.
+/// Sets headers, or removes those with an empty value.
 pub(crate) fn change(headers: &mut HeaderMap, changes: &BTreeMap<String, String>) {
     for (name, value) in changes {
         set(headers, name, value);
     }
 }
 
-/// Removes the fields with such a name. Many programs take an underscore for a hyphen, so `X_Real_Ip` must not get past a
-/// change of `X-Real-Ip`. `is_meant` sees hyphens only.
-pub(crate) fn remove(headers: &mut HeaderMap, is_meant: impl Fn(&str) -> bool) {
-    let is_meant = |name: &&HeaderName| match name.as_str() {
-        name if name.contains('_') => is_meant(&name.replace('_', "-")),
-        name => is_meant(name),
+/// Removes the headers whose names match. Many applications treat an underscore as a hyphen, so `X_Real_Ip` must not
+/// bypass a change of `X-Real-Ip`. `is_match` receives names with hyphens only.
+pub(crate) fn remove(headers: &mut HeaderMap, is_match: impl Fn(&str) -> bool) {
+    let is_match = |name: &&HeaderName| match name.as_str() {
+        name if name.contains('_') => is_match(&name.replace('_', "-")),
+        name => is_match(name),
     };
-    let names: Vec<HeaderName> = headers.keys().filter(is_meant).cloned().collect();
+    let names: Vec<HeaderName> = headers.keys().filter(is_match).cloned().collect();
     for name in names {
         headers.remove(name);
     }
 }
 
-/// Sets a field; an empty value removes it. What is not possible in a head is left out.
+/// Sets a header; an empty value removes it. Invalid names and values are omitted.
 pub(crate) fn set(headers: &mut HeaderMap, name: &str, value: &str) {
     let Ok(name) = name.parse::<HeaderName>() else { return };
     let hyphenated = name.as_str().replace('_', "-");
-    remove(headers, |known| known == hyphenated);
+    remove(headers, |candidate| candidate == hyphenated);
     match HeaderValue::from_str(value) {
         Ok(value) if !value.is_empty() => headers.insert(name, value),
         _ => headers.remove(name),

@@ -1,8 +1,8 @@
-//! The gateway of a node: it answers HTTP for the services of the cluster, on ports 80 and 443.
+//! The gateway of a node: a reverse proxy that serves HTTP for the cluster's services, on ports 80 and 443.
 //!
-//! A gateway is a process of its own. Bytes from the Internet are not read by a process that holds the cluster's keys, and
-//! connections outlive the daemon. The daemon tells it a whole [`table::Table`] whenever something changes, and makes the
-//! connections to tasks. Which service answers is decided by `rswarm-routes`.
+//! The gateway is a separate process, so input from the Internet is never parsed by a process that holds the cluster's
+//! keys, and connections outlive the daemon. The daemon sends it a complete [`table::Table`] on every change, and opens
+//! the connections to tasks. `rswarm-routes` decides which service handles a request.
 
 #![forbid(unsafe_code)]
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The most clients whose rates are remembered.
+/// The maximum number of clients whose rates are tracked.
 const CLIENTS_MAX: usize = 100_000;
 /// The longest delay with which a request is admitted early instead of rejected, as in Traefik.
 const DELAY_MAX: Duration = Duration::from_millis(500);

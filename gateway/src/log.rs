@@ -1,5 +1,5 @@
-//! The access log: a line of JSON about each request, if an administrator wants that. A reader that is slow, or a flood of
-//! requests, costs lines and never holds a request up.
+//! The optional access log: one line of JSON per request. If the reader is slow or there are too many requests, lines
+//! are dropped; logging never delays a request.
 
 use crate::body::Body;
 use bytes::Bytes;
@@ -16,11 +16,11 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// The most lines in a second.
-const LINES_MAX: u32 = 1_000;
-/// The most lines that wait for a slow reader.
-const WAITING_MAX: usize = 1_000;
-/// The longest texts of clients in a line, in characters.
+/// The maximum number of lines per second.
+const LINES_PER_SECOND_MAX: u32 = 1_000;
+/// The maximum number of lines that are queued for a slow reader.
+const QUEUE_MAX: usize = 1_000;
+/// The maximum length of a client-supplied value, in characters.
 const TEXT_MAX: usize = 1_000;
 
 /// The access log.
@@ -33,7 +33,7 @@ pub(crate) struct Log {
 impl Log {
     /// A log with this output.
     pub(crate) fn new(mut output: Box<dyn Write + Send>) -> Self {
-        let (sender, lines) = sync_channel(WAITING_MAX);
+        let (sender, lines) = sync_channel(QUEUE_MAX);
         let skipped = Arc::new(AtomicU64::new(0));
         let missed = skipped.clone();
         std::thread::spawn(move || write(&lines, &mut output, &missed));
@@ -49,7 +49,7 @@ impl Log {
     }
 }
 
-/// Writes lines until there is no log any more.
+/// Writes lines until the log is dropped.
 fn write(lines: &Receiver<Vec<u8>>, output: &mut dyn Write, skipped: &AtomicU64) {
     let mut limit = Limit { since: Instant::now(), lines: 0 };
     for line in lines {
@@ -63,12 +63,12 @@ fn write(lines: &Receiver<Vec<u8>>, output: &mut dyn Write, skipped: &AtomicU64)
                 let _ = writeln!(output, "{{\"skipped\":{skipped}}}");
             }
         }
-        // Without a reader there is no log, but still a gateway.
+        // The gateway keeps running even if nothing reads the log.
         let _ = output.write_all(&line).and_then(|()| output.flush());
     }
 }
 
-/// The lines of the present second.
+/// Counts the lines in the current second.
 struct Limit {
     since: Instant,
     lines: u32,
@@ -79,13 +79,13 @@ impl Limit {
         if now.duration_since(self.since) >= Duration::from_secs(1) {
             *self = Self { since: now, lines: 0 };
         }
-        let admits = self.lines < LINES_MAX;
+        let admits = self.lines < LINES_PER_SECOND_MAX;
         self.lines += u32::from(admits);
         admits
     }
 }
 
-/// A line about a request. Queries are left out, because they may contain secrets.
+/// A log entry. The query is omitted, because it may contain secrets.
 #[derive(Serialize)]
 pub(crate) struct Line {
     time_ms: u128,
@@ -98,15 +98,15 @@ pub(crate) struct Line {
     service: String,
     version: u64,
     status: u16,
-    /// The bytes of the answer's body that were sent.
+    /// The number of response body bytes that were sent.
     bytes: u64,
-    /// The time until the answer began, and until it ended.
+    /// The time until the response started, and until it completed.
     latency_us: u128,
     duration_us: u128,
 }
 
 impl Line {
-    /// A line about a request that has just arrived.
+    /// Creates the entry for a request that has just arrived.
     pub(crate) fn new(client: IpAddr, host: &str, request: &Request<Incoming>) -> Self {
         let short = |text: &str| text.chars().take(TEXT_MAX).collect::<String>();
         let agent = request.headers().get(USER_AGENT).and_then(|agent| agent.to_str().ok());
@@ -127,35 +127,35 @@ impl Line {
         }
     }
 
-    /// The answer, which writes the line when it ends. `by` is the service that has answered, with the version of its
-    /// task's spec.
-    pub(crate) fn follow(
+    /// Wraps a response, so that the entry is written when it completes. `by` is the service that responded, with the
+    /// spec version of its task.
+    pub(crate) fn track(
         mut self,
         response: Response<Body>,
         by: Option<(&str, u64)>,
-        begun: Instant,
+        started: Instant,
         log: Log,
-    ) -> Response<Logged> {
+    ) -> Response<LoggedBody> {
         if let Some((service, version)) = by {
             (self.service, self.version) = (service.to_owned(), version);
         }
         self.status = response.status().as_u16();
-        self.latency_us = begun.elapsed().as_micros();
-        response.map(|body| Logged { body, line: self, begun, log })
+        self.latency_us = started.elapsed().as_micros();
+        response.map(|body| LoggedBody { body, line: self, started: started, log })
     }
 }
 
-/// An answer's body that writes a line when it ends, in whichever way.
-pub(crate) struct Logged {
+/// A response body that writes its log entry when it is dropped, whether or not it is complete.
+pub(crate) struct LoggedBody {
     body: Body,
     line: Line,
-    begun: Instant,
+    started: Instant,
     log: Log,
 }
 
-impl HttpBody for Logged {
+impl HttpBody for LoggedBody {
     type Data = Bytes;
-    type Error = crate::body::Broken;
+    type Error = crate::body::BodyError;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
@@ -179,9 +179,9 @@ impl HttpBody for Logged {
     }
 }
 
-impl Drop for Logged {
+impl Drop for LoggedBody {
     fn drop(&mut self) {
-        self.line.duration_us = self.begun.elapsed().as_micros();
+        self.line.duration_us = self.started.elapsed().as_micros();
         self.log.add(&self.line);
     }
 }

@@ -82,7 +82,7 @@ impl<'a> Exchange<'a> {
                 }
                 Err(_) => return reject(StatusCode::BAD_REQUEST, "the path is not valid"),
             },
-            Middleware::Compress if compress::is_understood(self.request.headers()) => {
+            Middleware::Compress if compress::accepts_gzip(self.request.headers()) => {
                 self.response_steps.push(ResponseStep::Compress);
             }
             Middleware::Compress => {}
@@ -111,18 +111,18 @@ impl<'a> Exchange<'a> {
     }
 
     async fn check_password(&mut self, auth: &BasicAuth) -> Result<(), EarlyResponse> {
-        let head = self.request.headers_mut();
-        let Some(user) = self.gateway.passwords.user(head, auth).await else {
+        let header_map = self.request.headers_mut();
+        let Some(user) = self.gateway.passwords.user(header_map, auth).await else {
             let mut response = error(StatusCode::UNAUTHORIZED, "");
             let challenge = format!("Basic realm=\"{}\"", auth.realm);
             headers::set(response.headers_mut(), WWW_AUTHENTICATE.as_str(), &challenge);
             return Err(Box::new(response));
         };
         if auth.removes_header {
-            head.remove(AUTHORIZATION);
+            header_map.remove(AUTHORIZATION);
         }
         if !auth.user_header.is_empty() {
-            headers::set(head, &auth.user_header, &user);
+            headers::set(header_map, &auth.user_header, &user);
         }
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! The first bytes of a connection from a trusted proxy. They may be a head of the PROXY protocol, version 1 or 2, which
-//! names the client.
+//! Inspects the first bytes of a connection. A trusted proxy may start with a PROXY protocol header, version 1 or 2,
+//! which has the client's address.
 
 use bytes::{Buf as _, BytesMut};
 use std::io::{self, IoSlice};
@@ -9,73 +9,73 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// The beginning of a head of version 1, which is a line of text.
-const TEXT: &[u8] = b"PROXY ";
-/// The most bytes in such a line.
-const TEXT_MAX: usize = 107;
-/// The beginning of a head of version 2.
-const BINARY: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
-/// The part of such a head that is always there.
-const BINARY_MIN: usize = 16;
-/// The most bytes in such a head. Proxies may add notes of their own.
-const BINARY_MAX: usize = 4 << 10;
+/// The signature of a version 1 header, which is a line of text.
+const V1_SIGNATURE: &[u8] = b"PROXY ";
+/// The maximum length of a version 1 header.
+const V1_BYTES_MAX: usize = 107;
+/// The signature of a version 2 header.
+const V2_SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
+/// The length of the fixed part of a version 2 header.
+const V2_BYTES_MIN: usize = 16;
+/// The maximum length of a version 2 header. Proxies may add their own TLVs.
+const V2_BYTES_MAX: usize = 4 << 10;
 
-/// The size of the first read, which holds most requests whole.
-const FIRST_READ: usize = 1 << 10;
+/// The size of the first read, which is enough for most requests.
+const FIRST_READ_BYTES: usize = 1 << 10;
 
-/// The meaning of a connection's first bytes.
+/// The result of parsing a PROXY protocol header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Opening {
-    /// It takes more bytes to tell.
-    Unclear,
-    /// The connection has no head of the PROXY protocol.
-    Plain,
-    /// A head with this length names the client, unless the proxy speaks for itself.
-    Head(usize, Option<SocketAddr>),
-    /// The head is damaged.
-    Damaged,
+enum ProxyHeader {
+    /// More bytes are needed.
+    Incomplete,
+    /// The connection has no PROXY protocol header.
+    Absent,
+    /// The header's length, and the client's address unless the connection is the proxy's own.
+    Complete(usize, Option<SocketAddr>),
+    /// The header is malformed.
+    Malformed,
 }
 
-impl Opening {
+impl ProxyHeader {
     fn read(bytes: &[u8]) -> Self {
         let begins = |mark: &[u8]| bytes.iter().zip(mark).all(|(byte, marked)| byte == marked);
-        if begins(BINARY) {
-            if bytes.len() < BINARY_MIN { Self::Unclear } else { Self::binary(bytes) }
-        } else if begins(TEXT) {
-            if bytes.len() < TEXT.len() { Self::Unclear } else { Self::text(bytes) }
+        if begins(V2_SIGNATURE) {
+            if bytes.len() < V2_BYTES_MIN { Self::Incomplete } else { Self::binary(bytes) }
+        } else if begins(V1_SIGNATURE) {
+            if bytes.len() < V1_SIGNATURE.len() { Self::Incomplete } else { Self::text(bytes) }
         } else {
-            Self::Plain
+            Self::Absent
         }
     }
 
     fn text(bytes: &[u8]) -> Self {
-        let Some(end) = bytes.windows(2).take(TEXT_MAX - 1).position(|pair| pair == b"\r\n") else {
-            return if bytes.len() < TEXT_MAX { Self::Unclear } else { Self::Damaged };
+        let Some(end) = bytes.windows(2).take(V1_BYTES_MAX - 1).position(|pair| pair == b"\r\n") else {
+            return if bytes.len() < V1_BYTES_MAX { Self::Incomplete } else { Self::Malformed };
         };
         let line = String::from_utf8_lossy(&bytes[..end]);
-        let words: Vec<&str> = line.split(' ').collect();
-        match words[..] {
-            [_, "UNKNOWN", ..] => Self::Head(end + 2, None),
+        let tokens: Vec<&str> = line.split(' ').collect();
+        match tokens[..] {
+            [_, "UNKNOWN", ..] => Self::Complete(end + 2, None),
             [_, "TCP4" | "TCP6", address, _, port, _] => {
                 match (address.parse::<IpAddr>(), port.parse::<u16>()) {
-                    (Ok(address), Ok(port)) => Self::Head(end + 2, Some(SocketAddr::new(address, port))),
-                    _ => Self::Damaged,
+                    (Ok(address), Ok(port)) => Self::Complete(end + 2, Some(SocketAddr::new(address, port))),
+                    _ => Self::Malformed,
                 }
             }
-            _ => Self::Damaged,
+            _ => Self::Malformed,
         }
     }
 
-    /// Reads a head of version 2, of which the part is there that is always there.
+    /// Parses a version 2 header. `bytes` must contain at least the fixed part.
     fn binary(bytes: &[u8]) -> Self {
         let (command, family) = (bytes[12], bytes[13]);
-        let length = BINARY_MIN + usize::from(u16::from_be_bytes([bytes[14], bytes[15]]));
-        if length > BINARY_MAX || command >> 4 != 2 {
-            return Self::Damaged;
+        let length = V2_BYTES_MIN + usize::from(u16::from_be_bytes([bytes[14], bytes[15]]));
+        if length > V2_BYTES_MAX || command >> 4 != 2 {
+            return Self::Malformed;
         }
-        let Some(rest) = bytes.get(BINARY_MIN..length) else { return Self::Unclear };
+        let Some(rest) = bytes.get(V2_BYTES_MIN..length) else { return Self::Incomplete };
         let client = match (command & 0xf, family, rest) {
-            // A check of the proxy's own.
+            // LOCAL: the proxy's own health check.
             (0, ..) => None,
             (1, 0x11, [a, b, c, d, _, _, _, _, high, low, _, _, ..]) => {
                 let port = u16::from_be_bytes([*high, *low]);
@@ -83,26 +83,26 @@ impl Opening {
             }
             (1, 0x21, _) => {
                 let (Some(address), Some([high, low])) = (rest.first_chunk::<16>(), rest.get(32..34)) else {
-                    return Self::Damaged;
+                    return Self::Malformed;
                 };
                 Some(SocketAddr::from((Ipv6Addr::from(*address), u16::from_be_bytes([*high, *low]))))
             }
-            (1, 0x11, _) => return Self::Damaged,
-            // Another kind of network.
+            (1, 0x11, _) => return Self::Malformed,
+            // Another address family.
             (1, ..) => None,
-            _ => return Self::Damaged,
+            _ => return Self::Malformed,
         };
-        Self::Head(length, client)
+        Self::Complete(length, client)
     }
 }
 
 /// A client's connection, of which some bytes may have been read already.
-pub(crate) struct Opened {
+pub(crate) struct PeekedStream {
     stream: TcpStream,
     read: BytesMut,
 }
 
-impl Opened {
+impl PeekedStream {
     pub(crate) fn new(stream: TcpStream) -> Self {
         Self { stream, read: BytesMut::new() }
     }
@@ -111,7 +111,7 @@ impl Opened {
     pub(crate) async fn is_http2(&mut self) -> io::Result<bool> {
         const PREFACE: &[u8] = b"PRI * ";
         while self.read.len() < PREFACE.len() && PREFACE.starts_with(&self.read) {
-            self.read.reserve(FIRST_READ);
+            self.read.reserve(FIRST_READ_BYTES);
             if self.stream.read_buf(&mut self.read).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
@@ -119,19 +119,19 @@ impl Opened {
         Ok(self.read.starts_with(PREFACE))
     }
 
-    /// Takes a head of the PROXY protocol, if the connection begins with one, and returns the client that it names.
-    pub(crate) async fn introduction(&mut self) -> io::Result<Option<SocketAddr>> {
+    /// Consumes the PROXY protocol header, if there is one, and returns the client's address from it.
+    pub(crate) async fn read_proxy_header(&mut self) -> io::Result<Option<SocketAddr>> {
         loop {
-            match Opening::read(&self.read) {
-                Opening::Plain => return Ok(None),
-                Opening::Head(length, client) => {
+            match ProxyHeader::read(&self.read) {
+                ProxyHeader::Absent => return Ok(None),
+                ProxyHeader::Complete(length, client) => {
                     self.read.advance(length);
                     return Ok(client);
                 }
-                Opening::Damaged => {
-                    return Err(io::Error::new(io::ErrorKind::InvalidData, "its PROXY protocol is damaged"));
+                ProxyHeader::Malformed => {
+                    return Err(io::Error::new(io::ErrorKind::InvalidData, "malformed PROXY protocol header"));
                 }
-                Opening::Unclear => {
+                ProxyHeader::Incomplete => {
                     if self.stream.read_buf(&mut self.read).await? == 0 {
                         return Err(io::ErrorKind::UnexpectedEof.into());
                     }
@@ -141,7 +141,7 @@ impl Opened {
     }
 }
 
-impl AsyncRead for Opened {
+impl AsyncRead for PeekedStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -159,7 +159,7 @@ impl AsyncRead for Opened {
     }
 }
 
-impl AsyncWrite for Opened {
+impl AsyncWrite for PeekedStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
@@ -192,7 +192,7 @@ mod tests {
     /// A head of version 2 with this command, family and rest.
     fn binary(command: u8, family: u8, rest: &[u8]) -> Vec<u8> {
         let length = u16::try_from(rest.len()).expect("it is short").to_be_bytes();
-        [BINARY, &[command, family], &length, rest].concat()
+        [V2_SIGNATURE, &[command, family], &length, rest].concat()
     }
 
     #[test]
@@ -211,17 +211,17 @@ mod tests {
             (binary(0x21, 0x31, &[0; 216]), None),
         ] {
             for length in 0..head.len() {
-                assert_eq!(Opening::read(&head[..length]), Opening::Unclear, "{length} of {head:?}");
+                assert_eq!(ProxyHeader::read(&head[..length]), ProxyHeader::Incomplete, "{length} of {head:?}");
             }
             let all = [&head[..], b"GET / HTTP/1.1\r\n"].concat();
-            assert_eq!(Opening::read(&all), Opening::Head(head.len(), named));
+            assert_eq!(ProxyHeader::read(&all), ProxyHeader::Complete(head.len(), named));
         }
     }
 
     #[test]
     fn other_bytes_are_left_alone_and_damaged_heads_refused() {
         for plain in [&b"GET /"[..], b"PRI * HTTP/2.0", b"POST", b"\r\n\r\nGET", b"\x16\x03\x01"] {
-            assert_eq!(Opening::read(plain), Opening::Plain, "{plain:?}");
+            assert_eq!(ProxyHeader::read(plain), ProxyHeader::Absent, "{plain:?}");
         }
         let long = [&b"PROXY TCP4 "[..], &[b'1'; 200]].concat();
         for damaged in [
@@ -235,7 +235,7 @@ mod tests {
             &binary(0x21, 0x21, &[0; 33]),
             &binary(0x21, 0x11, &[0; 5_000]),
         ] {
-            assert_eq!(Opening::read(damaged), Opening::Damaged, "{damaged:?}");
+            assert_eq!(ProxyHeader::read(damaged), ProxyHeader::Malformed, "{damaged:?}");
         }
     }
 }

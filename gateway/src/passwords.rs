@@ -1,5 +1,5 @@
-//! Passwords of basic authentication, as `htpasswd` hashes them. Hashes are slow on purpose, and browsers send the password
-//! with each request, so a right one is remembered for a while.
+//! Verifies basic authentication passwords against `htpasswd` hashes. The hashes are deliberately slow, and browsers
+//! send the password with each request, so successful checks are cached.
 
 use crate::apr1;
 use base64::Engine as _;
@@ -13,35 +13,35 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-/// How long a right password is remembered.
-const REMEMBERED: Duration = Duration::from_secs(300);
-/// The most passwords that are remembered.
-const REMEMBERED_MAX: usize = 4_096;
-/// Passwords that are checked at the same time. Others wait, so that guesses do not take all processors.
-const AT_ONCE: usize = 2;
+/// How long a successful check is cached.
+const CACHE_TTL: Duration = Duration::from_secs(300);
+/// The maximum number of cache entries.
+const CACHE_ENTRIES_MAX: usize = 4_096;
+/// The maximum number of concurrent checks. Others wait, so that a brute-force attack cannot use all CPUs.
+const CONCURRENT_CHECKS_MAX: usize = 2;
 
-/// The right passwords that are remembered.
+/// Verifies passwords, and caches the successful checks.
 pub(crate) struct Passwords {
     /// By the digest of password and hash.
-    right: Mutex<BTreeMap<[u8; 32], Instant>>,
-    /// The requests that wait for each hash, so that guesses at one password hold up no other.
+    cache: Mutex<BTreeMap<[u8; 32], Instant>>,
+    /// A queue for each hash, so that an attack on one password does not delay the others.
     queues: Mutex<BTreeMap<String, Arc<Semaphore>>>,
-    turns: Semaphore,
+    permits: Semaphore,
 }
 
 impl Default for Passwords {
     fn default() -> Self {
-        Self { right: Mutex::default(), queues: Mutex::default(), turns: Semaphore::new(AT_ONCE) }
+        Self { cache: Mutex::default(), queues: Mutex::default(), permits: Semaphore::new(CONCURRENT_CHECKS_MAX) }
     }
 }
 
 impl Passwords {
-    fn right(&self) -> MutexGuard<'_, BTreeMap<[u8; 32], Instant>> {
-        self.right.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cache(&self) -> MutexGuard<'_, BTreeMap<[u8; 32], Instant>> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn is_remembered(&self, known: &[u8; 32]) -> bool {
-        self.right().get(known).is_some_and(|since| since.elapsed() < REMEMBERED)
+    fn is_cached(&self, cache_key: &[u8; 32]) -> bool {
+        self.cache().get(cache_key).is_some_and(|since| since.elapsed() < CACHE_TTL)
     }
 
     /// The queue for a hash, of which one password is checked at a time.
@@ -51,36 +51,36 @@ impl Passwords {
         queues.entry(hash.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(1))).clone()
     }
 
-    /// The user whose password a request has.
+    /// Returns the user if the request has valid credentials.
     pub(crate) async fn user(&self, headers: &HeaderMap, auth: &BasicAuth) -> Option<String> {
         let (user, password) = credentials(headers)?;
         let hash = auth.users.get(&user)?.clone();
-        let known = digest(&SHA256, format!("{hash}\0{password}").as_bytes());
-        let known: [u8; 32] = known.as_ref().try_into().ok()?;
-        if self.is_remembered(&known) {
+        let cache_key = digest(&SHA256, format!("{hash}\0{password}").as_bytes());
+        let cache_key: [u8; 32] = cache_key.as_ref().try_into().ok()?;
+        if self.is_cached(&cache_key) {
             return Some(user);
         }
         let queue = self.queue(&hash);
-        let _place = queue.acquire().await.ok()?;
+        let _queue_permit = queue.acquire().await.ok()?;
         // A browser sends many requests at once, and one check is enough for them.
-        if self.is_remembered(&known) {
+        if self.is_cached(&cache_key) {
             return Some(user);
         }
-        let _turn = self.turns.acquire().await.ok()?;
-        let is_right = tokio::task::spawn_blocking(move || is_right(&password, &hash)).await.ok()?;
-        if !is_right {
+        let _permit = self.permits.acquire().await.ok()?;
+        let password_matches = tokio::task::spawn_blocking(move || password_matches(&password, &hash)).await.ok()?;
+        if !password_matches {
             return None;
         }
-        let mut right = self.right();
-        if right.len() >= REMEMBERED_MAX {
-            right.clear();
+        let mut cache = self.cache();
+        if cache.len() >= CACHE_ENTRIES_MAX {
+            cache.clear();
         }
-        right.insert(known, Instant::now());
+        cache.insert(cache_key, Instant::now());
         Some(user)
     }
 }
 
-/// The name and the password in a head.
+/// The username and password in the `Authorization` header.
 fn credentials(headers: &HeaderMap) -> Option<(String, String)> {
     let (scheme, encoded) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     let decoded =
@@ -90,13 +90,13 @@ fn credentials(headers: &HeaderMap) -> Option<(String, String)> {
     Some((user, password))
 }
 
-/// Whether a hash is that of the password.
-fn is_right(password: &str, hash: &str) -> bool {
+/// Whether the password matches the hash.
+fn password_matches(password: &str, hash: &str) -> bool {
     if let Some(sha) = hash.strip_prefix("{SHA}") {
         return BASE64_STANDARD.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, password.as_bytes())) == sha;
     }
-    match hash.starts_with(apr1::BEGIN) {
-        true => apr1::is_right(password, hash),
+    match hash.starts_with(apr1::PREFIX) {
+        true => apr1::password_matches(password, hash),
         false => bcrypt::verify(password, hash).unwrap_or(false),
     }
 }
@@ -164,7 +164,7 @@ mod tests {
             "$apr1$abcdefgh$h9FWgUz3n9YxylKLlR5SQ/",
             "$2y$04$CCCCCCCCCCCCCCCCCCCCC.4K7lyz.nKATbsiu/RcZjqWyDNnj87qG",
         ] {
-            assert!(is_right("secret", hash) && !is_right("Secret", hash), "{hash}");
+            assert!(password_matches("secret", hash) && !password_matches("Secret", hash), "{hash}");
         }
     }
 }

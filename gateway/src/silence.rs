@@ -1,4 +1,4 @@
-//! Clients that say nothing. Only silence counts, never the duration of a request: a slow line is no attack.
+//! Timeouts for client connections. They limit inactivity, not a request's duration: a slow link is not an attack.
 
 use crate::request_line::RequestLine;
 use bytes::Bytes;
@@ -11,18 +11,18 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, sleep_until};
 
-/// The most bytes in the head of a request.
-pub(crate) const HEAD_BYTES_MAX: usize = 64 << 10;
+/// The maximum size of a request's headers, in bytes.
+pub(crate) const HEADER_BYTES_MAX: usize = 64 << 10;
 
-/// The silence that clients are allowed.
+/// The timeouts for client connections.
 #[derive(Clone, Copy, Debug)]
 pub struct Patience {
     /// Between two requests.
     pub idle: Duration,
-    /// From the first byte of a request to the end of its head.
-    pub head: Duration,
+    /// From the first byte of a request to the end of its headers.
+    pub header: Duration,
     /// While the client sends a body.
-    pub within: Duration,
+    pub body: Duration,
     /// While the client does not read a response.
     pub send: Duration,
 }
@@ -30,89 +30,88 @@ pub struct Patience {
 impl Default for Patience {
     fn default() -> Self {
         let seconds = Duration::from_secs;
-        Self { idle: seconds(180), head: seconds(10), within: seconds(60), send: seconds(600) }
+        Self { idle: seconds(180), header: seconds(10), body: seconds(60), send: seconds(600) }
     }
 }
 
 /// The state of a client's connection.
 pub(crate) struct Activity {
-    patience: Patience,
+    timeouts: Patience,
     state: Mutex<State>,
 }
 
 struct State {
-    /// Requests that are being answered.
+    /// The number of in-flight requests.
     requests: usize,
     /// Whether there has been any request.
     has_served: bool,
-    /// Whether a part of a head has arrived. With HTTP/2 this is not known, and never set.
-    has_begun: bool,
+    /// Whether part of the request headers has arrived. Never set for HTTP/2, where this is not known.
+    has_partial_headers: bool,
     is_http2: bool,
-    /// When the connection became idle, or the head began.
+    /// When the connection became idle, or the headers started.
     since: Instant,
-    /// When the client stopped taking an answer.
+    /// When the client stopped reading a response.
     blocked: Option<Instant>,
-    /// The bytes since the head began, with HTTP/1.
-    head: Vec<u8>,
+    /// The bytes received since the headers started (HTTP/1 only).
+    header: Vec<u8>,
     line: RequestLine,
-    /// The request bodies and tunnels that have not ended. While there is one, bytes may not belong to a head.
+    /// The number of open request bodies and tunnels. While there is one, incoming bytes may not be headers.
     open_bodies: usize,
     /// The timeout for an unread response, if the last route has its own.
     send_timeout: Option<Duration>,
 }
 
-/// The most bytes that an idle connection keeps of its last head.
-const HEAD_KEPT: usize = 4 << 10;
+/// The maximum capacity of the header buffer that an idle connection retains.
+const HEADER_BUFFER_RETAINED_MAX: usize = 4 << 10;
 
-/// A request that is being answered.
-pub(crate) struct Busy(Arc<Activity>);
+/// A guard that marks a request as in flight.
+pub(crate) struct RequestGuard(Arc<Activity>);
 
 impl Activity {
-    pub(crate) fn new(patience: Patience, is_http2: bool) -> Arc<Self> {
+    pub(crate) fn new(timeouts: Patience, is_http2: bool) -> Arc<Self> {
         let state = State {
             requests: 0,
             has_served: false,
-            has_begun: false,
+            has_partial_headers: false,
             is_http2,
             since: Instant::now(),
             blocked: None,
-            head: Vec::new(),
+            header: Vec::new(),
             line: RequestLine::Done,
             open_bodies: 0,
             send_timeout: None,
         };
-        Arc::new(Self { patience, state: Mutex::new(state) })
+        Arc::new(Self { timeouts, state: Mutex::new(state) })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes a request, until the result is dropped.
-    pub(crate) fn begin(self: &Arc<Self>) -> Busy {
+    /// Marks a request as in flight until the result is dropped.
+    pub(crate) fn begin(self: &Arc<Self>) -> RequestGuard {
         let mut state = self.state();
         state.requests += 1;
         state.has_served = true;
-        if !std::mem::take(&mut state.has_begun) {
-            // The request came together with the one before.
-            state.head.clear();
+        if !std::mem::take(&mut state.has_partial_headers) {
+            // The request was pipelined behind the previous one.
+            state.header.clear();
         }
         drop(state);
-        Busy(self.clone())
+        RequestGuard(self.clone())
     }
 
-    /// Whether the head of the present request names the length of its body. Of a request that came together with the
-    /// one before, this is not known.
-    pub(crate) fn names_length(&self) -> bool {
-        names_length(&self.state().head)
+    /// Whether the current request has a `Content-Length` header. This is not known for a pipelined request.
+    pub(crate) fn has_content_length(&self) -> bool {
+        has_content_length(&self.state().header)
     }
 
-    /// Notes that a request has a body or may become a tunnel.
+    /// Records that a request has a body or may become a tunnel.
     pub(crate) fn begin_body(&self) {
         self.state().open_bodies += 1;
     }
 
-    /// Notes that a body has been read to its end.
+    /// Records that a body has been read completely.
     pub(crate) fn end_body(&self) {
         let mut state = self.state();
         state.open_bodies = state.open_bodies.saturating_sub(1);
@@ -122,21 +121,21 @@ impl Activity {
         self.state().send_timeout = timeout;
     }
 
-    /// Notes bytes from the client. Returns their replacement if they have a request target that needs encoding.
-    fn heard(&self, bytes: &[u8]) -> Option<Vec<u8>> {
+    /// Records bytes from the client. Returns their replacement if they have a request target that needs encoding.
+    fn record_read(&self, bytes: &[u8]) -> Option<Vec<u8>> {
         let mut state = self.state();
-        // With HTTP/2, clients also send frames that are no requests, and would never be idle.
+        // HTTP/2 clients also send control frames, and would never be considered idle.
         if state.requests > 0 || state.is_http2 {
             return None;
         }
-        if !state.has_begun {
+        if !state.has_partial_headers {
             state.since = Instant::now();
-            state.has_begun = true;
-            state.head.clear();
+            state.has_partial_headers = true;
+            state.header.clear();
             state.line = if state.open_bodies == 0 { RequestLine::Start } else { RequestLine::Done };
         }
-        if state.head.len() < HEAD_BYTES_MAX {
-            state.head.extend_from_slice(bytes);
+        if state.header.len() < HEADER_BYTES_MAX {
+            state.header.extend_from_slice(bytes);
         }
         state.line.encode(bytes)
     }
@@ -146,34 +145,34 @@ impl Activity {
         state.blocked = if is_blocked { state.blocked.or_else(|| Some(Instant::now())) } else { None };
     }
 
-    /// The end of the present silence, if it has one.
-    fn due(&self) -> Option<Instant> {
+    /// The deadline of the timeout that currently applies, if any.
+    fn deadline(&self) -> Option<Instant> {
         let state = self.state();
         let (since, limit) = match state.blocked {
-            Some(since) => (since, state.send_timeout.unwrap_or(self.patience.send)),
+            Some(since) => (since, state.send_timeout.unwrap_or(self.timeouts.send)),
             None if state.requests > 0 => return None,
-            None if state.has_begun => (state.since, self.patience.head),
-            None => (state.since, self.patience.idle),
+            None if state.has_partial_headers => (state.since, self.timeouts.header),
+            None => (state.since, self.timeouts.idle),
         };
         Some(since + limit)
     }
 
-    /// Returns when the connection has had a request. It has to be polled as [`Self::silence`].
+    /// Waits until the connection has received a request. Must be polled in the same way as [`Self::silence`].
     pub(crate) async fn has_served(&self) {
         poll_fn(|_| if self.state().has_served { Poll::Ready(()) } else { Poll::Pending }).await;
     }
 
-    /// Returns when the client has been silent for too long. It has to be polled after the connection, in the same
-    /// task, since nothing else wakes it when the state changes.
+    /// Waits until the client times out. Must be polled after the connection, in the same task, since nothing else
+    /// wakes it when the state changes.
     pub(crate) async fn silence(&self) {
         let mut sleep = pin!(sleep_until(Instant::now()));
         poll_fn(|cx| {
             loop {
-                let Some(due) = self.due() else { return Poll::Pending };
-                if due <= Instant::now() {
+                let Some(deadline) = self.deadline() else { return Poll::Pending };
+                if deadline <= Instant::now() {
                     return Poll::Ready(());
                 }
-                sleep.as_mut().reset(due);
+                sleep.as_mut().reset(deadline);
                 ready!(sleep.as_mut().poll(cx));
             }
         })
@@ -181,34 +180,34 @@ impl Activity {
     }
 }
 
-impl Drop for Busy {
+impl Drop for RequestGuard {
     fn drop(&mut self) {
         let mut state = self.0.state();
         state.requests -= 1;
         state.since = Instant::now();
-        if state.head.capacity() > HEAD_KEPT {
-            state.head = Vec::new();
+        if state.header.capacity() > HEADER_BUFFER_RETAINED_MAX {
+            state.header = Vec::new();
         }
     }
 }
 
-/// Whether the head at the beginning of these bytes has a `Content-Length`.
-fn names_length(bytes: &[u8]) -> bool {
+/// Whether the headers at the start of these bytes include `Content-Length`.
+fn has_content_length(bytes: &[u8]) -> bool {
     const NAME: &[u8] = b"content-length:";
     let lines = bytes.trim_ascii_start().split(|byte| *byte == b'\n');
-    let mut head = lines.take_while(|line| !line.trim_ascii_end().is_empty());
-    head.any(|line| line.get(..NAME.len()).is_some_and(|name| name.eq_ignore_ascii_case(NAME)))
+    let mut header = lines.take_while(|line| !line.trim_ascii_end().is_empty());
+    header.any(|line| line.get(..NAME.len()).is_some_and(|name| name.eq_ignore_ascii_case(NAME)))
 }
 
-/// A client's connection that notes its activity.
-pub(crate) struct Watched<S> {
+/// A client connection that records its activity.
+pub(crate) struct MonitoredStream<S> {
     stream: S,
     activity: Arc<Activity>,
     /// Encoded bytes that have not been read yet.
     encoded: Bytes,
 }
 
-impl<S> Watched<S> {
+impl<S> MonitoredStream<S> {
     pub(crate) fn new(stream: S, activity: Arc<Activity>) -> Self {
         Self { stream, activity, encoded: Bytes::new() }
     }
@@ -219,7 +218,7 @@ impl<S> Watched<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for MonitoredStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -229,7 +228,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
             let before = buffer.filled().len();
             ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
             let bytes = Some(&buffer.filled()[before..]).filter(|bytes| !bytes.is_empty());
-            let Some(encoded) = bytes.and_then(|bytes| self.activity.heard(bytes)) else {
+            let Some(encoded) = bytes.and_then(|bytes| self.activity.record_read(bytes)) else {
                 return Poll::Ready(Ok(()));
             };
             buffer.set_filled(before);
@@ -241,7 +240,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for MonitoredStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let wrote = Pin::new(&mut self.stream).poll_write(cx, bytes);
         self.note(wrote)
@@ -283,7 +282,7 @@ mod tests {
             ("POST / HTTP/1.1\r\nx-content-length: 5\r\n\r\ncontent-length: 5\r\n", false),
             ("", false),
         ] {
-            assert_eq!(names_length(text.as_bytes()), names, "{text}");
+            assert_eq!(has_content_length(text.as_bytes()), names, "{text}");
         }
     }
 
@@ -291,23 +290,23 @@ mod tests {
     fn a_client_of_http_2_is_idle_though_it_answers_questions() {
         let activity = Activity::new(Patience::default(), true);
         drop(activity.begin());
-        let due = activity.due();
-        activity.heard(b"the answer to a ping");
-        assert_eq!(activity.due(), due);
+        let deadline = activity.deadline();
+        activity.record_read(b"the answer to a ping");
+        assert_eq!(activity.deadline(), deadline);
     }
 
     #[test]
     fn the_head_of_a_request_that_came_with_another_is_not_known() {
         let activity = Activity::new(Patience::default(), false);
-        let head = b"POST / HTTP/1.1\r\ncontent-length: 0\r\n\r\n";
+        let header = b"POST / HTTP/1.1\r\ncontent-length: 0\r\n\r\n";
         for _ in 0..2 {
-            activity.heard(head);
+            activity.record_read(header);
             let first = activity.begin();
-            assert!(activity.names_length());
-            activity.heard(head);
+            assert!(activity.has_content_length());
+            activity.record_read(header);
             drop(first);
             let second = activity.begin();
-            assert!(!activity.names_length());
+            assert!(!activity.has_content_length());
             drop(second);
         }
     }

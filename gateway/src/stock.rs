@@ -1,7 +1,7 @@
-//! Sockets in the networks of tasks, made by the daemon and not connected yet. With them, a gateway reaches tasks while no
-//! daemon runs.
+//! A pool of unconnected sockets that the daemon has created in the tasks' networks. The gateway uses them to reach
+//! tasks while the daemon is down.
 
-use crate::calls::{REACHED, SOCKETS_MAX, Supply, answer, ask};
+use crate::calls::{REACHED, SOCKETS_MAX, Supply, receive_response, send_request};
 use crate::table::Table;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -14,78 +14,78 @@ use tokio::net::{TcpSocket, UnixStream};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-/// The number of sockets for each network. A daemon is away for a moment only, in which most requests use open connections.
-const SOCKETS: usize = SOCKETS_MAX;
-/// How long the daemon may take to answer.
-const ANSWER: Duration = Duration::from_secs(5);
-/// The pause after it has not answered, or has no socket: a network may be just about to begin. It doubles each time.
-const AGAIN: Duration = Duration::from_millis(500);
-const AGAIN_MAX: Duration = Duration::from_secs(60);
+/// The number of sockets per network. The daemon is down only briefly, and most requests reuse open connections.
+const SOCKETS_PER_NETWORK: usize = SOCKETS_MAX;
+/// The timeout for the daemon's response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The delay after a failed request, such as for a network that is still being created. It doubles each time.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 
-/// The sockets.
+/// The spare sockets of all networks.
 #[derive(Debug, Default)]
-pub(crate) struct Stock {
-    networks: Mutex<BTreeMap<u32, Shelf>>,
+pub(crate) struct SocketPool {
+    networks: Mutex<BTreeMap<u32, NetworkSockets>>,
     wanted: Notify,
 }
 
 /// The sockets of one network.
 #[derive(Debug)]
-struct Shelf {
+struct NetworkSockets {
     /// The gateway's address there, to which the sockets are bound.
     address: Ipv4Addr,
     sockets: Vec<OwnedFd>,
 }
 
-impl Stock {
-    fn networks(&self) -> MutexGuard<'_, BTreeMap<u32, Shelf>> {
+impl SocketPool {
+    fn networks(&self) -> MutexGuard<'_, BTreeMap<u32, NetworkSockets>> {
         self.networks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps sockets for the networks of the table from now on. Returns the networks on which the gateway no longer has the
-    /// same address: connections from the former one are dead.
-    pub(crate) fn follow(&self, table: &Table) -> BTreeSet<u32> {
+    /// Tracks the networks of the table. Returns those on which the gateway's address has changed or was removed:
+    /// connections from the old address are dead.
+    pub(crate) fn track(&self, table: &Table) -> BTreeSet<u32> {
         let of_services = table.services.iter().filter_map(|service| {
             let network = service.tasks.first()?.network;
             Some((network, service.own_address?))
         });
         let wanted: BTreeMap<u32, Ipv4Addr> = of_services.collect();
         let mut networks = self.networks();
-        let is_lost = |(network, shelf): &(&u32, &Shelf)| wanted.get(network) != Some(&shelf.address);
+        let is_lost = |(network, pool): &(&u32, &NetworkSockets)| wanted.get(network) != Some(&pool.address);
         let lost: BTreeSet<u32> = networks.iter().filter(is_lost).map(|(network, _)| *network).collect();
         networks.retain(|network, _| !lost.contains(network));
         for (network, address) in wanted {
-            networks.entry(network).or_insert_with(|| Shelf { address, sockets: Vec::new() });
+            networks.entry(network).or_insert_with(|| NetworkSockets { address, sockets: Vec::new() });
         }
         self.wanted.notify_one();
         lost
     }
 
-    /// A socket of a network, if one is left.
+    /// Takes a socket for a network, if one is left.
     pub(crate) fn take(&self, network: u32) -> io::Result<TcpSocket> {
-        let socket = self.networks().get_mut(&network).and_then(|shelf| shelf.sockets.pop());
+        let socket = self.networks().get_mut(&network).and_then(|pool| pool.sockets.pop());
         self.wanted.notify_one();
         let socket = TcpStream::from(socket.ok_or(io::ErrorKind::NetworkUnreachable)?);
         socket.set_nonblocking(true)?;
         Ok(TcpSocket::from_std_stream(socket))
     }
 
-    /// Asks the daemon at `path` for sockets whenever some are missing. Never ends.
+    /// Requests sockets from the daemon at `path` whenever the pool is not full. Never returns.
     pub(crate) async fn fill(&self, path: &Path) {
-        let mut pause = AGAIN;
+        let mut pause = RETRY_DELAY;
         loop {
             let mut is_complete = true;
             for (network, address, count) in self.missing() {
-                let asked = timeout(ANSWER, supply(path, Supply { network, sockets: count })).await;
-                match asked.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+                let response = timeout(RESPONSE_TIMEOUT, request_sockets(path, Supply { network, sockets: count })).await;
+                match response.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
                     Ok(sockets) => self.put(network, address, sockets),
                     Err(error) => {
-                        tracing::debug!(network, %error, "the daemon has no sockets for this network");
+                        tracing::debug!(network, %error, "cannot get sockets for this network from the daemon");
                         is_complete = false;
                     }
                 }
             }
-            pause = if is_complete { AGAIN } else { (pause * 2).min(AGAIN_MAX) };
+            pause = if is_complete { RETRY_DELAY } else { (pause * 2).min(RETRY_DELAY_MAX) };
             tokio::select! {
                 () = self.wanted.notified() => {}
                 () = sleep(pause), if !is_complete => {}
@@ -93,25 +93,25 @@ impl Stock {
         }
     }
 
-    /// The networks with too few sockets, with the gateway's addresses there and the numbers of sockets that they lack.
+    /// The networks with too few sockets, each with the gateway's address and the number of missing sockets.
     fn missing(&self) -> Vec<(u32, Ipv4Addr, usize)> {
         let networks = self.networks();
-        let lacking = networks.iter().filter(|(_, shelf)| shelf.sockets.len() < SOCKETS);
-        lacking.map(|(network, shelf)| (*network, shelf.address, SOCKETS - shelf.sockets.len())).collect()
+        let lacking = networks.iter().filter(|(_, pool)| pool.sockets.len() < SOCKETS_PER_NETWORK);
+        lacking.map(|(network, pool)| (*network, pool.address, SOCKETS_PER_NETWORK - pool.sockets.len())).collect()
     }
 
     /// Adds sockets that are bound to the gateway's address on a network.
     pub(crate) fn put(&self, network: u32, address: Ipv4Addr, sockets: Vec<OwnedFd>) {
-        if let Some(shelf) = self.networks().get_mut(&network).filter(|shelf| shelf.address == address) {
-            shelf.sockets.extend(sockets);
+        if let Some(pool) = self.networks().get_mut(&network).filter(|pool| pool.address == address) {
+            pool.sockets.extend(sockets);
         }
     }
 }
 
-async fn supply(path: &Path, request: Supply) -> io::Result<Vec<OwnedFd>> {
+async fn request_sockets(path: &Path, request: Supply) -> io::Result<Vec<OwnedFd>> {
     let mut stream = UnixStream::connect(path).await?;
-    ask(&mut stream, &request).await?;
-    match answer(&stream).await? {
+    send_request(&mut stream, &request).await?;
+    match receive_response(&stream).await? {
         (REACHED, sockets) if !sockets.is_empty() => Ok(sockets),
         _ => Err(io::ErrorKind::NetworkUnreachable.into()),
     }
@@ -135,18 +135,18 @@ mod tests {
 
     #[test]
     fn sockets_are_kept_as_long_as_the_gateway_has_their_address() {
-        let stock = Stock::default();
-        assert!(stock.follow(&table(None)).is_empty());
+        let stock = SocketPool::default();
+        assert!(stock.track(&table(None)).is_empty());
         assert!(stock.missing().is_empty(), "its connections pass through the daemon");
         let own = [10, 0, 0, 9];
-        assert!(stock.follow(&table(Some(own))).is_empty());
-        assert_eq!(stock.missing(), [(7, own.into(), SOCKETS)]);
+        assert!(stock.track(&table(Some(own))).is_empty());
+        assert_eq!(stock.missing(), [(7, own.into(), SOCKETS_PER_NETWORK)]);
         stock.put(7, own.into(), vec![socket()]);
         stock.put(7, [10, 0, 0, 8].into(), vec![socket()]);
-        assert!(stock.follow(&table(Some(own))).is_empty());
-        assert_eq!(stock.missing(), [(7, own.into(), SOCKETS - 1)], "one came too late");
-        assert_eq!(stock.follow(&table(Some([10, 0, 0, 8]))), [7].into());
-        assert_eq!(stock.missing(), [(7, [10, 0, 0, 8].into(), SOCKETS)]);
+        assert!(stock.track(&table(Some(own))).is_empty());
+        assert_eq!(stock.missing(), [(7, own.into(), SOCKETS_PER_NETWORK - 1)], "one came too late");
+        assert_eq!(stock.track(&table(Some([10, 0, 0, 8]))), [7].into());
+        assert_eq!(stock.missing(), [(7, [10, 0, 0, 8].into(), SOCKETS_PER_NETWORK)]);
         assert!(stock.take(7).is_err() && stock.take(8).is_err());
     }
 }

@@ -1,38 +1,38 @@
-//! The table: everything that a gateway is told by its node's daemon. A new table replaces the last one as a whole.
+//! The configuration that a gateway receives from its node's daemon. Each table completely replaces the previous one.
 
 use rswarm_routes::{GatewaySettings, Route};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::net::Ipv4Addr;
 
-/// The services that answer over HTTP, and the certificates for their hosts.
+/// The services that serve HTTP, and the certificates for their hosts.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Table {
-    /// The services. Of equal routes, that of the first service counts.
+    /// The services. If routes are equal, the first service's takes precedence.
     pub services: Vec<Service>,
     /// The certificates.
     pub certificates: Vec<Certificate>,
     /// Those that users have added, which take precedence while they are valid.
     pub own_certificates: Vec<Certificate>,
-    /// The answers for authorities that check over HTTP whether a host leads here.
+    /// The responses to ACME HTTP-01 challenges.
     pub answers: Vec<Answer>,
-    /// The certificates for authorities that check this in a TLS handshake.
+    /// The certificates for ACME TLS-ALPN-01 challenges.
     pub checks: Vec<Certificate>,
-    /// The certificate for clients that name no host, such as the health checks of load balancers.
+    /// The certificate for clients without SNI, such as the health checks of load balancers.
     pub default_certificate: Option<Certificate>,
     /// The settings of all gateways.
     #[serde(default)]
     pub settings: GatewaySettings,
 }
 
-/// The answer for an authority that issues a certificate for a host.
+/// The response to an ACME HTTP-01 challenge.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
     /// The host.
     pub host: String,
-    /// The last part of the path at which the authority asks.
+    /// The challenge token, which is the last segment of the path.
     pub token: String,
-    /// The answer.
+    /// The key authorization.
     pub text: String,
 }
 
@@ -53,7 +53,7 @@ pub struct Service {
     pub own_address: Option<Ipv4Addr>,
 }
 
-/// The place of a task.
+/// The network location of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Task {
     /// The number of the network on which the task is reached.
@@ -67,7 +67,7 @@ pub struct Task {
 pub struct Certificate {
     /// The name of the secret that holds it, for messages.
     pub name: String,
-    /// The certificate, those between it and its authority, and its key, all in PEM.
+    /// The certificate, its intermediates and its key, all in PEM.
     pub pem: String,
 }
 

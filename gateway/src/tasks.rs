@@ -1,9 +1,9 @@
-//! Open connections to tasks. A connection that is idle is used again; one that a task may close at this moment is not
-//! used for requests that cannot be repeated.
+//! The pool of connections to tasks. Idle connections are reused, but one that the task may be about to close is not
+//! used for requests that cannot be retried.
 
 use crate::body::Body;
 use crate::upstream_tls;
-use crate::ways::{Goal, Stream, Way, Ways};
+use crate::ways::{UpstreamTarget, Stream, UpstreamStream, Ways};
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::client::conn::{TrySendError, http1, http2};
@@ -16,141 +16,141 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long an idle connection is kept. Most servers close theirs after 65 s or more.
-const KEPT: Duration = Duration::from_secs(60);
-/// How long an idle connection is safe for requests that cannot be repeated. Some servers close theirs after 5 s.
-const SAFE: Duration = Duration::from_secs(2);
-/// How long a connection that passes through the daemon gets new requests. It ends with the daemon, and the next may be one
-/// that does not.
-const THROUGH_DAEMON: Duration = Duration::from_secs(10);
-/// Idle connections to one place. A single client of HTTP/2 may need 128 at once, and again a moment later.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long an idle connection is safe for requests that cannot be retried. Some servers close theirs after 5 s.
+const NON_RETRYABLE_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a connection that the daemon relays gets new requests. It closes when the daemon exits, and its
+/// replacement may be a direct one.
+const RELAYED_LIFETIME: Duration = Duration::from_secs(10);
+/// The maximum number of idle connections per target. A single HTTP/2 client may need 128 at once, repeatedly.
 const IDLE_MAX: usize = 256;
-/// How often a task that speaks HTTP/2 is asked whether it is still there.
-const PING_EVERY: Duration = Duration::from_secs(30);
+/// The interval between keepalive pings to HTTP/2 tasks.
+const PING_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The most headers in a response.
+/// The maximum number of headers in a response.
 const RESPONSE_HEADERS_MAX: usize = 500;
 
 /// All idle connections.
 #[derive(Default)]
-pub(crate) struct Idle(Mutex<BTreeMap<Goal, Vec<(Instant, Open)>>>);
+pub(crate) struct ConnectionPool(Mutex<BTreeMap<UpstreamTarget, Vec<(Instant, PooledConnection)>>>);
 
 /// An open connection.
-struct Open {
+struct PooledConnection {
     sender: Sender,
-    /// The end of its use, if it has one.
+    /// When it stops being reused, if ever.
     until: Option<Instant>,
 }
 
-/// The way of requests into a connection.
+/// The handle that sends requests on a connection.
 enum Sender {
-    One(http1::SendRequest<Body>),
+    Http1(http1::SendRequest<Body>),
     /// With HTTP/2, one connection carries many requests at once.
-    Many(http2::SendRequest<Body>),
+    Http2(http2::SendRequest<Body>),
 }
 
 /// A connection for one request.
 pub(crate) struct Connection {
-    goal: Goal,
-    open: Open,
-    idle: Arc<Idle>,
+    upstream: UpstreamTarget,
+    open: PooledConnection,
+    idle: Arc<ConnectionPool>,
 }
 
-impl Open {
-    fn is_over(&self) -> bool {
+impl PooledConnection {
+    fn is_expired(&self) -> bool {
         self.until.is_some_and(|until| until <= Instant::now())
     }
 }
 
-impl Idle {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<Goal, Vec<(Instant, Open)>>> {
+impl ConnectionPool {
+    fn all(&self) -> MutexGuard<'_, BTreeMap<UpstreamTarget, Vec<(Instant, PooledConnection)>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// An idle connection, or a new one.
     pub(crate) async fn connect(
         self: &Arc<Self>,
-        ways: &Ways,
-        goal: Goal,
-        is_repeatable: bool,
-        within: Duration,
+        connector: &Ways,
+        upstream: UpstreamTarget,
+        is_retryable: bool,
+        time_limit: Duration,
     ) -> io::Result<Connection> {
-        let open = match self.take(goal, if is_repeatable { KEPT } else { SAFE }) {
+        let open = match self.take(upstream, if is_retryable { IDLE_TIMEOUT } else { NON_RETRYABLE_IDLE_TIMEOUT }) {
             Some(open) => open,
-            None => open(ways, goal, within).await?,
+            None => open(connector, upstream, time_limit).await?,
         };
-        if let Sender::Many(shared) = &open.sender {
-            self.put(goal, Open { sender: Sender::Many(shared.clone()), until: open.until });
+        if let Sender::Http2(shared) = &open.sender {
+            self.put(upstream, PooledConnection { sender: Sender::Http2(shared.clone()), until: open.until });
         }
-        Ok(Connection { goal, open, idle: self.clone() })
+        Ok(Connection { upstream: upstream, open, idle: self.clone() })
     }
 
-    fn take(&self, goal: Goal, age_max: Duration) -> Option<Open> {
+    fn take(&self, upstream: UpstreamTarget, age_max: Duration) -> Option<PooledConnection> {
         let mut all = self.all();
-        let idle = all.get_mut(&goal)?;
-        // The youngest is the last.
+        let idle = all.get_mut(&upstream)?;
+        // The most recently used connection is last.
         while let Some((since, open)) = idle.pop() {
-            if open.is_over() {
+            if open.is_expired() {
                 continue;
             }
             let (is_usable, age_max) = match &open.sender {
-                Sender::One(sender) => (sender.is_ready(), age_max),
-                Sender::Many(sender) => (sender.is_ready(), Duration::MAX),
+                Sender::Http1(sender) => (sender.is_ready(), age_max),
+                Sender::Http2(sender) => (sender.is_ready(), Duration::MAX),
             };
             if is_usable && since.elapsed() < age_max {
                 return Some(open);
             }
-            if is_usable && since.elapsed() < KEPT {
+            if is_usable && since.elapsed() < IDLE_TIMEOUT {
                 idle.push((since, open));
                 return None;
             }
         }
-        all.remove(&goal);
+        all.remove(&upstream);
         None
     }
 
-    fn put(&self, goal: Goal, open: Open) {
+    fn put(&self, upstream: UpstreamTarget, open: PooledConnection) {
         let mut all = self.all();
-        let idle = all.entry(goal).or_default();
+        let idle = all.entry(upstream).or_default();
         idle.push((Instant::now(), open));
         if idle.len() > IDLE_MAX {
             idle.remove(0);
         }
     }
 
-    /// Closes connections that are too old, and those to places that no longer count.
-    pub(crate) fn sweep(&self, counts: impl Fn(&Goal) -> bool) {
-        self.all().retain(|goal, idle| {
+    /// Closes expired connections, and those to targets for which `counts` returns false.
+    pub(crate) fn sweep(&self, is_active: impl Fn(&UpstreamTarget) -> bool) {
+        self.all().retain(|upstream, idle| {
             idle.retain(|(since, open)| match &open.sender {
-                _ if open.is_over() => false,
-                Sender::One(sender) => !sender.is_closed() && since.elapsed() < KEPT,
-                Sender::Many(sender) => !sender.is_closed(),
+                _ if open.is_expired() => false,
+                Sender::Http1(sender) => !sender.is_closed() && since.elapsed() < IDLE_TIMEOUT,
+                Sender::Http2(sender) => !sender.is_closed(),
             });
-            !idle.is_empty() && counts(goal)
+            !idle.is_empty() && is_active(upstream)
         });
     }
 }
 
-async fn open(ways: &Ways, goal: Goal, within: Duration) -> io::Result<Open> {
-    let Way { mut stream, passes_daemon } = ways.connect(goal, within).await?;
-    if goal.protocol == Protocol::Https {
-        stream = upstream_tls::connect(stream, goal.task.address).await?;
+async fn open(connector: &Ways, upstream: UpstreamTarget, time_limit: Duration) -> io::Result<PooledConnection> {
+    let UpstreamStream { mut stream, is_relayed } = connector.connect(upstream, time_limit).await?;
+    if upstream.protocol == Protocol::Https {
+        stream = upstream_tls::connect(stream, upstream.task.address).await?;
     }
-    let until = passes_daemon.then(|| Instant::now() + THROUGH_DAEMON);
-    let sender = begin(TokioIo::new(stream), goal).await?;
-    Ok(Open { sender, until })
+    let until = is_relayed.then(|| Instant::now() + RELAYED_LIFETIME);
+    let sender = start_http(TokioIo::new(stream), upstream).await?;
+    Ok(PooledConnection { sender, until })
 }
 
-async fn begin(stream: TokioIo<Box<dyn Stream>>, goal: Goal) -> io::Result<Sender> {
-    if goal.protocol == Protocol::Http2 {
+async fn start_http(stream: TokioIo<Box<dyn Stream>>, upstream: UpstreamTarget) -> io::Result<Sender> {
+    if upstream.protocol == Protocol::Http2 {
         let mut builder = http2::Builder::new(TokioExecutor::new());
-        builder.timer(TokioTimer::new()).keep_alive_interval(PING_EVERY);
+        builder.timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL);
         let (sender, connection) = builder.handshake(stream).await.map_err(io::Error::other)?;
         tokio::spawn(async move {
             if let Err(error) = connection.await {
-                tracing::debug!(%error, "a connection to a task broke");
+                tracing::debug!(%error, "connection to task failed");
             }
         });
-        return Ok(Sender::Many(sender));
+        return Ok(Sender::Http2(sender));
     }
     let mut builder = http1::Builder::new();
     builder
@@ -160,30 +160,30 @@ async fn begin(stream: TokioIo<Box<dyn Stream>>, goal: Goal) -> io::Result<Sende
         builder.max_headers(RESPONSE_HEADERS_MAX).handshake(stream).await.map_err(io::Error::other)?;
     tokio::spawn(async move {
         if let Err(error) = connection.with_upgrades().await {
-            tracing::debug!(%error, "a connection to a task broke");
+            tracing::debug!(%error, "connection to task failed");
         }
     });
-    Ok(Sender::One(sender))
+    Ok(Sender::Http1(sender))
 }
 
 impl Connection {
-    /// Sends a request, and returns the head of the answer. If nothing of the request was sent, the error contains it.
+    /// Sends a request, and returns when the response headers arrive. The error contains the request if it is unsent.
     pub(crate) async fn send(
         self,
         request: Request<Body>,
     ) -> Result<Response<Incoming>, Box<TrySendError<Request<Body>>>> {
-        let Self { goal, open: Open { sender, until }, idle } = self;
+        let Self { upstream: upstream, open: PooledConnection { sender, until }, idle } = self;
         match sender {
-            Sender::Many(mut sender) => sender.try_send_request(request).await.map_err(Box::new),
-            Sender::One(mut sender) => {
+            Sender::Http2(mut sender) => sender.try_send_request(request).await.map_err(Box::new),
+            Sender::Http1(mut sender) => {
                 let response = sender.try_send_request(request).await.map_err(Box::new)?;
-                // The connection is free again once the answer has been read, as a short one is by now.
+                // The connection can be reused once the response has been read, which a short one already has.
                 if sender.is_ready() {
-                    idle.put(goal, Open { sender: Sender::One(sender), until });
+                    idle.put(upstream, PooledConnection { sender: Sender::Http1(sender), until });
                 } else {
                     tokio::spawn(async move {
                         if sender.ready().await.is_ok() {
-                            idle.put(goal, Open { sender: Sender::One(sender), until });
+                            idle.put(upstream, PooledConnection { sender: Sender::Http1(sender), until });
                         }
                     });
                 }

@@ -1,5 +1,5 @@
-//! Connections that are no longer about HTTP, such as web sockets. They belong to their task, not to the table: a change of
-//! routes leaves them alone. Most are idle for most of the time, and take no buffer then.
+//! Upgraded connections, such as WebSockets. They are tied to their task, not to the table, so route changes do not
+//! affect them. Most are idle most of the time, and hold no buffer then.
 
 use anyhow::Result;
 use bytes::{Buf as _, Bytes};
@@ -12,36 +12,36 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// The most bytes that are moved at once.
-const BYTES_MAX: usize = 16 << 10;
+/// The size of the copy buffer.
+const BUFFER_BYTES: usize = 16 << 10;
 
-/// Joins both sides once they have left HTTP. `held` exists as long as the tunnel does.
-pub(crate) fn open(client: OnUpgrade, task: OnUpgrade, held: impl Send + 'static) {
+/// Connects both sides once they have been upgraded. `guard` lives as long as the tunnel does.
+pub(crate) fn open(client: OnUpgrade, task: OnUpgrade, guard: impl Send + 'static) {
     tokio::spawn(async move {
-        let _held = held;
+        let _guard = guard;
         if let Err(error) = join(client, task).await {
-            tracing::debug!("a tunnel broke: {error:#}");
+            tracing::debug!("tunnel failed: {error:#}");
         }
     });
 }
 
 async fn join(client: OnUpgrade, task: OnUpgrade) -> Result<()> {
     let (client, task) = tokio::try_join!(client, task)?;
-    carry(TokioIo::new(client), TokioIo::new(task)).await?;
+    copy_bidirectional(TokioIo::new(client), TokioIo::new(task)).await?;
     Ok(())
 }
 
-/// Moves bytes in both directions until both have ended.
-async fn carry<A, B>(mut one: A, mut other: B) -> io::Result<()>
+/// Copies bytes in both directions until both reach EOF.
+async fn copy_bidirectional<A, B>(mut one: A, mut other: B) -> io::Result<()>
 where
     A: AsyncRead + AsyncWrite + Unpin,
     B: AsyncRead + AsyncWrite + Unpin,
 {
-    let (mut there, mut back) = (Direction::default(), Direction::default());
+    let (mut forward, mut back) = (Direction::default(), Direction::default());
     poll_fn(|cx| {
-        let there = there.poll(cx, Pin::new(&mut one), Pin::new(&mut other))?;
+        let forward = forward.poll(cx, Pin::new(&mut one), Pin::new(&mut other))?;
         let back = back.poll(cx, Pin::new(&mut other), Pin::new(&mut one))?;
-        if there.is_ready() && back.is_ready() { Poll::Ready(Ok(())) } else { Poll::Pending }
+        if forward.is_ready() && back.is_ready() { Poll::Ready(Ok(())) } else { Poll::Pending }
     })
     .await
 }
@@ -49,12 +49,12 @@ where
 /// One direction of a tunnel.
 #[derive(Default)]
 struct Direction {
-    /// Bytes that the receiver has not taken yet.
-    left: Bytes,
-    /// Whether the sender has ended.
-    is_last: bool,
-    /// Whether the receiver knows that.
-    is_over: bool,
+    /// Bytes that have not been written to the receiver yet.
+    pending: Bytes,
+    /// Whether the sender has reached EOF.
+    is_eof: bool,
+    /// Whether the EOF has been passed to the receiver.
+    is_shut_down: bool,
 }
 
 impl Direction {
@@ -64,33 +64,33 @@ impl Direction {
         mut from: Pin<&mut impl AsyncRead>,
         mut to: Pin<&mut impl AsyncWrite>,
     ) -> Poll<io::Result<()>> {
-        while !self.is_over {
-            while !self.left.is_empty() {
-                match ready!(to.as_mut().poll_write(cx, &self.left))? {
+        while !self.is_shut_down {
+            while !self.pending.is_empty() {
+                match ready!(to.as_mut().poll_write(cx, &self.pending))? {
                     0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                    written => self.left.advance(written),
+                    written => self.pending.advance(written),
                 }
             }
-            if self.is_last {
+            if self.is_eof {
                 ready!(to.as_mut().poll_shutdown(cx))?;
-                self.is_over = true;
+                self.is_shut_down = true;
                 break;
             }
-            // It is there only while this function runs.
-            let mut space = [const { MaybeUninit::uninit() }; BYTES_MAX];
+            // The buffer is on the stack, so an idle tunnel holds none.
+            let mut space = [const { MaybeUninit::uninit() }; BUFFER_BYTES];
             let mut buffer = ReadBuf::uninit(&mut space);
             if from.as_mut().poll_read(cx, &mut buffer)?.is_pending() {
                 ready!(to.as_mut().poll_flush(cx))?;
                 return Poll::Pending;
             }
             let bytes = buffer.filled();
-            self.is_last = bytes.is_empty();
-            if !self.is_last {
+            self.is_eof = bytes.is_empty();
+            if !self.is_eof {
                 let written = match to.as_mut().poll_write(cx, bytes)? {
                     Poll::Ready(written) => written,
                     Poll::Pending => 0,
                 };
-                self.left = Bytes::copy_from_slice(&bytes[written..]);
+                self.pending = Bytes::copy_from_slice(&bytes[written..]);
             }
         }
         Poll::Ready(Ok(()))
@@ -120,7 +120,7 @@ mod tests {
         let (client, near) = duplex(100);
         let (far, task) = duplex(70_000);
         let bytes = |count: usize| (0..count).map(|at| (at % 251) as u8).collect::<Vec<u8>>();
-        let carried = carry(near, far);
+        let carried = copy_bidirectional(near, far);
         let (to_client, to_task, carried) =
             tokio::join!(talk(client, bytes(50_000)), talk(task, bytes(300_000)), carried);
         carried.expect("nothing broke");

@@ -1,7 +1,7 @@
-//! The body of a client's request on its way to a task: its idle timeout, its size limit, `Expect: 100-continue`, and whose
-//! fault it is if it breaks.
+//! Streams a client's request body to a task. Handles the idle timeout, the size limit and `Expect: 100-continue`, and
+//! records whether the client caused a failure.
 
-use crate::body::Broken;
+use crate::body::BodyError;
 use crate::silence::Activity;
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
@@ -35,9 +35,9 @@ pub(crate) struct Upload {
     error: OnceLock<UploadError>,
     /// The idle timeout of the route, if it has its own.
     pub(crate) idle_timeout: OnceLock<Duration>,
-    /// Cancelled when the task wants the body.
+    /// Canceled when the task is ready for the body.
     pub(crate) wanted: CancellationToken,
-    /// Cancelled when no more of it will be sent.
+    /// Canceled when no more of it will be sent.
     pub(crate) sent: CancellationToken,
 }
 
@@ -100,7 +100,7 @@ impl ClientBody {
         )
     }
 
-    fn fail(&self, error: UploadError) -> Poll<Option<Result<Frame<Bytes>, Broken>>> {
+    fn fail(&self, error: UploadError) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let _ = self.upload.error.set(error);
         Poll::Ready(Some(Err(format!("the request body is incomplete: {error:?}").into())))
     }
@@ -108,7 +108,7 @@ impl ClientBody {
     fn poll_idle(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let at = Instant::now() + *self.upload.idle_timeout.get().unwrap_or(&self.idle_timeout);
         let deadline = self.deadline.get_or_insert_with(|| Box::pin(sleep_until(at)));
-        // Time in which the task does not read is not the client's.
+        // Time during which the task is not reading is not charged to the client.
         if !std::mem::replace(&mut self.is_waiting, true) {
             deadline.as_mut().reset(at);
         }
@@ -118,12 +118,12 @@ impl ClientBody {
 
 impl HttpBody for ClientBody {
     type Data = Bytes;
-    type Error = Broken;
+    type Error = BodyError;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Broken>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         if let Some(gate) = &mut self.gate {
             ready!(gate.as_mut().poll(cx));
             self.gate = None;

@@ -1,6 +1,6 @@
-//! The table as requests need it: the way from an address to a service, and the tasks with their load.
+//! The table, indexed for serving requests: maps an address to a service, and tracks the load of each task.
 
-use crate::counts::{Counts, Tally};
+use crate::counts::{Counts, Counters};
 use crate::table::{self, Table};
 use rswarm_routes::{GatewaySettings, Request, Route, Router};
 use std::collections::BTreeMap;
@@ -12,63 +12,63 @@ use std::time::{Duration, Instant};
 #[derive(Default)]
 pub(crate) struct View {
     services: Vec<Service>,
-    /// The places of a service and of its route in their lists.
+    /// Yields the index of a service, and of the route within it.
     router: Router<(usize, usize)>,
     answers: Vec<table::Answer>,
     pub(crate) settings: GatewaySettings,
-    /// All views share their counts.
+    /// Shared by all views.
     pub(crate) counts: Arc<Counts>,
 }
 
-/// The folder in which authorities look for answers (RFC 8555, HTTP-01).
-const ANSWERS: &str = "/.well-known/acme-challenge/";
+/// The path prefix of ACME HTTP-01 challenges (RFC 8555).
+const CHALLENGE_PREFIX: &str = "/.well-known/acme-challenge/";
 
 /// A service with the load of its tasks.
 pub(crate) struct Service {
     pub(crate) name: String,
     pub(crate) routes: Vec<Route>,
     pub(crate) tasks: Vec<Task>,
-    /// Counts requests that no task has answered.
-    pub(crate) tally: Arc<Tally>,
+    /// Counts requests that no task responded to.
+    pub(crate) counters: Arc<Counters>,
 }
 
-/// A task, and the number of its requests from here.
+/// A task, and its number of in-flight requests from this gateway.
 #[derive(Clone)]
 pub(crate) struct Task {
-    pub(crate) place: table::Task,
+    pub(crate) endpoint: table::Task,
     /// Counts the requests of the task's version.
-    pub(crate) tally: Arc<Tally>,
+    pub(crate) counters: Arc<Counters>,
     load: Arc<AtomicUsize>,
     /// When a connection last found no route to the task. Without a quorum, no table says that its node is lost.
     unreachable_at: Arc<Mutex<Option<Instant>>>,
 }
 
 /// How long other tasks are preferred to one that could not be reached.
-const AVOID_FOR: Duration = Duration::from_secs(5);
+const AVOID_PERIOD: Duration = Duration::from_secs(5);
 
-/// A request at a task, which counts until this is dropped.
+/// A guard that counts a request toward a task's load until it is dropped.
 pub(crate) struct Load(Arc<AtomicUsize>);
 
 impl View {
-    /// The view of a table. Tasks that `before` has already keep their load.
+    /// Builds the view of a table. Tasks that are also in `before` keep their load.
     pub(crate) fn new(table: &Table, before: &Self) -> Self {
-        let known = before.services.iter().flat_map(|service| &service.tasks);
-        let known: BTreeMap<table::Task, &Task> = known.map(|task| (task.place, task)).collect();
+        let existing = before.services.iter().flat_map(|service| &service.tasks);
+        let existing: BTreeMap<table::Task, &Task> = existing.map(|task| (task.endpoint, task)).collect();
         let counts = before.counts.clone();
         counts.keep(&table.services.iter().map(|service| service.name.as_str()).collect());
         let service = |service: &table::Service| {
             let versions = service.versions.iter().copied().chain(std::iter::repeat(0));
-            let task = |(place, version): (&table::Task, u64)| Task {
-                place: *place,
-                tally: counts.of(&service.name, version),
-                load: known.get(place).map(|task| task.load.clone()).unwrap_or_default(),
-                unreachable_at: known.get(place).map(|task| task.unreachable_at.clone()).unwrap_or_default(),
+            let task = |(endpoint, version): (&table::Task, u64)| Task {
+                endpoint: *endpoint,
+                counters: counts.of(&service.name, version),
+                load: existing.get(endpoint).map(|task| task.load.clone()).unwrap_or_default(),
+                unreachable_at: existing.get(endpoint).map(|task| task.unreachable_at.clone()).unwrap_or_default(),
             };
             Service {
                 name: service.name.clone(),
                 routes: service.routes.clone(),
                 tasks: service.tasks.iter().zip(versions).map(task).collect(),
-                tally: counts.of(&service.name, 0),
+                counters: counts.of(&service.name, 0),
             }
         };
         let services: Vec<Service> = table.services.iter().map(service).collect();
@@ -80,9 +80,9 @@ impl View {
         Self { services, router, answers: table.answers.clone(), settings: table.settings.clone(), counts }
     }
 
-    /// The answer for an authority that checks whether a host leads here.
+    /// The response to an ACME HTTP-01 challenge, if one is pending for this host and path.
     pub(crate) fn answer(&self, host: &str, path: &str) -> Option<&str> {
-        let token = path.strip_prefix(ANSWERS)?;
+        let token = path.strip_prefix(CHALLENGE_PREFIX)?;
         let answer = self.answers.iter().find(|answer| answer.host == host && answer.token == token)?;
         Some(&answer.text)
     }
@@ -105,15 +105,15 @@ impl View {
 }
 
 impl Service {
-    /// The task with this name in cookies.
+    /// The task with this sticky session token.
     pub(crate) fn with_token(&self, token: &str) -> Option<&Task> {
         self.tasks.iter().find(|task| task.token() == token)
     }
 
-    /// The task for a request: of two that `number` chooses, the one with fewer requests. Those that were tried before
-    /// are left out.
+    /// Selects a task by the power of two choices: of two that `number` picks, the one with fewer requests. Tasks in
+    /// `tried` are excluded.
     pub(crate) fn choose(&self, number: u64, tried: &[table::Task]) -> Option<&Task> {
-        let free = self.tasks.iter().filter(|task| !tried.contains(&task.place));
+        let free = self.tasks.iter().filter(|task| !tried.contains(&task.endpoint));
         let count = if tried.is_empty() { self.tasks.len() } else { free.clone().count() };
         let at = |number: u64| {
             let at = number.checked_rem(count as u64)? as usize;
@@ -125,12 +125,12 @@ impl Service {
 }
 
 impl Task {
-    /// The task's name in cookies. It is the same on all nodes, and tells clients nothing about the network.
+    /// The task's sticky session token. It is the same on all nodes, and tells clients nothing about the network.
     pub(crate) fn token(&self) -> String {
-        let table::Task { network, address } = self.place;
-        let place = u64::from(network) << 32 | u64::from(u32::from(address));
+        let table::Task { network, address } = self.endpoint;
+        let endpoint = u64::from(network) << 32 | u64::from(u32::from(address));
         // The finalizer of SplitMix64.
-        let mixed = (place ^ place >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (endpoint ^ endpoint >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
         format!("{:016x}", mixed ^ mixed >> 31)
     }
@@ -143,7 +143,7 @@ impl Task {
         self.unreachable_at
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .is_some_and(|at| at.elapsed() < AVOID_FOR)
+            .is_some_and(|at| at.elapsed() < AVOID_PERIOD)
     }
 
     fn requests(&self) -> usize {
@@ -191,7 +191,7 @@ mod tests {
         // The busy task is the second of the two at first, and then the first.
         for number in [0, 1 << 32] {
             let chosen = web(&next).choose(number, &[]).expect("a task");
-            assert_ne!(chosen.place, busy.place);
+            assert_ne!(chosen.endpoint, busy.endpoint);
         }
         assert_eq!(web(&next).tasks[1].requests(), 1);
         drop(load);
@@ -202,7 +202,7 @@ mod tests {
     fn a_task_is_found_by_its_name_in_cookies_as_long_as_it_is_there() {
         let view = View::new(&table(&[1, 2]), &View::default());
         let token = web(&view).tasks[1].token();
-        assert_eq!(web(&view).with_token(&token).map(|task| task.place), Some(web(&view).tasks[1].place));
+        assert_eq!(web(&view).with_token(&token).map(|task| task.endpoint), Some(web(&view).tasks[1].endpoint));
         let next = View::new(&table(&[1]), &view);
         assert!(web(&next).with_token(&token).is_none() && web(&next).with_token("").is_none());
     }
@@ -210,11 +210,11 @@ mod tests {
     #[test]
     fn a_task_that_was_tried_is_not_chosen_again() {
         let view = View::new(&table(&[1, 2]), &View::default());
-        let places: Vec<table::Task> = web(&view).tasks.iter().map(|task| task.place).collect();
+        let endpoints: Vec<table::Task> = web(&view).tasks.iter().map(|task| task.endpoint).collect();
         for number in 0..9 {
-            assert_eq!(web(&view).choose(number, &places[..1]).map(|task| task.place), Some(places[1]));
+            assert_eq!(web(&view).choose(number, &endpoints[..1]).map(|task| task.endpoint), Some(endpoints[1]));
         }
-        assert!(web(&view).choose(7, &places).is_none());
+        assert!(web(&view).choose(7, &endpoints).is_none());
         assert!(view.find(&Request::get(true, "b.test", "/")).is_none());
     }
 }

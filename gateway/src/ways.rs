@@ -1,11 +1,11 @@
-//! The ways to tasks. The networks of the cluster are the daemon's, so it makes the connections: the gateway names a task
-//! at a socket of the daemon, and gets the connected socket. If it has no address on the task's network and the task is on
-//! another node, the stream itself leads to the task, through the daemon. While no daemon runs, the gateway connects by
-//! itself, with sockets from its [`Stock`].
+//! Opens connections to tasks. The daemon owns the cluster's networks, so the gateway sends it a request over a Unix
+//! socket and receives a connected socket. If the gateway has no address on the task's network and the task is on
+//! another node, the daemon relays the traffic over the Unix stream instead. While the daemon is down, the gateway
+//! connects directly, with sockets from its [`SocketPool`].
 
-use crate::calls::{Call, NO_WAY, REACHED, answer, ask};
-use crate::departure::Listed;
-use crate::stock::Stock;
+use crate::calls::{Call, NO_WAY, REACHED, receive_response, send_request};
+use crate::departure::ActiveTasks;
+use crate::stock::SocketPool;
 use crate::table::{Table, Task};
 use rswarm_routes::Protocol;
 use std::collections::BTreeSet;
@@ -18,111 +18,111 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::{Instant, sleep, timeout};
 
-/// The time in which a daemon is replaced, also on a busy machine.
-const AWAY_MAX: Duration = Duration::from_secs(10);
-/// The pause between two looks for the next daemon. It grows with the absence, since thousands of requests may wait.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
-const LOOK_AGAIN_MAX: Duration = Duration::from_millis(500);
-/// Looks in vain with shorter pauses belong to the same absence.
-const ONE_ABSENCE: Duration = Duration::from_secs(1);
+/// How long a daemon restart may take, even on a busy machine.
+const DAEMON_RESTART_TIMEOUT: Duration = Duration::from_secs(10);
+/// The delay between attempts to reach the daemon. It grows with the outage, since thousands of requests may wait.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);
+/// Failed attempts that are less than this far apart belong to the same outage.
+const OUTAGE_GAP: Duration = Duration::from_secs(1);
 
-/// A daemon, and the sockets that it has made ahead.
+/// A client of the daemon, with the sockets that the daemon has created in advance.
 #[derive(Clone, Debug)]
 pub struct Daemon {
     socket: PathBuf,
-    stock: Arc<Stock>,
-    absence: Arc<Absence>,
-    listed: Listed,
-    /// How long the daemon may be away before requests fail that get no socket from the stock.
-    patience: Duration,
+    stock: Arc<SocketPool>,
+    outage: Arc<Outage>,
+    active_tasks: ActiveTasks,
+    /// How long a request that gets no socket from the pool waits for the daemon before it fails.
+    restart_timeout: Duration,
 }
 
-/// The first and the last look for the daemon in vain. All requests share them, since each is tried several times, and would
-/// otherwise wait anew each time.
+/// The times of the first and the last failed attempt to reach the daemon. All requests share them, since each is tried
+/// several times, and would otherwise restart its wait each time.
 #[derive(Debug, Default)]
-struct Absence(Mutex<Option<(Instant, Instant)>>);
+struct Outage(Mutex<Option<(Instant, Instant)>>);
 
-impl Absence {
-    /// Notes another look in vain, and returns when the absence was noticed.
+impl Outage {
+    /// Records a failed attempt, and returns when the outage started.
     fn note(&self) -> Instant {
-        let mut looks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
-        let first = match *looks {
-            Some((first, last)) if now.duration_since(last) < ONE_ABSENCE => first,
+        let first = match *attempts {
+            Some((first, last)) if now.duration_since(last) < OUTAGE_GAP => first,
             _ => now,
         };
-        *looks = Some((first, now));
+        *attempts = Some((first, now));
         first
     }
 }
 
-/// The way to all tasks.
+/// How the gateway connects to tasks.
 #[derive(Clone, Debug)]
 pub enum Ways {
-    /// By the daemon's sockets.
+    /// Through the daemon.
     Daemon(Daemon),
-    /// By this machine's own network.
+    /// Directly, over this machine's network.
     Direct,
 }
 
-/// The place where a connection leads.
+/// The task, port and protocol of an upstream connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Goal {
+pub(crate) struct UpstreamTarget {
     pub(crate) task: Task,
     pub(crate) port: u16,
     pub(crate) protocol: Protocol,
 }
 
-impl Goal {
+impl UpstreamTarget {
     pub(crate) fn new(task: Task, target: rswarm_routes::Target) -> Self {
         Self { task, port: target.port, protocol: target.protocol }
     }
 }
 
 /// A new connection to a task.
-pub(crate) struct Way {
+pub(crate) struct UpstreamStream {
     pub(crate) stream: Box<dyn Stream>,
-    /// Whether the connection ends with the daemon.
-    pub(crate) passes_daemon: bool,
+    /// Whether the daemon relays the connection, which then closes when the daemon exits.
+    pub(crate) is_relayed: bool,
 }
 
-impl Way {
+impl UpstreamStream {
     fn of<S: Stream + 'static>(socket: TcpStream, wrap: impl FnOnce(TcpStream) -> S) -> io::Result<Self> {
         socket.set_nodelay(true)?;
-        Ok(Self { stream: Box::new(wrap(socket)), passes_daemon: false })
+        Ok(Self { stream: Box::new(wrap(socket)), is_relayed: false })
     }
 }
 
-/// The bytes of a connection.
+/// A bidirectional byte stream.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
 impl Ways {
     /// Connects to a task.
-    pub(crate) async fn connect(&self, goal: Goal, within: Duration) -> io::Result<Way> {
-        let Goal { task, port, .. } = goal;
+    pub(crate) async fn connect(&self, upstream: UpstreamTarget, time_limit: Duration) -> io::Result<UpstreamStream> {
+        let UpstreamTarget { task, port, .. } = upstream;
         match self {
             Self::Direct => {
                 let address = SocketAddrV4::new(task.address, port);
-                Way::of(timeout(within, TcpStream::connect(address)).await??, |socket| socket)
+                UpstreamStream::of(timeout(time_limit, TcpStream::connect(address)).await??, |socket| socket)
             }
-            Self::Daemon(daemon) => daemon.connect(Call { task, port }, within).await,
+            Self::Daemon(daemon) => daemon.connect(Call { task, port }, time_limit).await,
         }
     }
 
-    /// Prepares for the networks of a table. Returns those to which no connection leads any more.
-    pub(crate) fn follow(&self, table: &Table) -> BTreeSet<u32> {
+    /// Prepares for the networks of a table. Returns those whose existing connections are dead.
+    pub(crate) fn track(&self, table: &Table) -> BTreeSet<u32> {
         match self {
             Self::Daemon(daemon) => {
-                daemon.listed.follow(table);
-                daemon.stock.follow(table)
+                daemon.active_tasks.track(table);
+                daemon.stock.track(table)
             }
             Self::Direct => BTreeSet::new(),
         }
     }
 
-    /// Gets sockets from the daemon whenever some are missing. Never ends.
+    /// Requests sockets from the daemon whenever the pool is not full. Never returns.
     pub(crate) async fn supply(&self) {
         match self {
             Self::Daemon(daemon) => daemon.stock.fill(&daemon.socket).await,
@@ -137,59 +137,59 @@ impl Daemon {
         Self {
             socket: socket.into(),
             stock: Arc::default(),
-            absence: Arc::default(),
-            listed: Listed::default(),
-            patience: AWAY_MAX,
+            outage: Arc::default(),
+            active_tasks: ActiveTasks::default(),
+            restart_timeout: DAEMON_RESTART_TIMEOUT,
         }
     }
 
-    async fn connect(&self, call: Call, within: Duration) -> io::Result<Way> {
+    async fn connect(&self, call: Call, time_limit: Duration) -> io::Result<UpstreamStream> {
         loop {
-            let error = match timeout(within, reach(&self.socket, call, &self.listed)).await? {
+            let error = match timeout(time_limit, connect_via_daemon(&self.socket, call, &self.active_tasks)).await? {
                 Ok(reached) => return reached.map_err(io::Error::from),
                 Err(error) => error,
             };
-            tracing::debug!(%error, "the daemon is away");
+            tracing::debug!(%error, "the daemon is unavailable");
             if let Ok(socket) = self.stock.take(call.task.network) {
                 let address = SocketAddrV4::new(call.task.address, call.port).into();
-                let socket = timeout(within, socket.connect(address)).await??;
-                return Way::of(socket, |socket| self.listed.stream(socket, call.task));
+                let socket = timeout(time_limit, socket.connect(address)).await??;
+                return UpstreamStream::of(socket, |socket| self.active_tasks.stream(socket, call.task));
             }
-            let away = self.absence.note().elapsed();
-            if away >= self.patience {
+            let downtime = self.outage.note().elapsed();
+            if downtime >= self.restart_timeout {
                 return Err(error);
             }
-            sleep((away / 8).clamp(LOOK_AGAIN, LOOK_AGAIN_MAX)).await;
+            sleep((downtime / 8).clamp(RETRY_DELAY, RETRY_DELAY_MAX)).await;
         }
     }
 }
 
-/// Whether a connection has failed for want of a way, which may be there in a moment: a daemon on the way is being
-/// replaced, or the table is about to change. A task that refuses has given an answer.
-pub(crate) fn is_no_way(error: &io::Error) -> bool {
+/// Whether a connection failed because the task is unreachable, which may be temporary: a daemon on the path is
+/// restarting, or the table is about to change. A refused connection, in contrast, is definitive.
+pub(crate) fn is_unreachable(error: &io::Error) -> bool {
     use io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
     matches!(error.kind(), TimedOut | HostUnreachable | NetworkUnreachable)
 }
 
-/// Connects with the daemon's help, which may say that it cannot reach the task.
+/// Connects through the daemon. The inner error means that the daemon cannot reach the task.
 ///
 /// # Errors
-/// If the daemon does not answer.
-async fn reach(socket: &Path, call: Call, listed: &Listed) -> io::Result<Result<Way, io::ErrorKind>> {
+/// If the daemon does not respond.
+async fn connect_via_daemon(socket: &Path, call: Call, active_tasks: &ActiveTasks) -> io::Result<Result<UpstreamStream, io::ErrorKind>> {
     let mut stream = UnixStream::connect(socket).await?;
-    ask(&mut stream, &call).await?;
-    let (byte, mut sockets) = answer(&stream).await?;
+    send_request(&mut stream, &call).await?;
+    let (byte, mut sockets) = receive_response(&stream).await?;
     match byte {
         REACHED => {}
         NO_WAY => return Ok(Err(io::ErrorKind::HostUnreachable)),
         _ => return Ok(Err(io::ErrorKind::ConnectionRefused)),
     }
     let Some(socket) = sockets.pop() else {
-        return Ok(Ok(Way { stream: Box::new(stream), passes_daemon: true }));
+        return Ok(Ok(UpstreamStream { stream: Box::new(stream), is_relayed: true }));
     };
     let socket = std::net::TcpStream::from(socket);
     socket.set_nonblocking(true)?;
-    Way::of(TcpStream::from_std(socket)?, |socket| listed.stream(socket, call.task)).map(Ok)
+    UpstreamStream::of(TcpStream::from_std(socket)?, |socket| active_tasks.stream(socket, call.task)).map(Ok)
 }
 
 #[cfg(test)]
@@ -208,15 +208,15 @@ mod tests {
         let own_address = Some(Ipv4Addr::LOCALHOST);
         let service = Service { tasks: vec![task], own_address, ..Service::default() };
         let directory = tempfile::tempdir().expect("a directory");
-        let daemon = Daemon { patience: Duration::ZERO, ..Daemon::at(directory.path().join("tasks.sock")) };
-        daemon.stock.follow(&Table { services: vec![service], ..Table::default() });
+        let daemon = Daemon { restart_timeout: Duration::ZERO, ..Daemon::at(directory.path().join("tasks.sock")) };
+        daemon.stock.track(&Table { services: vec![service], ..Table::default() });
         let call = Call { task, port };
-        assert!(daemon.connect(call, AWAY_MAX).await.is_err(), "there is no socket yet");
+        assert!(daemon.connect(call, DAEMON_RESTART_TIMEOUT).await.is_err(), "there is no socket yet");
         let made = socket(AddressFamily::INET, SocketType::STREAM, None).expect("a socket");
         daemon.stock.put(7, Ipv4Addr::LOCALHOST, vec![made]);
-        assert!(daemon.connect(call, AWAY_MAX).await.is_ok());
+        assert!(daemon.connect(call, DAEMON_RESTART_TIMEOUT).await.is_ok());
         listener.accept().await.expect("it is connected");
-        assert!(daemon.connect(call, AWAY_MAX).await.is_err(), "each is used once");
+        assert!(daemon.connect(call, DAEMON_RESTART_TIMEOUT).await.is_err(), "each is used once");
     }
 
     #[tokio::test]
@@ -226,7 +226,7 @@ mod tests {
         let task = Task { network: 7, address: Ipv4Addr::LOCALHOST };
         let waiting = tokio::spawn({
             let daemon = Daemon::at(&path);
-            async move { daemon.connect(Call { task, port: 80 }, AWAY_MAX).await.is_ok() }
+            async move { daemon.connect(Call { task, port: 80 }, DAEMON_RESTART_TIMEOUT).await.is_ok() }
         });
         tokio::task::yield_now().await;
         let next = tokio::net::UnixListener::bind(&path).expect("a socket");
@@ -241,18 +241,18 @@ mod tests {
         let daemon = Daemon::at(directory.path().join("tasks.sock"));
         let task = Task { network: 7, address: Ipv4Addr::LOCALHOST };
         let waited = async || {
-            let begun = Instant::now();
+            let started = Instant::now();
             for _ in 0..3 {
                 assert!(
-                    daemon.connect(Call { task, port: 80 }, AWAY_MAX).await.is_err(),
+                    daemon.connect(Call { task, port: 80 }, DAEMON_RESTART_TIMEOUT).await.is_err(),
                     "there is no daemon"
                 );
             }
-            begun.elapsed().as_secs()
+            started.elapsed().as_secs()
         };
-        assert_eq!(waited().await, AWAY_MAX.as_secs());
+        assert_eq!(waited().await, DAEMON_RESTART_TIMEOUT.as_secs());
         assert_eq!(waited().await, 0, "it has been away for too long");
-        sleep(ONE_ABSENCE).await;
-        assert_eq!(waited().await, AWAY_MAX.as_secs(), "it may have been there meanwhile");
+        sleep(OUTAGE_GAP).await;
+        assert_eq!(waited().await, DAEMON_RESTART_TIMEOUT.as_secs(), "it may have been there meanwhile");
     }
 }

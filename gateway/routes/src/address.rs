@@ -1,18 +1,18 @@
-//! The address of a request in the one form in which rules and tasks see it. Two spellings of an address that a task
-//! would treat alike must take the same route, or the second would go around a password.
+//! Normalizes the host and path of a request for both rules and tasks. Two spellings that a task treats as the same
+//! must match the same route, or one of them could bypass authentication.
 
 use std::borrow::Cow;
 use std::fmt::{self, Write as _};
 
-/// The longest path that is looked at, in bytes.
+/// The maximum path length, in bytes.
 const PATH_MAX: usize = 64 << 10;
-/// The characters whose escapes mean something else than they do themselves (RFC 3986, section 2.2).
+/// Reserved characters, whose meaning changes when they are percent-encoded (RFC 3986, section 2.2).
 const RESERVED: &[u8] = b":/?#[]@!$&'()*+,;=%";
 
-/// The reason why no route is looked for.
+/// Why a request is rejected before routing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Malformed {
-    /// There is no host, or it is not the name of one.
+    /// The host is missing or is not a valid hostname.
     Host,
     /// The path has an invalid escape, a control character or an encoded NUL, or is too long.
     Path,
@@ -29,10 +29,10 @@ impl fmt::Display for Malformed {
 
 impl std::error::Error for Malformed {}
 
-/// The host in a `Host` header or an `:authority`: without port and final dot, in small letters.
+/// Returns the lowercase host of a `Host` header or an `:authority`, without the port and the trailing dot.
 ///
 /// # Errors
-/// If it is no host name or address.
+/// If it is neither a hostname nor an IP address.
 pub fn host(authority: &str) -> Result<String, Malformed> {
     let name = match authority.strip_prefix('[') {
         // The colons of an IPv6 address are inside of brackets.
@@ -44,8 +44,8 @@ pub fn host(authority: &str) -> Result<String, Malformed> {
     };
     let name = name.ok_or(Malformed::Host)?;
     let name = name.strip_suffix('.').unwrap_or(name);
-    let is_known = |c: u8| c.is_ascii_alphanumeric() || b"-._:".contains(&c);
-    if name.is_empty() || name.len() > 253 || !name.bytes().all(is_known) {
+    let is_valid_char = |c: u8| c.is_ascii_alphanumeric() || b"-._:".contains(&c);
+    if name.is_empty() || name.len() > 253 || !name.bytes().all(is_valid_char) {
         return Err(Malformed::Host);
     }
     Ok(name.to_ascii_lowercase())
@@ -55,11 +55,11 @@ fn is_port(text: &str) -> bool {
     text.is_empty() || text.strip_prefix(':').is_some_and(|port| port.bytes().all(|c| c.is_ascii_digit()))
 }
 
-/// A path without its query: letters that need no escape are written without one, and `//`, `/./` and `/../` are
-/// resolved. Other escapes stay, so an encoded slash is no slash.
+/// Normalizes a path without its query: decodes unreserved characters, and resolves `//`, `/./` and `/../`. Other
+/// escapes are preserved, so an encoded slash is not a separator.
 ///
 /// # Errors
-/// If the path does not begin with a slash, or no program should get it.
+/// If the path does not begin with a slash, or is unsafe to forward.
 pub fn path(raw: &str) -> Result<String, Malformed> {
     if !raw.starts_with('/') || raw.len() > PATH_MAX {
         return Err(Malformed::Path);
@@ -75,19 +75,19 @@ pub fn path(raw: &str) -> Result<String, Malformed> {
             segment => segments.push(segment),
         }
     }
-    let is_folder = ["/", "/.", "/.."].iter().any(|end| plain.ends_with(end));
+    let is_directory = ["/", "/.", "/.."].iter().any(|end| plain.ends_with(end));
     let mut path = String::with_capacity(plain.len());
     for segment in &segments {
         path.push('/');
         path.push_str(segment);
     }
-    if is_folder || path.is_empty() {
+    if is_directory || path.is_empty() {
         path.push('/');
     }
     Ok(path)
 }
 
-/// Undoes the escapes of characters that mean the same without one, and writes the others in capital letters.
+/// Decodes unreserved characters, and converts the remaining escapes to uppercase.
 fn unescape(raw: &str) -> Result<String, Malformed> {
     let mut plain = String::with_capacity(raw.len());
     let mut rest = raw;
@@ -110,7 +110,7 @@ fn unescape(raw: &str) -> Result<String, Malformed> {
     if plain.contains(char::is_control) {
         return Err(Malformed::Path);
     }
-    // Some programs take a backslash for a slash, and would see other segments than the rules.
+    // Some servers treat a backslash as a slash, and would see different segments than the rules do.
     Ok(if plain.contains('\\') { plain.replace('\\', "%5C") } else { plain })
 }
 
@@ -130,8 +130,8 @@ pub(crate) fn lenient_path(normalized: &str) -> Option<String> {
     path(&segments.join("/")).ok().filter(|lenient| lenient != normalized)
 }
 
-/// Decodes percent escapes, except those of the `kept` characters. Invalid escapes stay.
-pub(crate) fn decode<'a>(text: &'a str, kept: &[u8]) -> Cow<'a, str> {
+/// Decodes percent escapes, except those of the `preserved` characters. Invalid escapes stay.
+pub(crate) fn decode<'a>(text: &'a str, preserved: &[u8]) -> Cow<'a, str> {
     if !text.contains('%') {
         return text.into();
     }
@@ -139,7 +139,7 @@ pub(crate) fn decode<'a>(text: &'a str, kept: &[u8]) -> Cow<'a, str> {
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
     for part in parts {
         let digits = part.get(..2).filter(|digits| digits.bytes().all(|c| c.is_ascii_hexdigit()));
-        match digits.and_then(|it| u8::from_str_radix(it, 16).ok()).filter(|byte| !kept.contains(byte)) {
+        match digits.and_then(|it| u8::from_str_radix(it, 16).ok()).filter(|byte| !preserved.contains(byte)) {
             Some(byte) => bytes.extend([byte].iter().chain(&part.as_bytes()[2..])),
             None => bytes.extend(b"%".iter().chain(part.as_bytes())),
         }

@@ -50,7 +50,7 @@ pub enum Middleware {
     Maintenance(Maintenance),
     /// Responds with this status, without a task.
     Respond(u16),
-    /// Rejects every request, because something that may protect the route cannot be applied. Has the reason.
+    /// Rejects every request, because a setting that may protect the route cannot be applied. Holds the reason.
     Blocked(String),
 }
 
@@ -76,13 +76,13 @@ pub struct ForwardAuth {
     pub address: String,
     /// The service and the port that the URL resolves to.
     pub upstream: Option<(String, Target)>,
-    /// The headers of its response that the task gets.
+    /// The response headers that are copied to the request for the task.
     pub response_headers: Vec<String>,
-    /// Matches more of them.
+    /// A pattern that selects additional response headers.
     pub response_headers_regex: Option<Pattern>,
-    /// The headers of the request that it gets; all if this is empty.
+    /// The request headers that are sent to the service; all of them if this is empty.
     pub request_headers: Vec<String>,
-    /// The cookies of its response that the client gets.
+    /// The response cookies that are passed to the client.
     pub cookies: Vec<String>,
     /// Whether it gets the request's method instead of GET.
     pub keeps_method: bool,
@@ -99,7 +99,7 @@ pub struct IpAllowList {
     pub reject_status: u16,
 }
 
-/// Which address stands for the client of a request.
+/// How the client address of a request is determined.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum IpStrategy {
@@ -113,10 +113,10 @@ pub enum IpStrategy {
     Excluding(Vec<AddressBlock>),
 }
 
-/// A number of requests that each client gets on each node.
+/// A request limit per client and per node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limit {
-    /// The number.
+    /// The number of requests.
     pub amount: u32,
     /// The property that distinguishes clients.
     pub key: ClientKey,
@@ -139,9 +139,9 @@ pub enum ClientKey {
 /// Headers to set. An empty value removes the header.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeaderChanges {
-    /// Those of the request.
+    /// The request headers.
     pub request: BTreeMap<String, String>,
-    /// Those of the response.
+    /// The response headers.
     pub response: BTreeMap<String, String>,
 }
 
@@ -174,7 +174,7 @@ impl Middleware {
         Self::Redirect { to: Redirect::https(), is_permanent: true }
     }
 
-    /// Whether it keeps some clients away from the task altogether.
+    /// Whether it denies some clients all access to the task.
     pub fn restricts_access(&self) -> bool {
         matches!(
             self,
@@ -187,7 +187,7 @@ impl Middleware {
         )
     }
 
-    /// Whether leaving it out could let through a request that it rejects or redirects.
+    /// Whether omitting it could let through a request that it would reject or redirect.
     pub fn may_protect(&self) -> bool {
         !matches!(self, Self::Headers(_) | Self::Cors(_) | Self::Compress | Self::Rewrite(_))
     }
@@ -221,7 +221,7 @@ impl IpStrategy {
 impl Cors {
     /// The value of `Access-Control-Allow-Origin` for an origin, if it is allowed.
     pub fn allowed<'a>(&'a self, origin: &'a str) -> Option<&'a str> {
-        let listed = self.origins.iter().find(|known| *known == "*" || *known == origin).map(String::as_str);
+        let listed = self.origins.iter().find(|candidate| *candidate == "*" || *candidate == origin).map(String::as_str);
         listed.or_else(|| self.origin_patterns.iter().any(|it| it.is_match(origin)).then_some(origin))
     }
 }

@@ -131,12 +131,12 @@ impl Route {
         })
     }
 
-    /// Whether some clients are kept away from the task.
+    /// Whether some clients are denied access to the task.
     pub fn restricts_access(&self) -> bool {
         self.middlewares.iter().any(Middleware::restricts_access)
     }
 
-    /// Whether any request can get as far as a task.
+    /// Whether any request can reach a task.
     pub fn reaches_tasks(&self) -> bool {
         !self.middlewares.iter().any(|middleware| {
             matches!(

@@ -11,7 +11,7 @@ use crate::{EntryPoints, HostRule, Matcher, PathMatch, PathRule, Pattern, Reques
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// Routes, each with something that belongs to it, such as its service.
+/// A routing table. Each route has an associated value, such as its service.
 #[derive(Clone, Debug)]
 pub struct Router<T> {
     native: HostIndex,
@@ -60,19 +60,19 @@ impl<T> Router<T> {
         let (mut native, mut labeled) = (Vec::new(), Vec::new());
         for (owner, route) in routes.iter().enumerate() {
             let (entry, specificity) = (Entry::new(route, owner), specificity(route));
-            let Some(of_labels) = &route.router else {
+            let Some(label_router) = &route.router else {
                 native.push(((specificity, Reverse(0)), entry));
                 continue;
             };
-            if of_labels.is_legacy && of_labels.condition.is_none() {
+            if label_router.is_legacy && label_router.condition.is_none() {
                 let mut entry = entry.clone();
                 if entry.path.kind == PathMatch::Prefix {
                     entry.path.kind = PathMatch::Segments;
                 }
-                native.push(((specificity, Reverse(of_labels.priority)), entry));
+                native.push(((specificity, Reverse(label_router.priority)), entry));
             }
             labeled.push((
-                (Reverse(of_labels.effective_priority()), !entry.restricts_access, specificity),
+                (Reverse(label_router.effective_priority()), !entry.restricts_access, specificity),
                 entry,
             ));
         }

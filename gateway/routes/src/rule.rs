@@ -15,7 +15,7 @@ pub struct Rule {
     pub path: PathRule,
 }
 
-/// The hosts of a rule. Where several rules fit a request, the first kind wins.
+/// The hosts of a rule. If several rules match a request, the earlier variant takes precedence.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum HostRule {
@@ -23,7 +23,7 @@ pub enum HostRule {
     Name(String),
     /// All hosts with one more label than this: `a.test` for `*.a.test`.
     Wildcard(String),
-    /// All hosts that a regular expression finds.
+    /// All hosts that a regular expression matches.
     Pattern(String),
     /// All hosts.
     Any,
@@ -102,7 +102,7 @@ impl fmt::Display for Rule {
     }
 }
 
-/// The reason why a text is no rule.
+/// The error for text that is not a valid rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NotARule(String);
 
@@ -118,40 +118,40 @@ impl FromStr for Rule {
     type Err = NotARule;
 
     fn from_str(text: &str) -> Result<Self, NotARule> {
-        let wrong = |why: &str| NotARule(format!("`{text}` is no route: {why}"));
+        let invalid = |why: &str| NotARule(format!("invalid route `{text}`: {why}"));
         if text.contains("://") {
-            return Err(wrong("leave out the scheme, as in example.com/api"));
+            return Err(invalid("leave out the scheme, as in example.com/api"));
         }
         let (host, path) = text.split_at(text.find('/').unwrap_or(text.len()));
         if host.contains(':') {
-            return Err(wrong("leave out the port: routes are served on ports 80 and 443"));
+            return Err(invalid("leave out the port: routes are served on ports 80 and 443"));
         }
         let host = match host {
             "*" => HostRule::Any,
             _ => match host.strip_prefix("*.") {
-                Some(domain) => HostRule::Wildcard(name(domain).map_err(wrong)?),
-                None => HostRule::Name(name(host).map_err(wrong)?),
+                Some(domain) => HostRule::Wildcard(name(domain).map_err(invalid)?),
+                None => HostRule::Name(name(host).map_err(invalid)?),
             },
         };
         if path.contains(['?', '#', '*']) {
-            return Err(wrong("a path has no `?`, `#` or `*`; all paths below it belong to it anyway"));
+            return Err(invalid("the path cannot contain `?`, `#` or `*`; it already matches all subpaths"));
         }
         if path.is_empty() {
             return Ok(Self { host, path: PathRule::default() });
         }
         match address::path(path) {
             Ok(same) if same == path => Ok(Self { host, path: PathRule::new(path, PathMatch::Segments) }),
-            Ok(other) => Err(wrong(&format!("write its path as {other}"))),
-            Err(_) => Err(wrong("its path is not valid")),
+            Ok(other) => Err(invalid(&format!("write its path as {other}"))),
+            Err(_) => Err(invalid("the path is not valid")),
         }
     }
 }
 
-/// A host's name in small letters.
+/// Validates a hostname, and returns it in lowercase.
 pub(crate) fn name(text: &str) -> Result<String, &'static str> {
     let is_label = |label: &str| {
-        let is_known = |c: u8| c.is_ascii_alphanumeric() || c == b'-' || c == b'_';
-        (1..=63).contains(&label.len()) && label.bytes().all(is_known) && !label.starts_with('-')
+        let is_valid_char = |c: u8| c.is_ascii_alphanumeric() || c == b'-' || c == b'_';
+        (1..=63).contains(&label.len()) && label.bytes().all(is_valid_char) && !label.starts_with('-')
     };
     if text.contains('*') {
         return Err("`*` stands alone, or for the first label, as in *.example.com");
@@ -198,7 +198,7 @@ mod tests {
             ("a..test", "not a valid name"),
             ("a.*.test", "`*` stands alone"),
             ("bücher.test", "as DNS has it"),
-            ("a.test/x*", "has no `?`"),
+            ("a.test/x*", "cannot contain `?`"),
             ("a.test//x", "write its path as /x"),
             ("a.test/%zz", "its path is not valid"),
         ] {

@@ -8,9 +8,9 @@ use std::str::FromStr;
 /// Settings of all gateways.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GatewaySettings {
-    /// Proxies in front of the gateways, which are believed about their clients.
+    /// Proxies in front of the gateways whose forwarding headers are trusted.
     pub trusted: Vec<AddressBlock>,
-    /// Whether gateways write a line about each request.
+    /// Whether the access log is enabled.
     pub log: bool,
 }
 
@@ -40,7 +40,7 @@ pub struct LabelSettings {
     pub ignored_tls_options: Vec<String>,
 }
 
-/// A block of addresses: `10.0.0.0/8`, `fd00::/8`, or a single one.
+/// A CIDR block, such as `10.0.0.0/8` or `fd00::/8`, or a single address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct AddressBlock {
@@ -48,7 +48,7 @@ pub struct AddressBlock {
     prefix: u8,
 }
 
-/// The error for a text that is no block of addresses.
+/// The error for text that is not a CIDR block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NotAnAddressBlock(String);
 
@@ -61,23 +61,23 @@ impl fmt::Display for NotAnAddressBlock {
 impl std::error::Error for NotAnAddressBlock {}
 
 impl AddressBlock {
-    /// Whether the block contains an address. IPv4 addresses may be written as IPv6 ones.
+    /// Whether the block contains an address. IPv4-mapped IPv6 addresses are treated as IPv4.
     pub fn contains(&self, address: IpAddr) -> bool {
         masked(address.to_canonical(), self.prefix) == Some(self.base)
     }
 }
 
-/// The first address of the block with this prefix around an address; `None` if the prefix is too long.
+/// The network address of `address` for this prefix length; `None` if the prefix is too long.
 fn masked(address: IpAddr, prefix: u8) -> Option<IpAddr> {
-    // A shift by all bits leaves none.
+    // A shift by the full width yields an empty mask.
     Some(match address {
         IpAddr::V4(address) => {
-            let others = 32u32.checked_sub(prefix.into())?;
-            Ipv4Addr::from(u32::from(address) & u32::MAX.checked_shl(others).unwrap_or(0)).into()
+            let host_bits = 32u32.checked_sub(prefix.into())?;
+            Ipv4Addr::from(u32::from(address) & u32::MAX.checked_shl(host_bits).unwrap_or(0)).into()
         }
         IpAddr::V6(address) => {
-            let others = 128u32.checked_sub(prefix.into())?;
-            Ipv6Addr::from(u128::from(address) & u128::MAX.checked_shl(others).unwrap_or(0)).into()
+            let host_bits = 128u32.checked_sub(prefix.into())?;
+            Ipv6Addr::from(u128::from(address) & u128::MAX.checked_shl(host_bits).unwrap_or(0)).into()
         }
     })
 }

@@ -31,8 +31,8 @@ impl Drop for Door {
     }
 }
 
-async fn door(table: &Table, is_tls: bool, patience: Patience) -> Door {
-    door_of(Gateway::new(Ways::Direct, patience), table, is_tls).await
+async fn door(table: &Table, is_tls: bool, timeouts: Patience) -> Door {
+    door_of(Gateway::new(Ways::Direct, timeouts), table, is_tls).await
 }
 
 async fn door_of(gateway: Arc<Gateway>, table: &Table, is_tls: bool) -> Door {
@@ -73,11 +73,11 @@ async fn run(listener: TcpListener, manner: Manner, seen: Arc<AtomicUsize>) {
     while let Ok((mut stream, _)) = listener.accept().await {
         let seen = seen.clone();
         tokio::spawn(async move {
-            while let Some(head) = head(&mut stream).await {
+            while let Some(header) = header(&mut stream).await {
                 seen.fetch_add(1, Ordering::SeqCst);
                 let answer = match manner {
                     Manner::Dies => return,
-                    Manner::Repeats => format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{head}", head.len()),
+                    Manner::Repeats => format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{header}", header.len()),
                     Manner::Echoes => {
                         "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n".into()
                     }
@@ -96,12 +96,12 @@ async fn run(listener: TcpListener, manner: Manner, seen: Arc<AtomicUsize>) {
 }
 
 /// The next head on a connection.
-async fn head(stream: &mut (impl AsyncRead + Unpin)) -> Option<String> {
-    let mut head = Vec::new();
-    while !head.ends_with(b"\r\n\r\n") {
-        head.push(stream.read_u8().await.ok()?);
+async fn header(stream: &mut (impl AsyncRead + Unpin)) -> Option<String> {
+    let mut header = Vec::new();
+    while !header.ends_with(b"\r\n\r\n") {
+        header.push(stream.read_u8().await.ok()?);
     }
-    String::from_utf8(head).ok()
+    String::from_utf8(header).ok()
 }
 
 fn service(name: &str, routes: Vec<Route>, tasks: u8) -> Service {
@@ -215,7 +215,7 @@ async fn a_request_without_a_way_to_its_task_goes_to_the_task_of_the_next_table(
             stream.read_line(&mut line).await.expect("a line");
             if serde_json::from_str::<Call>(&line).expect("a call").task == next {
                 stream.write_u8(REACHED).await.expect("it listens");
-                head(&mut stream).await.expect("a request");
+                header(&mut stream).await.expect("a request");
                 stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.expect("it listens");
                 return;
             }
@@ -269,7 +269,7 @@ async fn a_tunnel_outlives_other_routes_and_its_own() {
     let mut stream = TcpStream::connect(door.port).await.expect("the gateway listens");
     let request = "GET / HTTP/1.1\r\nhost: a.test\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\r\n";
     stream.write_all(request.as_bytes()).await.expect("it is sent");
-    let answer = timeout(SOON, head(&mut stream)).await.expect("in time").expect("an answer");
+    let answer = timeout(SOON, header(&mut stream)).await.expect("in time").expect("an answer");
     assert!(answer.starts_with("HTTP/1.1 101 ") && answer.contains("upgrade: websocket"), "{answer}");
     let mut echo = async || {
         stream.write_all(b"still there").await.expect("it is sent");
@@ -289,8 +289,8 @@ async fn a_tunnel_outlives_other_routes_and_its_own() {
 
 #[tokio::test]
 async fn a_client_that_stops_within_a_head_is_left() {
-    let patience = Patience { head: Duration::from_millis(50), ..Patience::default() };
-    let door = door(&Table::default(), false, patience).await;
+    let timeouts = Patience { header: Duration::from_millis(50), ..Patience::default() };
+    let door = door(&Table::default(), false, timeouts).await;
     let stream = TcpStream::connect(door.port).await.expect("the gateway listens");
     assert_eq!(exchange(stream, "GET / HTTP/1.1\r\nhost: a").await, "");
 }

@@ -19,7 +19,7 @@ const RELEASED: [&str; 10] = [
     "replacepath",
     "stripprefix",
 ];
-/// The most definitions that a router reaches through chains.
+/// The maximum number of definitions that a router can reach through chains.
 const CHAIN_MAX: usize = 100;
 
 /// The definition of a middleware.
@@ -150,7 +150,7 @@ pub(super) fn resolve<'a>(
     find: impl Fn(&str) -> Option<&'a Definition>,
 ) -> Resolved {
     let mut resolved = Resolved::default();
-    // The next name is the last, so that a chain's middlewares take its place.
+    // A stack: the next name is on top, so that a chain expands in place.
     let mut waiting: Vec<&str> = names.iter().rev().map(String::as_str).collect();
     for _ in 0..CHAIN_MAX {
         let Some(name) = waiting.pop() else { return resolved };

@@ -28,10 +28,10 @@ type Labels = BTreeMap<String, String>;
 /// Middlewares by their lowercase names.
 pub type Definitions = BTreeMap<String, Definition>;
 
-/// Labels that ask for what happens anyway, or that only constraints read.
+/// Labels that request the default behavior, or that only constraints read.
 const SATISFIED: [&str; 5] =
     ["constraint-label", "docker.network", "docker.lbswarm", "swarm.network", "swarm.lbswarm"];
-/// The most routes that the labels of one service yield.
+/// The maximum number of routes from the labels of one service.
 const ROUTES_MAX: usize = 4_096;
 
 /// Everything besides its labels that a service's routes depend on.
@@ -88,15 +88,15 @@ pub fn forward_auth_urls(labels: &Labels) -> impl Iterator<Item = &str> {
     labels.iter().filter(move |(label, _)| is_address(label)).map(|(_, url)| url.trim())
 }
 
-/// The middlewares that services define for the whole cluster. Where two mean different things by a name, the routes of
-/// others that use it are blocked: the second may not ask for a password.
+/// The middlewares that services define for the whole cluster. If two services define a name differently, other
+/// services' routes that use it are blocked, because one of the definitions might not require a password.
 pub fn shared<'a>(services: impl IntoIterator<Item = &'a Labels>) -> Definitions {
     let mut shared = Definitions::new();
     let of_service = |labels| Objects::new(labels).middlewares(&mut Vec::new());
     for (name, definition) in services.into_iter().flat_map(of_service) {
-        let known = shared.entry(name.clone()).or_insert_with(|| definition.clone());
-        if *known != definition {
-            *known = Definition::blocked(&name, "services define it differently");
+        let existing = shared.entry(name.clone()).or_insert_with(|| definition.clone());
+        if *existing != definition {
+            *existing = Definition::blocked(&name, "services define it differently");
         }
     }
     shared

@@ -15,11 +15,11 @@ const HELD: &str =
 
 /// A router, before it is split into routes.
 pub(super) struct Router {
-    /// The route of each alternative, but for the rule.
+    /// The route that all alternatives share, apart from the rule.
     template: Route,
     alternatives: Vec<Rule>,
-    /// Whether its rule is only an upper bound.
-    is_vague: bool,
+    /// Whether its rule is invalid, and so matches a superset of the intended requests.
+    is_approximate: bool,
 }
 
 /// The definitions that the routers of a service can refer to.
@@ -33,7 +33,7 @@ pub(super) struct Scope<'a> {
 
 /// The entry points in a router's labels.
 #[derive(Default)]
-struct Listed {
+struct ListedEntryPoints {
     http: bool,
     https: bool,
     unknown: Option<String>,
@@ -51,7 +51,7 @@ impl Router {
         let mut template = Route::new(Rule { host: HostRule::Any, path: PathRule::default() }, 0);
         let (backend, is_new) = connect(name, options, settings, scope, &mut template);
         let names = options.list("entrypoints");
-        let listed = Listed::new(&names, settings);
+        let listed = ListedEntryPoints::new(&names, settings);
         // Release b9d63a4a served a router that lists only port 80 there, even with `tls`.
         let was_plain = scope.context.settings.is_none() && listed.http && !listed.https;
         template.entry_points = listed.ports(names.is_empty(), is_tls && !was_plain);
@@ -69,7 +69,7 @@ impl Router {
         options.raw("rulesyntax");
         options.raw("tls.certresolver");
         options.below("observability.");
-        let is_vague = parsed.error.is_some();
+        let is_approximate = parsed.error.is_some();
         let invalid = parsed.error.map(|error| format!("its rule is invalid: {error}"));
         let errors =
             [invalid, scope.error.clone(), priority.clone().err(), tls.err(), options.deny_rest().err()];
@@ -84,7 +84,7 @@ impl Router {
                 .for_each(|it| it.path = PathRule::default());
             router.condition.take_if(|_| alternatives.iter().all(|it| it.host != HostRule::Any));
         }
-        if is_vague || priority.is_err() || tls_options.is_err() {
+        if is_approximate || priority.is_err() || tls_options.is_err() {
             router.priority = i64::MAX;
         }
         let unknown = listed.unknown.filter(|_| template.entry_points == EntryPoints::None);
@@ -100,22 +100,22 @@ impl Router {
             template.middlewares.insert(0, Middleware::Blocked(format!("router {name}: {reason}")));
         }
         template.router = Some(router);
-        Self { template, alternatives, is_vague }
+        Self { template, alternatives, is_approximate }
     }
 
     /// The hosts that the router is known to match.
     pub(super) fn hosts(&self) -> impl Iterator<Item = &HostRule> {
-        self.alternatives.iter().map(|rule| &rule.host).filter(|_| !self.is_vague)
+        self.alternatives.iter().map(|rule| &rule.host).filter(|_| !self.is_approximate)
     }
 
     /// Its routes. An invalid rule without a host blocks the `own` hosts of its service, and not the whole cluster.
     pub(super) fn routes(&self, own: &[&HostRule]) -> Vec<Route> {
         let route = |rule: Rule| Route { rule, ..self.template.clone() };
         let routes = self.alternatives.iter().flat_map(|rule| match &rule.host {
-            HostRule::Any if self.is_vague && own.is_empty() => {
+            HostRule::Any if self.is_approximate && own.is_empty() => {
                 vec![Route { entry_points: EntryPoints::None, ..route(rule.clone()) }]
             }
-            HostRule::Any if self.is_vague => own
+            HostRule::Any if self.is_approximate => own
                 .iter()
                 .map(|host| route(Rule { host: (*host).clone(), path: rule.path.clone() }))
                 .collect(),
@@ -155,8 +155,8 @@ pub(super) fn is_option(name: &str) -> bool {
         || name.starts_with("observability.")
 }
 
-/// Gives a route its backend and its middlewares. Returns whether release b9d63a4a lacked the backend, or why there is
-/// none, and whether it lacked a middleware.
+/// Sets the backend and the middlewares of a route. Returns whether release b9d63a4a did not support the backend (or
+/// why there is none), and whether it did not support one of the middlewares.
 fn connect(
     name: &str,
     options: &mut Options<'_>,
@@ -198,11 +198,11 @@ fn domains(options: &mut Options<'_>) -> Vec<String> {
     lists.flat_map(|(_, list)| list.split(',')).map(|name| name.trim().to_ascii_lowercase()).collect()
 }
 
-impl Listed {
+impl ListedEntryPoints {
     fn new(names: &[String], settings: &LabelSettings) -> Self {
         let mut listed = Self::default();
         for name in names {
-            let is_in = |list: &[String]| list.iter().any(|known| known.eq_ignore_ascii_case(name));
+            let is_in = |list: &[String]| list.iter().any(|candidate| candidate.eq_ignore_ascii_case(name));
             let lowercase = name.to_ascii_lowercase();
             listed.is_new |= !["web", "http", "websecure", "https"].contains(&lowercase.as_str());
             match lowercase.replace(['-', '_'], "").as_str() {
@@ -219,7 +219,7 @@ impl Listed {
         listed
     }
 
-    /// The ports of a router. One with TLS is never served without.
+    /// The ports of a router. A router with TLS is never served over plain HTTP.
     fn ports(&self, is_empty: bool, is_tls: bool) -> EntryPoints {
         match (self.http || is_empty, self.https || is_empty) {
             (false, false) => EntryPoints::None,

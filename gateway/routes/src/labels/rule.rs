@@ -5,7 +5,7 @@ use super::syntax::{self, Expression};
 use crate::rule::name;
 use crate::{HostRule, Matcher, PathMatch, PathRule, Pattern, Rule, address};
 
-/// The most alternatives that a rule is indexed under.
+/// The maximum number of alternatives that a rule is indexed under.
 const ALTERNATIVES_MAX: usize = 256;
 
 /// A router's rule.

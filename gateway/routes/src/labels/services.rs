@@ -1,4 +1,4 @@
-//! The services among Traefik's labels, `traefik.http.services.NAME.OPTION`: where in the tasks a router leads.
+//! The services among Traefik's labels, `traefik.http.services.NAME.OPTION`: the task port that a router forwards to.
 
 use super::options::Options;
 use super::{Context, Warning};
@@ -80,10 +80,10 @@ pub(super) fn select(name: &str, backends: &Backends, context: &Context<'_>) -> 
     }
 }
 
-/// Whether Traefik would call a service without labels of its own so: `shop-web` in a swarm, `web-shop` under Compose.
+/// Whether `name` is Traefik's default name for this service: `shop-web` in a swarm, `web-shop` under Compose.
 fn is_default_name(name: &str, service: &str) -> bool {
     let normalize = |text: &str| text.to_ascii_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
     let swapped =
         service.match_indices('_').map(|(at, _)| format!("{}-{}", &service[at + 1..], &service[..at]));
-    swapped.chain([service.to_owned()]).any(|known| normalize(&known) == normalize(name))
+    swapped.chain([service.to_owned()]).any(|candidate| normalize(&candidate) == normalize(name))
 }

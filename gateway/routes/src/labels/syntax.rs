@@ -1,8 +1,8 @@
 //! The syntax of Traefik's rules and constraints: calls such as ``Host(`a.test`)``, joined by `&&`, `||` and `!`.
 
-/// The longest expression, in bytes.
+/// The maximum length of an expression, in bytes.
 const TEXT_MAX: usize = 32 << 10;
-/// The deepest nesting of parentheses and negations.
+/// The maximum nesting depth of parentheses and negations.
 const DEPTH_MAX: usize = 16;
 
 /// A parsed expression.

@@ -39,8 +39,8 @@ async fn curl_gets_an_answer_by_each_protocol() {
 
 #[tokio::test]
 async fn an_upload_may_take_longer_than_any_silence() {
-    let patience = Patience { within: Duration::from_secs(2), ..Patience::default() };
-    let place = Place::new(patience).await;
+    let timeouts = Patience { body: Duration::from_secs(2), ..Patience::default() };
+    let place = Place::new(timeouts).await;
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("file");
     std::fs::write(&file, vec![7; 400_000]).expect("a file");

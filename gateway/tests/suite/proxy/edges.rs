@@ -91,8 +91,8 @@ async fn the_task_decides_whether_a_client_continues() {
 
 #[tokio::test]
 async fn clients_that_stall_or_give_up_are_not_errors_of_the_service() {
-    let patience = Patience { within: Duration::from_millis(200), ..Patience::default() };
-    let proxy = Proxy::start(&[], patience, rest).await;
+    let timeouts = Patience { body: Duration::from_millis(200), ..Patience::default() };
+    let proxy = Proxy::start(&[], timeouts, rest).await;
     let request = b"POST / HTTP/1.1\r\nhost: a.test\r\ncontent-length: 99\r\n\r\npart";
     assert!(head(&mut proxy.send(request).await).await.starts_with("HTTP/1.1 408 "));
     drop(proxy.send(request).await);
@@ -111,8 +111,8 @@ async fn clients_that_stall_or_give_up_are_not_errors_of_the_service() {
 #[tokio::test]
 async fn a_slow_download_is_not_taken_for_a_stalled_one() {
     const BYTES: usize = 8 << 20;
-    let patience = Patience { send: Duration::from_secs(2), ..Patience::default() };
-    let proxy = Proxy::start(&[], patience, async |mut stream| {
+    let timeouts = Patience { send: Duration::from_secs(2), ..Patience::default() };
+    let proxy = Proxy::start(&[], timeouts, async |mut stream| {
         head(&mut stream).await;
         stream.write_all(format!("HTTP/1.1 200 OK\r\ncontent-length: {BYTES}\r\n\r\n").as_bytes()).await?;
         stream.write_all(&vec![b'x'; BYTES]).await

@@ -27,7 +27,7 @@ impl Proxy {
     /// Starts a gateway for a route with these options, and a task that handles each connection with `task`.
     async fn start<F>(
         options: &[&str],
-        patience: Patience,
+        timeouts: Patience,
         task: impl Fn(TcpStream) -> F + Send + 'static,
     ) -> Self
     where
@@ -40,21 +40,21 @@ impl Proxy {
                 tokio::spawn(task(stream));
             }
         });
-        Self::for_port(port, options, patience).await
+        Self::for_port(port, options, timeouts).await
     }
 
     /// Starts a gateway for a task that listens on this port.
-    async fn for_port(port: u16, options: &[&str], patience: Patience) -> Self {
+    async fn for_port(port: u16, options: &[&str], timeouts: Patience) -> Self {
         let mut route = Route::new("*".parse().expect("a rule"), port);
         let options: Vec<String> = options.iter().map(ToString::to_string).collect();
         rswarm_routes::options::apply(&options, &mut route).expect("valid options");
-        Self::for_route(route, patience).await
+        Self::for_route(route, timeouts).await
     }
 
-    async fn for_route(route: Route, patience: Patience) -> Self {
+    async fn for_route(route: Route, timeouts: Patience) -> Self {
         let tasks = vec![Task { network: 1, address: Ipv4Addr::LOCALHOST }];
         let service = Service { name: "web".into(), routes: vec![route], tasks, ..Service::default() };
-        let gateway = Gateway::new(Ways::Direct, patience);
+        let gateway = Gateway::new(Ways::Direct, timeouts);
         gateway.apply(&Table { services: vec![service], ..Table::default() });
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
         let address = listener.local_addr().expect("an address");
