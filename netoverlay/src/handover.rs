@@ -1,6 +1,5 @@
-//! The sockets on which clients reach a node: DNS questions, and published ports. An overlay that is shut
-//! down leaves them to the next one, so that clients arriving in between wait in the kernel instead of being
-//! refused.
+//! Hands over the listening sockets for DNS and published ports. An overlay that shuts down passes them to the next
+//! one, so that clients arriving in between are queued in the kernel instead of being refused.
 
 use std::{
     collections::BTreeMap,
@@ -14,9 +13,8 @@ use tokio_util::sync::CancellationToken;
 /// The sockets that an overlay leaves to the next one, by purpose.
 pub type Sockets = BTreeMap<String, OwnedFd>;
 
-/// A socket that is not claimed by then is closed: its container has ended, or its port is no longer
-/// published.
-pub(crate) const CLAIMED_WITHIN: Duration = Duration::from_secs(15);
+/// A socket that is not claimed by then is closed: its container has exited, or its port is no longer published.
+pub(crate) const CLAIM_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The sockets left by the previous overlay, and later those left to the next one.
 #[derive(Debug)]
@@ -46,7 +44,7 @@ impl Handover {
             Ok(socket) => {
                 self.sockets.lock().unwrap_or_else(PoisonError::into_inner).insert(what, socket);
             }
-            Err(error) => tracing::debug!(what, %error, "a socket cannot be left to the next daemon"),
+            Err(error) => tracing::debug!(what, %error, "cannot hand over a socket to the next daemon"),
         }
     }
 

@@ -1,6 +1,6 @@
-//! Published ports: this node listens on each of them and picks a task. A TCP client's connection is joined to
-//! one that the task's node makes from the client's own address (`tcp`). Datagrams follow in `udp`, and the
-//! messages between nodes in `stream_header`; `measure` finds the throughput between two nodes.
+//! Published ports: this node listens on each of them and selects a task. A TCP client's connection is relayed to one
+//! that the task's node opens from the client's own address (`tcp`). `udp` relays datagrams, `stream_header` defines
+//! the messages between nodes, and `measure` measures the throughput between two nodes.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -41,23 +41,23 @@ mod stream_header;
 mod tcp;
 mod udp;
 
-pub(crate) use self::{measure::measure, stream_header::ended_notice};
+pub(crate) use self::{measure::measure, stream_header::exit_notice};
 pub use self::{
     measure::{MeasureError, Throughput},
-    routed::{Distant, Reached, Unreached},
+    routed::{RelayedStream, Reached, Unreached},
 };
 
 /// If no task has accepted by then, the client's connection is reset.
-const GIVE_UP: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a peer may take to send the first message on a stream.
-const HEADER_PATIENCE: Duration = Duration::from_secs(5);
-/// A port that could not be bound is tried again this often.
-const BIND_AGAIN: Duration = Duration::from_secs(2);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The retry interval for a port that could not be bound.
+const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The same, just after a listener was closed.
-const REBIND: Duration = Duration::from_millis(50);
-/// The most connections through this node's published ports at once.
-const CONNECTIONS: usize = 16 << 10;
-/// The most bytes of datagrams that wait on this node, of all published ports together.
+const REBIND_DELAY: Duration = Duration::from_millis(50);
+/// The maximum number of concurrent connections through this node's published ports.
+const CONNECTIONS_MAX: usize = 16 << 10;
+/// The maximum bytes of queued datagrams on this node, across all published ports.
 const DATAGRAM_BYTES: usize = 32 << 20;
 
 /// Connects to tasks on this node, from the network's namespace.
@@ -91,7 +91,7 @@ pub type Connecting = Pin<Box<dyn Future<Output = io::Result<TcpStream>> + Send>
 pub enum PortState {
     /// Listening.
     Open,
-    /// Not listening, with the reason; tried again on its own.
+    /// Not listening, with the reason; retried automatically.
     Failed(String),
 }
 
@@ -120,14 +120,14 @@ pub(crate) struct Ingress {
     pub tracker: TaskTracker,
     /// The tasks that accept connections, and those that serve them to the end.
     pub serving: TaskTracker,
-    /// Cancelled when no new connections are taken.
+    /// Canceled when no new connections are accepted.
     pub closing: CancellationToken,
-    /// Cancelled when everything ends.
+    /// Canceled on shutdown.
     pub stop: CancellationToken,
     pub handover: Arc<Handover>,
     pub turn: AtomicUsize,
     pub limit: Limit,
-    /// Takes the peers' reports that tasks of theirs have ended.
+    /// Receives the peers' reports that their tasks have exited.
     pub ended: mpsc::Sender<(NodeId, NetworkId, Ipv4Addr)>,
 }
 
@@ -147,9 +147,9 @@ pub(crate) struct Limit {
 impl Default for Limit {
     fn default() -> Self {
         Self {
-            connections: Arc::new(Semaphore::new(CONNECTIONS)),
+            connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
             datagram_bytes: Arc::new(Semaphore::new(DATAGRAM_BYTES)),
-            measurements: Semaphore::new(measure::AT_ONCE),
+            measurements: Semaphore::new(measure::CONCURRENT_MAX),
         }
     }
 }
@@ -185,8 +185,8 @@ impl Ingress {
                 }
                 keep
             });
-            // A closed socket may still be in the way of a new one for the same port.
-            let retry = if listeners.len() < open { REBIND } else { BIND_AGAIN };
+            // A socket that was just closed may still block a new one for the same port.
+            let retry = if listeners.len() < open { REBIND_DELAY } else { BIND_RETRY_INTERVAL };
             for published in &table.ports {
                 let state = states.entry((published.protocol, published.port)).or_insert(PortState::Open);
                 for ip in listen::addresses(published.host_ip.unwrap_or(self.listen)) {
@@ -242,11 +242,11 @@ impl Ingress {
             }
             Protocol::Udp => {
                 let socket = UdpSocket::from_std(socket.into())?;
-                let (door, port) = (Arc::new(PortSocket::new(socket)?), published.binding());
+                let (udp_socket, port) = (Arc::new(PortSocket::new(socket)?), published.binding());
                 serving.spawn(async move {
-                    supervisor::keep("published port", || self.accept_datagrams(&door, port, stop.clone()))
+                    supervisor::keep("published port", || self.accept_datagrams(&udp_socket, port, stop.clone()))
                         .await;
-                    self.handover.leave(left, &*door);
+                    self.handover.leave(left, &*udp_socket);
                 });
             }
         }
@@ -273,8 +273,8 @@ impl Ingress {
     async fn serve_peers(self: Arc<Self>, mut accept: Accept) {
         loop {
             let next = tokio::select! {
-                // A stream that comes now is not refused: when the connection is closed, its node tries again,
-                // here or at another node.
+                // A stream that arrives now is not rejected: when the connection closes, its node retries, here or at
+                // another node.
                 () = self.closing.cancelled() => return self.stop.cancelled().await,
                 next = accept.recv() => next,
             };
@@ -290,7 +290,7 @@ impl Ingress {
     }
 
     async fn serve_peer(&self, peer: &NodeId, mut stream: Stream) {
-        let request = match timeout(HEADER_PATIENCE, StreamHeader::read(&mut stream.receiver)).await {
+        let request = match timeout(HEADER_TIMEOUT, StreamHeader::read(&mut stream.receiver)).await {
             Ok(Some(StreamHeader::Reach(request))) => request,
             Ok(Some(StreamHeader::Ended(network, address))) => {
                 // The receiver is gone only while the overlay stops.
@@ -300,22 +300,22 @@ impl Ingress {
             }
             Ok(Some(StreamHeader::Measure)) => return measure::serve(stream, &self.limit.measurements).await,
             Ok(None) | Err(_) => {
-                tracing::debug!(%peer, "stream without a sound request");
+                tracing::debug!(%peer, "stream did not start with a valid request");
                 return;
             }
         };
         if !self.is_published(&request) {
-            tracing::debug!(%peer, target = %request.target, "not a task of a published port here");
+            tracing::debug!(%peer, target = %request.target, "target is not a local backend of a published port");
             return;
         }
         if request.protocol == Protocol::Udp {
             return self.serve_datagrams(request, stream).await;
         }
         let connecting = self.connector.connect(request.network, request.client, request.target);
-        let task = match timeout(GIVE_UP, connecting).await {
+        let task = match timeout(CONNECT_TIMEOUT, connecting).await {
             Ok(Ok(task)) => task,
             Ok(Err(error)) => {
-                tracing::debug!(target = %request.target, %error, "task does not take the connection");
+                tracing::debug!(target = %request.target, %error, "cannot connect to task");
                 return;
             }
             Err(_) => return,

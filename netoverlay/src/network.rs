@@ -54,8 +54,8 @@ const TRANSPARENT_TABLE: u32 = 100;
 /// The routing table of routes that name none.
 const MAIN_TABLE: u32 = 254;
 const TRANSPARENT_PRIORITY: u32 = 100;
-/// A connection of a gateway ends if its task's node is silent for this long.
-const SILENT_MAX: Duration = Duration::from_secs(60);
+/// A gateway's connection is closed if its task's node is unresponsive for this long.
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The properties of an overlay network on a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,9 +66,9 @@ pub struct Spec {
     pub subnet: Ipv4Addr,
     /// The length of the subnet's prefix, in bits.
     pub prefix_len: u8,
-    /// The containers' gateway and name server, within the subnet; the same on all nodes.
+    /// The containers' gateway and DNS server, within the subnet; the same on all nodes.
     pub gateway: Ipv4Addr,
-    /// The largest packet, in bytes.
+    /// The MTU, in bytes.
     pub mtu: u32,
     /// How many queues the TUN has: one for each thread that serves it.
     pub queues: usize,
@@ -118,8 +118,8 @@ pub struct Backends {
     pub policy: Policy,
     /// The ports that this node's gateway may reach, if it has an address here.
     pub gateway: Option<GatewayPorts>,
-    /// Whether the services are remembered from before a restart, and newer ones may have been in force. Then
-    /// connections that were answered go on.
+    /// Whether the services were cached before a restart, so that newer ones may have been in effect. Connections
+    /// that have seen a reply then stay open.
     pub outdated: bool,
 }
 
@@ -128,7 +128,7 @@ pub struct Backends {
 pub struct Rendered {
     /// Whether the packet filter changed.
     pub changed: bool,
-    /// How many tracked connections to backends that are gone, or that are no longer allowed, were forgotten.
+    /// How many conntrack entries were deleted because their backend is gone or they are no longer allowed.
     pub forgotten: usize,
 }
 
@@ -152,7 +152,7 @@ impl Network {
     ///
     /// Fails with `EBUSY` while another process holds the TUN, and with `InvalidInput` if the gateway is not
     /// within the subnet. In a user namespace to which the machine denies the device there is no TUN, and no
-    /// descriptor: the network then ends at this node.
+    /// descriptor: the network is then local to this node.
     pub async fn ensure(spec: Spec) -> Result<(Self, Vec<OwnedFd>)> {
         spec.checked_subnet()?;
         let netns = Netns::ensure(&spec.pin)?;
@@ -161,7 +161,7 @@ impl Network {
             // An ordinary user, on a machine that reserves the device for root. Published ports work
             // nevertheless.
             Err(error) if is_inside_user_namespace() && error.errno() == Some(libc::EACCES) => {
-                tracing::warn!(%error, "containers of this network do not reach those on other nodes");
+                tracing::warn!(%error, "containers on this network cannot reach containers on other nodes");
                 Vec::new()
             }
             opened => opened?,
@@ -186,7 +186,7 @@ impl Network {
             ("net/ipv4/conf/all/send_redirects", "0"),
             ("net/ipv4/conf/default/send_redirects", "0"),
         ])?;
-        // Neighbour discovery would only load the TUN. A kernel without IPv6 has no such setting.
+        // Neighbor discovery would only load the TUN. A kernel without IPv6 has no such setting.
         for scope in ["all", "default"] {
             match netns.set_sysctls(&[(&format!("net/ipv6/conf/{scope}/disable_ipv6"), "1")]) {
                 Err(error) if !error.is_missing() => return Err(error),
@@ -198,8 +198,8 @@ impl Network {
         if let Err(error) = netns.set_sysctls(&[("net/netfilter/nf_conntrack_tcp_be_liberal", "1")]) {
             tracing::debug!(%error, "cannot make connection tracking liberal");
         }
-        // Clients that ask a service thousands of times a second would fill the kernel's one table for all
-        // namespaces with closed connections, which it keeps for two minutes. Repeated packets come within a
+        // Clients that connect to a service thousands of times a second would fill the conntrack table, which all
+        // namespaces share, with closed connections, which it keeps for two minutes. Retransmissions arrive within a
         // few seconds.
         if let Err(error) = netns.set_sysctls(&[("net/netfilter/nf_conntrack_tcp_timeout_time_wait", "10")]) {
             tracing::debug!(%error, "cannot shorten the tracking of closed connections");
@@ -284,7 +284,7 @@ impl Network {
         there.ensure_address(far, address, self.spec.prefix_len).await?;
         // Larger packets only cost more. A kernel that does not know the setting works without it.
         if let Err(error) = there.set_segments_max(far, segments_max(self.spec.mtu)).await {
-            tracing::debug!(%error, "cannot limit the size of joined packets");
+            tracing::debug!(%error, "cannot limit the size of GSO packets");
         }
         there.set_up(far).await?;
         if attachment.default_route {
@@ -312,11 +312,10 @@ impl Network {
             .collect())
     }
 
-    /// Makes the virtual IPs and the policy exactly these, in one step. Then forgets tracked connections:
-    /// those to backends that are gone; in time, those to draining backends that are of UDP, which would never
-    /// end, or have had no answer; and those that are no longer allowed, whose next packet is refused. To be
-    /// called at each change. Connections are scanned only if some may have to end, and after
-    /// [`Network::settle`].
+    /// Atomically applies the virtual IPs and the policy. Then deletes these conntrack entries: those to backends that
+    /// are gone; after a delay, those to draining backends that are UDP, which would never close, or unreplied; and
+    /// those that are no longer allowed, whose next packet is rejected. Call it on every change. Connections are
+    /// scanned only if some may have to be closed, and after [`Network::settle`].
     pub fn render(&self, backends: &Backends) -> Result<Rendered> {
         let changed = self.nft.ensure(&filter::table(&self.spec, backends))?;
         let mut swept = self.swept.lock().unwrap_or_else(PoisonError::into_inner);
@@ -324,8 +323,8 @@ impl Network {
         let mut forgotten = 0;
         if swept.as_ref().is_none_or(|before| filter::ends_connections(before, backends)) {
             *swept = None;
-            let keepers = filter::Keepers::of(&self.spec, backends);
-            forgotten = self.conntrack.delete(|connection| keepers.is_stale(connection))?;
+            let rules = filter::ConntrackRules::of(&self.spec, backends);
+            forgotten = self.conntrack.delete(|connection| rules.is_stale(connection))?;
         }
         *swept = Some(backends.clone());
         Ok(Rendered { changed, forgotten })
@@ -333,9 +332,9 @@ impl Network {
 
     /// Connects to a container of this network from the client's own address, so that the container sees the
     /// client. If another connection uses that very port, a free port of the same address is used. Dropping
-    /// the future gives the attempt up; it has no time limit of its own.
+    /// the future cancels the attempt; it has no timeout of its own.
     ///
-    /// The answers find their way back only if the container's default route leads to this network.
+    /// Replies are routed back only if the container's default route points to this network.
     pub async fn connect_from(
         &self,
         client: SocketAddrV4,
@@ -355,7 +354,7 @@ impl Network {
     /// address, so that the container sees the client. If another flow of the same client uses that address
     /// here, the gateway's is used.
     ///
-    /// The answers find their way back only if the container's default route leads to this network.
+    /// Replies are routed back only if the container's default route points to this network.
     pub fn datagrams_from(&self, client: SocketAddrV4, to: SocketAddrV4) -> io::Result<std::net::UdpSocket> {
         let open = |from: SocketAddrV4| {
             let socket = Socket::new(Domain::IPV4, Type::DGRAM.nonblocking().cloexec(), Some(Protocol::UDP))?;
@@ -376,8 +375,8 @@ impl Network {
     }
 
     /// Nonblocking sockets that connect to containers of this network from `own`, an address of this node's that no
-    /// container has. They are like those of a container: they reach other nodes, too, and need this program no more.
-    /// Fails on a network that ends at this node.
+    /// container has. Like those of a container, they also reach other nodes, and no longer depend on the daemon.
+    /// Fails on a network that is local to this node.
     pub fn sockets_from(&self, own: Ipv4Addr, count: usize) -> io::Result<Vec<std::net::TcpStream>> {
         if !self.tun {
             return Err(io::ErrorKind::NetworkUnreachable.into());
@@ -389,7 +388,7 @@ impl Network {
             // A restart of a daemon takes less time. `TCP_USER_TIMEOUT` would also end an upload that a task is slow to
             // read, so unacknowledged data is bounded by `tcp_retries2` instead.
             let probes =
-                TcpKeepalive::new().with_time(SILENT_MAX / 4).with_interval(SILENT_MAX / 4).with_retries(3);
+                TcpKeepalive::new().with_time(KEEPALIVE_TIMEOUT / 4).with_interval(KEEPALIVE_TIMEOUT / 4).with_retries(3);
             socket.set_tcp_keepalive(&probes)?;
             // Each task may get as many connections as there are ports.
             setsockopt(&socket, IpBindAddressNoPort, &true)?;
@@ -418,12 +417,12 @@ impl Network {
     }
 }
 
-/// Removes the namespace pinned at `pin`, if it is there, and first those of its links that `goes` selects.
-async fn remove_with_links(pin: &Path, goes: fn(&Link) -> bool) -> Result<()> {
+/// Removes the namespace pinned at `pin`, if it is there, and first those of its links that `should_remove` selects.
+async fn remove_with_links(pin: &Path, should_remove: fn(&Link) -> bool) -> Result<()> {
     match Netns::open(pin) {
         Ok(netns) => {
             let links = Links::open(&netns)?;
-            for link in links.list().await?.iter().filter(|link| goes(link)) {
+            for link in links.list().await?.iter().filter(|link| should_remove(link)) {
                 links.delete(&link.name).await?;
             }
         }
@@ -452,8 +451,8 @@ fn short_name(prefix: &str, id: &str) -> String {
     prefix.chars().chain(letters).collect()
 }
 
-/// How many packets of `mtu` bytes fit into one call of the overlay's socket: a large packet that a container
-/// sends should leave and arrive in one piece, not in one and a rest.
+/// How many packets of `mtu` bytes fit into one call of the overlay's socket. A large packet from a container should
+/// be sent and received in a single call, without a remainder.
 fn segments_max(mtu: u32) -> u32 {
     (DATAGRAM_MAX as u32 / (mtu + OVERHEAD as u32)).clamp(1, 64)
 }
@@ -484,7 +483,7 @@ fn transparent_socket(client: SocketAddrV4) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Forgets the tracked connections to `destination`, whatever it was rewritten to.
+/// Deletes the conntrack entries for `destination`, whatever it was translated to.
 fn forget_connections_to(netns: &Netns, destination: Ipv4Addr) -> Result<usize> {
     Conntrack::open(netns)?.delete(|connection: &conntrack::Connection| {
         connection.original.destination == IpAddr::V4(destination)
@@ -493,8 +492,8 @@ fn forget_connections_to(netns: &Netns, destination: Ipv4Addr) -> Result<usize> 
 
 /// An error of `action` in `netns`.
 fn failed(action: impl Into<String>, netns: &Netns) -> impl FnOnce(io::Error) -> Error {
-    let (action, place) = (action.into(), netns.to_string());
-    move |source| Error::new(action, place, source)
+    let (action, location) = (action.into(), netns.to_string());
+    move |source| Error::new(action, location, source)
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! The overlay of one node as a whole: takes tables, and keeps networks, containers, virtual addresses,
-//! published ports and names in step with them and with the peers that answer.
+//! The overlay of one node: receives tables, and reconciles networks, containers, virtual IPs, published ports and DNS
+//! names with them and with the set of responsive peers.
 //!
 //! One task owns all of it; [`Overlay`] is its handle. Kernel state outlives the daemon: a new daemon finds it
 //! again by applying the same table and attaching the same containers.
@@ -24,7 +24,7 @@ pub use self::problems::{Problem, ProblemKind};
 use self::{
     networks::Networks,
     problems::{Monitor, Observation},
-    reconciler::{Inbox, RECONCILE_EVERY, Reconciler},
+    reconciler::{Inbox, RECONCILE_INTERVAL, Reconciler},
 };
 use crate::{
     decide::{
@@ -32,7 +32,7 @@ use crate::{
         released_addresses::ReleasedAddresses,
     },
     device::{self, netns::Netns},
-    handover::{CLAIMED_WITHIN, Handover, Sockets},
+    handover::{CLAIM_TIMEOUT, Handover, Sockets},
     host::{HostState, HostWatch},
     ingress::{self, Ingress, MeasureError, PortEvent, PortState, Ports, Reached, Throughput, Unreached},
     peer::{self, Mesh, PeerStatus, StartError},
@@ -45,11 +45,11 @@ mod networks;
 mod problems;
 mod reconciler;
 
-/// Calls that wait for the owning task, at most.
+/// The maximum number of calls that are queued for the owning task.
 const CALLS: usize = 64;
 
-/// Time for connections by published ports to end when the overlay stops.
-const SERVED_WITHIN: Duration = Duration::from_millis(500);
+/// The grace period for connections to published ports when the overlay stops.
+const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_millis(500);
 
 /// The settings of an overlay.
 #[derive(Debug)]
@@ -61,26 +61,26 @@ pub struct Config {
     pub run_dir: PathBuf,
     /// The address on which published ports are served; `0.0.0.0` stands for all addresses of both families.
     pub ingress: IpAddr,
-    /// The host's name servers, asked for names the overlay does not know. They may change.
+    /// The host's DNS servers, to which unknown names are forwarded. They may change.
     pub upstreams: watch::Receiver<Vec<SocketAddr>>,
-    /// Whether containers may reach the world through the host.
+    /// Whether containers have egress through the host.
     pub uplink: bool,
     /// The sockets that the previous overlay has returned from its [shutdown](Overlay::shutdown).
     pub sockets: Sockets,
 }
 
-/// A container's place in the overlay.
+/// A request to attach a container to the overlay.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attach {
     /// The container, unique on this node for all time.
     pub sandbox: String,
     /// Its networks, with its address in each. The first one that is not internal has its default route.
     pub networks: Vec<(NetworkId, Ipv4Addr)>,
-    /// Name servers for it to ask instead of the host's; if empty, the host's are asked.
+    /// The upstream DNS servers to use instead of the host's; empty for the host's.
     pub upstreams: Vec<SocketAddr>,
 }
 
-/// A container that has its namespace and addresses; its name server is still being opened.
+/// A container that has its namespace and addresses; its DNS server is still starting.
 #[derive(Debug)]
 pub struct Joined {
     /// Where its namespace is pinned.
@@ -89,7 +89,7 @@ pub struct Joined {
 }
 
 impl Joined {
-    /// Waits until the container's DNS questions are answered. Before that it must not run.
+    /// Waits until the container's DNS server is ready. The container must not run before that.
     pub async fn served(self) -> Result<(), Error> {
         self.served.await.unwrap_or(Err(Error::Stopped))
     }
@@ -102,7 +102,7 @@ pub enum Event {
     Peer(peer::Event),
     /// A published port could not be opened, or is open now.
     Port(PortEvent),
-    /// A network is faulty; its repair is tried again without a call.
+    /// A network is faulty; its repair is retried automatically.
     Network {
         /// The network.
         network: NetworkId,
@@ -111,10 +111,10 @@ pub enum Event {
     },
 }
 
-/// The overlay's present state.
+/// The overlay's current state.
 #[derive(Debug, Clone, Default)]
 pub struct Status {
-    /// Generation of the table in force.
+    /// The generation of the current table.
     pub generation: u64,
     /// The peers.
     pub peers: Vec<PeerStatus>,
@@ -124,9 +124,9 @@ pub struct Status {
     pub networks: BTreeMap<NetworkId, Option<String>>,
     /// Containers attached by this daemon.
     pub sandboxes: Vec<String>,
-    /// Packets given to peers.
+    /// Packets sent to peers.
     pub packets_sent: u64,
-    /// Packets taken from peers.
+    /// Packets received from peers.
     pub packets_received: u64,
     /// Packets dropped, by reason; reasons that never occurred are left out.
     pub packets_dropped: BTreeMap<Reason, u64>,
@@ -141,20 +141,20 @@ pub enum Error {
     #[error(transparent)]
     Table(#[from] Invalid),
     /// The container's network is not in the table.
-    #[error("network {0} is not in the table this node has; apply it first")]
+    #[error("network {0} is not in this node's overlay table; apply the table first")]
     UnknownNetwork(NetworkId),
     /// The container's name cannot be a file name.
-    #[error("\"{0}\" cannot name a container")]
+    #[error("invalid container name \"{0}\"")]
     Name(String),
-    /// The kernel refused a change.
-    #[error("the kernel's part of the overlay is not as it should be")]
+    /// The kernel rejected a change.
+    #[error("cannot configure the overlay in the kernel")]
     Device(#[from] device::Error),
     /// A file or socket failed.
     #[error("cannot {what}")]
     Io {
         /// The attempted action.
         what: String,
-        /// The system's answer.
+        /// The OS error.
         source: io::Error,
     },
     /// The overlay has been shut down.
@@ -171,7 +171,7 @@ enum Call {
     Detach(String, Reply<()>),
     Ended(Vec<(NetworkId, Ipv4Addr)>, Reply<()>),
     Retire(String, Vec<(NetworkId, Ipv4Addr)>, Reply<()>),
-    Mend(Reply<()>),
+    Repair(Reply<()>),
     Status(oneshot::Sender<Status>),
     Purge(Reply<()>),
 }
@@ -183,7 +183,7 @@ pub struct Overlay {
     mesh: Mesh,
     node: NodeId,
     view: watch::Receiver<View>,
-    /// Cancelled when no new connections are taken.
+    /// Canceled when no new connections are accepted.
     closing: CancellationToken,
     stop: CancellationToken,
     tracker: TaskTracker,
@@ -206,7 +206,7 @@ impl fmt::Debug for Call {
             Self::Detach(..) => "detach",
             Self::Ended(..) => "ended",
             Self::Retire(..) => "retire",
-            Self::Mend(..) => "mend",
+            Self::Repair(..) => "mend",
             Self::Status(..) => "status",
             Self::Purge(..) => "purge",
         })
@@ -257,11 +257,11 @@ impl Overlay {
         };
         let (calls, call_receiver) = mpsc::channel(CALLS);
         let listen = mesh.listen();
-        let (asked, asker) = (mesh.clone(), node.clone());
+        let (mesh_handle, node_id) = (mesh.clone(), node.clone());
         let (host_state, host_receiver) = watch::channel(HostState::default());
         let host_rules = config.uplink.then(|| HostWatch::start(&host, &host_state, &tracker, &stop));
         let (reported_problems, network_problems) = watch::channel(BTreeMap::new());
-        let keeper = Reconciler {
+        let reconciler = Reconciler {
             node,
             mesh,
             run_dir: config.run_dir.clone(),
@@ -272,7 +272,7 @@ impl Overlay {
             ports,
             resolver: Arc::new(resolver),
             view,
-            told: Arc::default(),
+            desired: Arc::default(),
             ready: Some(ready),
             exited_tasks: ExitedTasks::default(),
             draining_tasks: DrainingTasks::default(),
@@ -284,25 +284,25 @@ impl Overlay {
             sandboxes: BTreeMap::new(),
             retired: BTreeMap::new(),
             problems: BTreeMap::new(),
-            look_at: Instant::now() + RECONCILE_EVERY,
+            reconcile_at: Instant::now() + RECONCILE_INTERVAL,
         };
-        let hearing = Inbox {
+        let inbox = Inbox {
             peers: peer_events,
             ports: port_event_receiver,
             ended: ended_receiver,
             arrived: arrived_receiver,
         };
-        tracker.spawn(keeper.run(call_receiver, hearing));
+        tracker.spawn(reconciler.run(call_receiver, inbox));
         let (unclaimed, closed) = (handover.clone(), closing.clone());
         tracker.spawn(async move {
-            if tokio::time::timeout(CLAIMED_WITHIN, closed.cancelled()).await.is_err() {
+            if tokio::time::timeout(CLAIM_TIMEOUT, closed.cancelled()).await.is_err() {
                 drop(unclaimed.take_all());
             }
         });
         let overlay = Self {
             calls,
-            mesh: asked,
-            node: asker,
+            mesh: mesh_handle,
+            node: node_id,
             view: seen,
             closing,
             stop,
@@ -335,14 +335,13 @@ impl Overlay {
         }
     }
 
-    /// Makes `table` the one in force; the same generation may be given again. Fails if the table is invalid
-    /// or older than the one in force. Refusals by the kernel are reported by events and the status, and tried
-    /// again.
+    /// Applies `table`; the same generation may be applied again. Fails if the table is invalid or older than the
+    /// current one. Kernel errors are reported through events and the status, and retried.
     pub async fn apply(&self, table: Table) -> Result<(), Error> {
         self.call(|reply| Call::Apply(table, reply)).await?
     }
 
-    /// Gives a container its namespace, addresses and name server, or repairs them; returns the path at which
+    /// Gives a container its namespace, addresses and DNS server, or repairs them; returns the path at which
     /// the namespace is pinned.
     pub async fn attach(&self, attach: Attach) -> Result<PathBuf, Error> {
         let joined = self.join(attach).await?;
@@ -350,13 +349,13 @@ impl Overlay {
         joined.served().await.map(|()| netns)
     }
 
-    /// As [`Overlay::attach`], without waiting for the name server: the kernel needs a while to open it, in
-    /// which the container can be made.
+    /// As [`Overlay::attach`], without waiting for the DNS server: the kernel needs a while to set it up, during which
+    /// the container can be created.
     pub async fn join(&self, attach: Attach) -> Result<Joined, Error> {
         self.call(|reply| Call::Join(attach, reply)).await?
     }
 
-    /// Takes back a container that has outlived an earlier daemon, and answers its DNS questions again.
+    /// Adopts a container that has outlived an earlier daemon, and serves its DNS queries again.
     /// Networks that are not in the table yet, or cannot be repaired now, are attached as soon as that is
     /// possible.
     pub async fn resume(&self, attach: Attach) -> Result<(), Error> {
@@ -370,25 +369,25 @@ impl Overlay {
         self.call(|reply| Call::Detach(sandbox, reply)).await?
     }
 
-    /// Takes a container that has ended out of all services and published ports, here and on all peers,
-    /// without waiting for the managers: they have [`decide::ended::HOLDS`](crate::decide::exited_tasks::HOLDS) to
-    /// agree. Returns when this node's part is done; the peers are told in the background.
-    pub async fn ended(&self, places: Vec<(NetworkId, Ipv4Addr)>) -> Result<(), Error> {
-        self.call(|reply| Call::Ended(places, reply)).await?
+    /// Removes an exited container from all services and published ports, here and on all peers, without waiting for
+    /// the managers, which have [`HOLDS`](crate::decide::exited_tasks::HOLDS) to confirm it. Returns when this
+    /// node's part is done; the peers are notified in the background.
+    pub async fn ended(&self, endpoints: Vec<(NetworkId, Ipv4Addr)>) -> Result<(), Error> {
+        self.call(|reply| Call::Ended(endpoints, reply)).await?
     }
 
-    /// Removes the namespace of a container that has ended as soon as its addresses, `places`, are no longer
-    /// its own and its last packets have had time to arrive. A container may be kept long after its end while
-    /// its addresses are given to others, for which its namespace would go on answering.
-    pub async fn retire(&self, sandbox: &str, places: Vec<(NetworkId, Ipv4Addr)>) -> Result<(), Error> {
+    /// Removes the namespace of an exited container as soon as its addresses, `endpoints`, are released and its last
+    /// packets have had time to arrive. A container may be retained long after it exits while its addresses are
+    /// reassigned, and its namespace would keep responding for them.
+    pub async fn retire(&self, sandbox: &str, endpoints: Vec<(NetworkId, Ipv4Addr)>) -> Result<(), Error> {
         let sandbox = sandbox.to_owned();
-        self.call(|reply| Call::Retire(sandbox, places, reply)).await?
+        self.call(|reply| Call::Retire(sandbox, endpoints, reply)).await?
     }
 
     /// Compares everything with the kernel now, and repairs the changes made by other programs. Happens every
     /// 30 s anyway.
-    pub async fn mend(&self) -> Result<(), Error> {
-        self.call(Call::Mend).await?
+    pub async fn repair(&self) -> Result<(), Error> {
+        self.call(Call::Repair).await?
     }
 
     /// The names of containers whose namespaces are pinned, whether attached by this daemon or by an earlier
@@ -397,7 +396,7 @@ impl Overlay {
         file_names(&self.run_dir.join(SANDBOXES))
     }
 
-    /// The overlay's present state.
+    /// The overlay's current state.
     pub async fn status(&self) -> Result<Status, Error> {
         self.call(Call::Status).await
     }
@@ -421,14 +420,14 @@ impl Overlay {
             .problems(&observation, std::time::Instant::now())
     }
 
-    /// Stops serving, and tells the peers. Namespaces, links and rules stay for the containers, which go on.
+    /// Stops serving, and notifies the peers. Namespaces, links and rules stay, so that containers keep running.
     /// Clients of published ports have half a second to finish; clients that come now are served by the next
     /// overlay, if it is given the returned sockets.
     pub async fn shutdown(&self) -> Sockets {
         self.closing.cancel();
         self.serving.close();
         // The connections that are left are cut off.
-        let _ = tokio::time::timeout(SERVED_WITHIN, self.serving.wait()).await;
+        let _ = tokio::time::timeout(SHUTDOWN_GRACE_PERIOD, self.serving.wait()).await;
         self.stop.cancel();
         self.serving.wait().await;
         self.tracker.close();
@@ -443,13 +442,13 @@ impl Overlay {
         result
     }
 
-    /// Asks `peer` for a sign of life, with a packet of the largest size beside the question, and waits for
-    /// the answer; `false` at once if there is no connection to it.
+    /// Pings `peer`, along with a maximum-size packet, and waits for the response. Returns `false` immediately if
+    /// there is no connection to it.
     pub async fn probe(&self, peer: NodeId) -> bool {
         self.mesh.probe(peer).await
     }
 
-    /// Measures for a moment the throughput to `peer`, on a stream of the connection to it.
+    /// Briefly measures the throughput to `peer`, on a stream of the connection to it.
     pub async fn throughput(&self, peer: NodeId) -> Result<Throughput, MeasureError> {
         ingress::measure(&self.mesh, peer).await
     }
@@ -465,9 +464,9 @@ impl Overlay {
         self.ingress.gateway_sockets(network, count)
     }
 
-    /// Waits, for at most `patience`, until all packets that other nodes' containers have already sent to this
-    /// node's have arrived. Silent nodes are not waited for.
-    pub async fn settle(&self, retry_times: Duration) {
+    /// Waits, for at most `time_limit`, until all packets that other nodes' containers have already sent to this
+    /// node's have arrived. Does not wait for unresponsive nodes.
+    pub async fn settle(&self, time_limit: Duration) {
         let peers: BTreeSet<NodeId> = {
             let view = self.view.borrow();
             let endpoints = &view.table.endpoints;
@@ -480,26 +479,26 @@ impl Overlay {
             let shares = |endpoint: &&Endpoint| here.contains(&endpoint.network) && !is_here(&endpoint.node);
             endpoints.iter().filter(shares).map(|endpoint| endpoint.node.clone()).collect()
         };
-        let mut asked: JoinSet<bool> = peers
+        let mut barriers: JoinSet<bool> = peers
             .into_iter()
             .map(|peer| {
                 let mesh = self.mesh.clone();
                 async move { mesh.settle(&peer).await }
             })
             .collect();
-        let all = async { while asked.join_next().await.is_some() {} };
-        if tokio::time::timeout(retry_times, all).await.is_err() {
+        let all = async { while barriers.join_next().await.is_some() {} };
+        if tokio::time::timeout(time_limit, all).await.is_err() {
             tracing::debug!(
-                ?retry_times,
-                "peers have not confirmed in time that their packets are delivered"
+                ?time_limit,
+                "timed out waiting for peers to confirm that their packets were delivered"
             );
         }
     }
 
     async fn call<T>(&self, call: impl FnOnce(oneshot::Sender<T>) -> Call) -> Result<T, Error> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.calls.send(call(reply)).await.map_err(|_| Error::Stopped)?;
-        answer.await.map_err(|_| Error::Stopped)
+        response.await.map_err(|_| Error::Stopped)
     }
 }
 

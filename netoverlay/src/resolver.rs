@@ -1,6 +1,5 @@
-//! The name server of a container: answers from the table, and asks the host's name servers for other names.
-//! The caller makes the sockets inside the container's network namespace; upstream servers are asked from the
-//! host's.
+//! The DNS server of a container: resolves names from the table, and forwards other queries to the host's DNS servers.
+//! The caller creates the sockets inside the container's network namespace; upstream queries are sent from the host's.
 
 use std::{
     io,
@@ -21,11 +20,11 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::{
-    queue::{Place, Queue},
+    queue::{QueueEntry, Queue},
     upstream::{read_message, write_message},
 };
 use crate::{
-    decide::names::{self, Answer, Transport},
+    decide::names::{self, Resolution, Transport},
     handover::Handover,
     network::DnsSockets,
     table::NetworkId,
@@ -35,32 +34,32 @@ use crate::{
 mod queue;
 mod upstream;
 
-/// The most questions over UDP of one container that upstream servers are asked at once.
-const FORWARDED: usize = 1024;
-/// The most of its questions that wait for their turn; more are answered with a failure.
-const WAITING: usize = 1024;
-/// The most connections of one container at once.
-const CONNECTIONS: usize = 16;
-/// A connection without a question for this long is closed.
-const IDLE: Duration = Duration::from_secs(10);
+/// The maximum number of concurrent upstream UDP queries per container.
+const FORWARDED_MAX: usize = 1024;
+/// The maximum number of its queued queries; more get SERVFAIL.
+const QUEUED_MAX: usize = 1024;
+/// The maximum number of concurrent connections per container.
+const CONNECTIONS_MAX: usize = 16;
+/// A connection without a query for this long is closed.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Largest message over UDP that is read, in bytes.
 const DATAGRAM_MAX: usize = 4096;
 
-/// The state shared by all containers' name servers.
+/// The state shared by all containers' DNS servers.
 #[derive(Debug)]
 pub(crate) struct Resolver {
     pub view: watch::Receiver<View>,
-    /// Name servers of the host, in order.
+    /// The host's DNS servers, in order.
     pub upstreams: watch::Receiver<Vec<SocketAddr>>,
     pub tracker: TaskTracker,
     pub handover: Arc<Handover>,
 }
 
-/// One container's name server.
-struct Serving {
+/// One container's DNS server.
+struct DnsServer {
     resolver: Arc<Resolver>,
     networks: Vec<(NetworkId, Ipv4Addr)>,
-    /// The container's own upstream servers; if there are none, the host's are asked.
+    /// The container's own upstream servers; if there are none, the host's are used.
     upstreams: Vec<SocketAddr>,
     forwarded: Queue,
     connections: Arc<Semaphore>,
@@ -87,12 +86,12 @@ impl Resolver {
         let udp = Arc::new(UdpSocket::from_std(sockets.udp)?);
         let tcp = TcpListener::from_std(sockets.tcp)?;
         let left = left(container);
-        let serving = Arc::new(Serving {
+        let serving = Arc::new(DnsServer {
             resolver: self.clone(),
             networks,
             upstreams,
-            forwarded: Queue::new(FORWARDED, WAITING),
-            connections: Arc::new(Semaphore::new(CONNECTIONS)),
+            forwarded: Queue::new(FORWARDED_MAX, QUEUED_MAX),
+            connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
             turn: AtomicUsize::new(0),
             stop,
         });
@@ -115,14 +114,14 @@ fn left(container: &str) -> (String, String) {
     (format!("names/udp/{container}"), format!("names/tcp/{container}"))
 }
 
-impl Serving {
-    fn answer(&self, question: &[u8], transport: Transport) -> Answer {
+impl DnsServer {
+    fn answer(&self, query: &[u8], transport: Transport) -> Resolution {
         let names = self.resolver.view.borrow().names.clone();
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        unless_it_panics(|| {
+        catch_panic(|| {
             #[cfg(test)]
-            assert!(!question.windows(5).any(|word| word == b"panic"));
-            names.answer(&self.networks, question, transport, turn)
+            assert!(!query.windows(5).any(|word| word == b"panic"));
+            names.answer(&self.networks, query, transport, turn)
         })
     }
 
@@ -132,23 +131,23 @@ impl Serving {
             let (length, from) = match socket.recv_from(&mut buffer).await {
                 Ok(received) => received,
                 Err(error) => {
-                    tracing::debug!(%error, "cannot read from the name server's socket");
+                    tracing::debug!(%error, "cannot read from the DNS server's socket");
                     tokio::time::sleep(Duration::from_millis(10)).await;
                     continue;
                 }
             };
-            let question = &buffer[..length];
-            let reply = match self.answer(question, Transport::Udp) {
-                Answer::Reply(reply) => Some(reply),
-                Answer::Ignore => None,
-                Answer::Forward => match self.forwarded.enter() {
-                    None => names::failure(question),
-                    Some(place) => {
-                        let (serving, socket, question) = (self.clone(), socket.clone(), question.to_vec());
+            let query = &buffer[..length];
+            let reply = match self.answer(query, Transport::Udp) {
+                Resolution::Reply(reply) => Some(reply),
+                Resolution::Ignore => None,
+                Resolution::Forward => match self.forwarded.enter() {
+                    None => names::failure(query),
+                    Some(entry) => {
+                        let (serving, socket, query) = (self.clone(), socket.clone(), query.to_vec());
                         self.resolver.tracker.spawn(async move {
                             tokio::select! {
                                 () = serving.stop.cancelled() => {}
-                                reply = serving.forward_in_turn(&question, &place) => {
+                                reply = serving.forward_queued(&query, &entry) => {
                                     if let Some(reply) = reply {
                                         send(&socket, &reply, from).await;
                                     }
@@ -180,7 +179,7 @@ impl Serving {
                     });
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "cannot accept a connection to the name server");
+                    tracing::debug!(%error, "cannot accept a connection to the DNS server");
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
             }
@@ -189,47 +188,47 @@ impl Serving {
 
     async fn serve_connection(&self, mut connection: TcpStream) -> io::Result<()> {
         loop {
-            let question = timeout(IDLE, read_message(&mut connection)).await??;
-            let reply = match self.answer(&question, Transport::Tcp) {
-                Answer::Reply(reply) => Some(reply),
-                Answer::Ignore => None,
-                Answer::Forward => self.forward(&question, Transport::Tcp).await,
+            let query = timeout(IDLE_TIMEOUT, read_message(&mut connection)).await??;
+            let reply = match self.answer(&query, Transport::Tcp) {
+                Resolution::Reply(reply) => Some(reply),
+                Resolution::Ignore => None,
+                Resolution::Forward => self.forward(&query, Transport::Tcp).await,
             };
             let Some(reply) = reply else { return Ok(()) };
-            timeout(IDLE, write_message(&mut connection, &reply)).await??;
+            timeout(IDLE_TIMEOUT, write_message(&mut connection, &reply)).await??;
         }
     }
 
-    async fn forward_in_turn(&self, question: &[u8], place: &Place) -> Option<Vec<u8>> {
-        match place.turn().await {
-            Some(_turn) => self.forward(question, Transport::Udp).await,
-            None => names::failure(question),
+    async fn forward_queued(&self, query: &[u8], entry: &QueueEntry) -> Option<Vec<u8>> {
+        match entry.turn().await {
+            Some(_turn) => self.forward(query, Transport::Udp).await,
+            None => names::failure(query),
         }
     }
 
-    /// Asks the container's own servers, or the host's; answers with a failure if none replies.
-    async fn forward(&self, question: &[u8], transport: Transport) -> Option<Vec<u8>> {
+    /// Forwards a query to the container's own servers, or the host's; responds with SERVFAIL if none replies.
+    async fn forward(&self, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
         let servers = match self.upstreams.is_empty() {
             true => self.resolver.upstreams.borrow().clone(),
             false => self.upstreams.clone(),
         };
-        upstream::ask(&servers, question, transport).await.or_else(|| names::failure(question))
+        upstream::ask(&servers, query, transport).await.or_else(|| names::failure(query))
     }
 }
 
-/// Answers a question. If this code panics over it, only this question gets no answer.
-fn unless_it_panics(answer: impl FnOnce() -> Answer) -> Answer {
+/// Resolves a query. If that panics, only this query gets no response.
+fn catch_panic(answer: impl FnOnce() -> Resolution) -> Resolution {
     catch_unwind(AssertUnwindSafe(answer)).unwrap_or_else(|_| {
         tracing::error!(
-            "a name server has panicked over a question of its container, and goes on with the next"
+            "a container's DNS server panicked on a query; continuing with the next one"
         );
-        Answer::Ignore
+        Resolution::Ignore
     })
 }
 
 async fn send(socket: &UdpSocket, reply: &[u8], to: SocketAddr) {
     if let Err(error) = socket.send_to(reply, to).await {
-        tracing::debug!(%error, "answer not sent");
+        tracing::debug!(%error, "cannot send the DNS response");
     }
 }
 
@@ -243,7 +242,7 @@ mod tests {
     };
 
     use super::{
-        upstream::{ask_tcp, ask_udp},
+        upstream::{query_tcp, query_udp},
         *,
     };
     use crate::table::{Network, Service, Table};
@@ -294,7 +293,7 @@ mod tests {
 
     async fn ask(udp: SocketAddr, tcp: SocketAddr, name: &str) -> Vec<(ResponseCode, usize)> {
         let question = question(name);
-        let replies = [ask_udp(udp, &question).await.unwrap(), ask_tcp(tcp, &question).await.unwrap()];
+        let replies = [query_udp(udp, &question).await.unwrap(), query_tcp(tcp, &question).await.unwrap()];
         replies
             .iter()
             .map(|reply| Message::from_vec(reply).unwrap())
@@ -314,7 +313,7 @@ mod tests {
         let (udp, tcp, _view) = start(vec![]);
         let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         client.send_to(&question("panic."), udp).await.unwrap();
-        assert!(ask_tcp(tcp, &question("panic.")).await.is_err(), "its own connection ends");
+        assert!(query_tcp(tcp, &question("panic.")).await.is_err(), "its own connection ends");
         assert_eq!(ask(udp, tcp, "web.").await, [(ResponseCode::NoError, 1); 2]);
     }
 
@@ -353,23 +352,23 @@ mod tests {
         let (udp, _, _view) = start(vec![slow.local_addr().unwrap()]);
         let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         for id in 0..QUESTIONS {
-            let mut question = question("example.org.");
-            question[..2].copy_from_slice(&id.to_be_bytes());
-            client.send_to(&question, udp).await.unwrap();
+            let mut query = question("example.org.");
+            query[..2].copy_from_slice(&id.to_be_bytes());
+            client.send_to(&query, udp).await.unwrap();
         }
         // The server answers only when it has seen them all.
         let mut asked = Vec::new();
         let mut buffer = [0; 512];
         while asked.len() < usize::from(QUESTIONS) {
-            let (length, from) = timeout(IDLE, slow.recv_from(&mut buffer)).await.unwrap().unwrap();
+            let (length, from) = timeout(IDLE_TIMEOUT, slow.recv_from(&mut buffer)).await.unwrap().unwrap();
             asked.push((buffer[..length].to_vec(), from));
         }
-        for (mut question, from) in asked {
-            question[2] |= 0x80;
-            slow.send_to(&question, from).await.unwrap();
+        for (mut query, from) in asked {
+            query[2] |= 0x80;
+            slow.send_to(&query, from).await.unwrap();
         }
         for _ in 0..QUESTIONS {
-            let length = timeout(IDLE, client.recv(&mut buffer)).await.unwrap().unwrap();
+            let length = timeout(IDLE_TIMEOUT, client.recv(&mut buffer)).await.unwrap().unwrap();
             let reply = Message::from_vec(&buffer[..length]).unwrap();
             assert_eq!(reply.metadata.response_code, ResponseCode::NoError);
         }

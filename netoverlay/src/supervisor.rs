@@ -1,4 +1,4 @@
-//! Restarts of the overlay's parts: a part that panics begins again after a pause, and the others go on.
+//! Supervises the overlay's components: one that panics is restarted after a delay, while the others keep running.
 //! Recording the panic is left to the process.
 
 use futures_util::FutureExt;
@@ -7,10 +7,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The pause before a part restarts that has run for a short time only: at first, and at most.
+/// The initial and the maximum delay before restarting a component that ran only briefly.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(400));
 /// After running for this long, a part restarts at once.
-const CALM: Duration = Duration::from_secs(10);
+const STABLE_PERIOD: Duration = Duration::from_secs(10);
 
 /// The delay between the restarts of a part.
 #[derive(Debug, Default)]
@@ -21,7 +21,7 @@ pub(crate) struct RestartDelay {
 impl RestartDelay {
     /// The pause before the next restart, after the part has run for `ran`.
     pub(crate) fn after(&mut self, ran: Duration) -> Duration {
-        if ran >= CALM {
+        if ran >= STABLE_PERIOD {
             self.pause = Duration::ZERO;
         }
         let pause = self.pause;
@@ -33,12 +33,12 @@ impl RestartDelay {
 /// A part that restarts when it panics.
 pub(crate) struct Supervised {
     name: &'static str,
-    pace: RestartDelay,
+    restart_delay: RestartDelay,
 }
 
 impl Supervised {
     pub(crate) fn new(name: &'static str) -> Self {
-        Self { name, pace: RestartDelay::default() }
+        Self { name, restart_delay: RestartDelay::default() }
     }
 
     /// Runs the part until it ends. `true` if it has panicked, and is to be run again now.
@@ -47,8 +47,8 @@ impl Supervised {
         if AssertUnwindSafe(work).catch_unwind().await.is_ok() {
             return false;
         }
-        let pause = self.pace.after(began.elapsed());
-        tracing::error!(part = self.name, ?pause, "a part of the overlay has panicked and restarts");
+        let pause = self.restart_delay.after(began.elapsed());
+        tracing::error!(part = self.name, ?pause, "an overlay component panicked; restarting it");
         tokio::time::sleep(pause).await;
         true
     }
@@ -78,8 +78,8 @@ mod tests {
 
     #[test]
     fn the_pause_grows_to_its_limit_and_is_reset_after_a_long_run() {
-        let mut pace = RestartDelay::default();
-        let mut after = |ran| pace.after(Duration::from_millis(ran)).as_millis();
+        let mut restart_delay = RestartDelay::default();
+        let mut after = |ran| restart_delay.after(Duration::from_millis(ran)).as_millis();
         assert_eq!([5, 5, 5, 5, 5, 5, 5, 9_999].map(&mut after), [0, 25, 50, 100, 200, 400, 400, 400]);
         assert_eq!([10_000, 5].map(after), [0, 25]);
     }

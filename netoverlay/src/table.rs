@@ -88,9 +88,9 @@ pub struct Network {
     pub subnet: Ipv4Addr,
     /// Length of the subnet's prefix in bits, at most 32.
     pub prefix: u8,
-    /// The address of each node's end of the network: gateway and name server.
+    /// The address of each node's end of the network: gateway and DNS server.
     pub gateway: Ipv4Addr,
-    /// Largest packet inside the network, in bytes.
+    /// The network's MTU, in bytes.
     pub mtu: u16,
     /// Whether its containers are cut off from everything outside of their networks.
     pub internal: bool,
@@ -100,7 +100,7 @@ pub struct Network {
 
 impl Network {
     /// A network in which everything is allowed. Its gateway has the first address of the subnet, and its
-    /// largest packet 1400 bytes.
+    /// MTU is 1400 bytes.
     pub fn new(id: NetworkId, subnet: impl Into<Ipv4Addr>, prefix: u8) -> Self {
         let subnet = subnet.into();
         let gateway = (u32::from(subnet) | 1).into();
@@ -114,7 +114,7 @@ impl Network {
     }
 }
 
-/// The service of endpoints that are no tasks but nodes' [gateways](RoutedPort). No service has this name.
+/// The service of endpoints that are nodes' [gateways](RoutedPort) rather than tasks. No service has this name.
 pub const GATEWAYS: &str = "http.gateways";
 
 /// The address of one task in one network.
@@ -126,7 +126,7 @@ pub struct Endpoint {
     pub address: Ipv4Addr,
     /// The node it runs on.
     pub node: NodeId,
-    /// Names of this task alone: `web.1`, its host name, its container's name.
+    /// Names of this task alone: `web.1`, its hostname, its container's name.
     pub names: Vec<String>,
     /// Its service; `None` if that is not known. A task whose service is not listed in the network accepts no
     /// new connections.
@@ -151,9 +151,9 @@ pub struct Service {
     pub aliases: Vec<String>,
     /// Its stack, whose names its tasks prefer to those of others; may be empty.
     pub stack: String,
-    /// Its virtual address; `None` for a service whose name resolves to its tasks' addresses.
+    /// Its virtual IP; `None` for a service whose name resolves to its tasks' addresses.
     pub vip: Option<Ipv4Addr>,
-    /// Whether a client's connections to the virtual address go to the same task as long as that accepts any.
+    /// Whether a client's connections to the virtual IP go to the same task as long as that accepts any.
     pub client_affinity: bool,
     /// Addresses of the tasks that take new connections now.
     pub backends: Vec<Ipv4Addr>,
@@ -250,7 +250,7 @@ pub struct PublishedPort {
 }
 
 impl PublishedPort {
-    /// The key that tells the port from others of its protocol.
+    /// The key that distinguishes the port from others of its protocol.
     pub fn binding(&self) -> Binding {
         Binding { port: self.port, host_ip: self.host_ip }
     }
@@ -276,13 +276,13 @@ pub struct RoutedPort {
     pub backends: Vec<Backend>,
 }
 
-/// The generation of the table that a node remembers across a restart. Every table from the managers is newer.
+/// The generation of the table that a node caches across a restart. Every table from the managers is newer.
 pub const REMEMBERED: u64 = 0;
 
 /// The overlay's whole input.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Table {
-    /// Grows with every change; an older table than the current one is refused.
+    /// Increases with every change; a table older than the current one is rejected.
     pub generation: u64,
     /// All nodes of the cluster, this one among them.
     pub nodes: Vec<Node>,
@@ -298,7 +298,7 @@ pub struct Table {
     pub routed: Vec<RoutedPort>,
 }
 
-/// The reason why a table was refused.
+/// Why a table was rejected.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum Invalid {
     /// Two entries are the same, or claim the same address.
@@ -314,19 +314,19 @@ pub enum Invalid {
         what: String,
     },
     /// An address outside of its network's subnet.
-    #[error("address {address} lies outside of network {network}")]
+    #[error("address {address} is outside the subnet of network {network}")]
     Outside {
         /// The address.
         address: Ipv4Addr,
         /// The network.
         network: NetworkId,
     },
-    /// A table older than the one in force.
-    #[error("table {given} is older than table {current}, which is in force")]
+    /// A table older than the current one.
+    #[error("table {given} is older than the current table {current}")]
     Stale {
         /// Its generation.
         given: u64,
-        /// The generation in force.
+        /// The current generation.
         current: u64,
     },
 }
@@ -346,18 +346,18 @@ impl Table {
         for network in &self.networks {
             twice(networks.insert(network.id, network).is_none(), &|| format!("network {}", network.id))?;
         }
-        let place = |network: NetworkId, address: Ipv4Addr| match networks.get(&network) {
+        let check_address = |network: NetworkId, address: Ipv4Addr| match networks.get(&network) {
             None => Err(Invalid::Missing { what: format!("network {network}") }),
             Some(found) if !found.contains(address) => Err(Invalid::Outside { address, network }),
             Some(_) => Ok(()),
         };
         let mut addresses = BTreeSet::new();
         for network in &self.networks {
-            place(network.id, network.gateway)?;
+            check_address(network.id, network.gateway)?;
             addresses.insert((network.id, network.gateway));
         }
         for endpoint in &self.endpoints {
-            place(endpoint.network, endpoint.address)?;
+            check_address(endpoint.network, endpoint.address)?;
             if !nodes.contains(&endpoint.node) {
                 return Err(Invalid::Missing { what: format!("node {}", endpoint.node) });
             }
@@ -367,7 +367,7 @@ impl Table {
         }
         for service in &self.services {
             if let Some(vip) = service.vip {
-                place(service.network, vip)?;
+                check_address(service.network, vip)?;
                 twice(addresses.insert((service.network, vip)), &|| {
                     format!("address {vip} of network {}", service.network)
                 })?;

@@ -1,4 +1,4 @@
-//! The shared view of the overlay's running parts: the table in force, and the nodes that this node suspects.
+//! The state that the overlay's components share: the current table, and the nodes that this node suspects.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -7,14 +7,14 @@ use crate::{
     table::{Binding, NodeId, Protocol, PublishedPort, Table},
 };
 
-/// The overlay's knowledge at one moment. Cheap to clone.
+/// A snapshot of the overlay's state. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct View {
-    /// The table in force.
+    /// The current table.
     pub table: Arc<Table>,
     /// Its names.
     pub names: Arc<Names>,
-    /// Nodes that do not answer.
+    /// Unresponsive nodes.
     pub suspects: Arc<BTreeSet<NodeId>>,
 }
 

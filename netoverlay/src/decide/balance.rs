@@ -1,5 +1,5 @@
-//! The choice of backends for a new connection, given the nodes that this node suspects. Suspicion never
-//! leaves a service without backends: if all are suspect, all are used.
+//! Selects backends for a new connection, avoiding suspect nodes. This never leaves a service without backends: if
+//! all are suspect, all are used.
 
 use std::{
     cmp::Reverse,
@@ -16,27 +16,26 @@ pub fn usable<B: Clone>(
     suspects: &BTreeSet<NodeId>,
     node_of: impl Fn(&B) -> Option<NodeId>,
 ) -> Vec<B> {
-    let trusted = kept(backends, suspects, node_of);
+    let trusted = responsive(backends, suspects, node_of);
     if trusted.is_empty() { backends.to_vec() } else { trusted }
 }
 
-/// The draining backends that connection attempts under way may still reach: those on nodes that are not
-/// suspect. An attempt to another one would get no answer, and goes elsewhere when its first packet is
-/// repeated.
-pub fn kept<B: Clone>(
+/// The draining backends that in-progress connection attempts may still reach: those on nodes that are not suspect.
+/// An attempt to any other would get no response, and is redirected when its first packet is retransmitted.
+pub fn responsive<B: Clone>(
     draining: &[B],
     suspects: &BTreeSet<NodeId>,
     node_of: impl Fn(&B) -> Option<NodeId>,
 ) -> Vec<B> {
-    let answers = |task: &&B| node_of(task).is_none_or(|node| !suspects.contains(&node));
-    draining.iter().filter(answers).cloned().collect()
+    let is_responsive = |task: &&B| node_of(task).is_none_or(|node| !suspects.contains(&node));
+    draining.iter().filter(is_responsive).cloned().collect()
 }
 
-/// The order in which a connection tries its backends: the `turn`-th first, then the others in a circle;
-/// suspects come last, because one of them may still answer.
+/// The order in which a connection tries its backends: round robin, starting at index `rotation`. Suspect backends come
+/// last, because one of them may still respond.
 pub fn order<B: Clone>(
     backends: &[B],
-    turn: usize,
+    rotation: usize,
     suspects: &BTreeSet<NodeId>,
     node_of: impl Fn(&B) -> Option<NodeId>,
 ) -> Vec<B> {
@@ -44,59 +43,59 @@ pub fn order<B: Clone>(
         .iter()
         .cloned()
         .partition(|backend| node_of(backend).is_none_or(|node| !suspects.contains(&node)));
-    let mut order = rotated(trusted, turn);
-    order.extend(rotated(suspect, turn));
+    let mut order = rotated(trusted, rotation);
+    order.extend(rotated(suspect, rotation));
     order
 }
 
 /// The order in which a client's connection to a published port tries the tasks. With client affinity it
 /// follows from the client's address and the tasks' addresses, so that all nodes agree and store nothing;
-/// otherwise the tasks take turns.
-pub fn call_order(
+/// otherwise it is round robin.
+pub fn backend_order(
     port: &PublishedPort,
     client: IpAddr,
-    turn: usize,
+    rotation: usize,
     suspects: &BTreeSet<NodeId>,
 ) -> Vec<Backend> {
     let node_of = |backend: &Backend| Some(backend.node.clone());
     if !port.client_affinity {
-        return order(&port.backends, turn, suspects, node_of);
+        return order(&port.backends, rotation, suspects, node_of);
     }
-    let place = match client.to_canonical() {
+    let bucket = match client.to_canonical() {
         IpAddr::V4(client) => u32::from(client),
-        // The whole address counts, because many clients may share a prefix.
-        IpAddr::V6(client) => client.segments().iter().fold(0, |place: u32, segment| {
-            place.rotate_left(5).wrapping_mul(0x9e37_79b1) ^ u32::from(*segment)
+        // The whole address is hashed, because many clients may share a prefix.
+        IpAddr::V6(client) => client.segments().iter().fold(0, |bucket: u32, segment| {
+            bucket.rotate_left(5).wrapping_mul(0x9e37_79b1) ^ u32::from(*segment)
         }),
     };
     let mut backends = port.backends.clone();
-    backends.sort_by_key(|backend| Reverse((weight(place, backend.address), backend.address)));
+    backends.sort_by_key(|backend| Reverse((weight(bucket, backend.address), backend.address)));
     order(&backends, 0, suspects, node_of)
 }
 
-/// The number of places among which clients with affinity are spread.
-const PLACES: u32 = 1024;
+/// The number of hash buckets over which clients with affinity are spread.
+const BUCKETS: u32 = 1024;
 
-/// The backend of each place, for services with client affinity. A client's place follows from its address
-/// alone, and a place's backend from the set of backends: all nodes agree, nothing is stored, and a backend
-/// that comes or goes moves only its own places.
-pub fn places(backends: &BTreeSet<Ipv4Addr>) -> Vec<Ipv4Addr> {
-    let best = |place| backends.iter().copied().max_by_key(|backend| (weight(place, *backend), *backend));
-    (0..PLACES).filter_map(best).collect()
+/// The backend of each bucket, for services with client affinity (rendezvous hashing). A client's bucket depends only
+/// on its address, and a bucket's backend only on the set of backends: all nodes agree, nothing is stored, and adding
+/// or removing a backend moves only its own buckets.
+pub fn buckets(backends: &BTreeSet<Ipv4Addr>) -> Vec<Ipv4Addr> {
+    let best = |bucket| backends.iter().copied().max_by_key(|backend| (weight(bucket, *backend), *backend));
+    (0..BUCKETS).filter_map(best).collect()
 }
 
 /// A pseudo-random weight that is the same on all nodes (the finalizer of SplitMix64).
-fn weight(place: u32, backend: Ipv4Addr) -> u64 {
-    let mut mixed = u64::from(place) << 32 | u64::from(u32::from(backend));
+fn weight(bucket: u32, backend: Ipv4Addr) -> u64 {
+    let mut mixed = u64::from(bucket) << 32 | u64::from(u32::from(backend));
     for (shift, factor) in [(30, 0xbf58_476d_1ce4_e5b9), (27, 0x94d0_49bb_1331_11eb), (31, 1)] {
         mixed = (mixed ^ mixed >> shift).wrapping_mul(factor);
     }
     mixed
 }
 
-fn rotated<B>(mut list: Vec<B>, turn: usize) -> Vec<B> {
+fn rotated<B>(mut list: Vec<B>, rotation: usize) -> Vec<B> {
     if !list.is_empty() {
-        let by = turn % list.len();
+        let by = rotation % list.len();
         list.rotate_left(by);
     }
     list
@@ -131,19 +130,19 @@ mod tests {
     fn removing_a_backend_moves_only_its_own_places() {
         let address = |last| Ipv4Addr::new(10, 50, 0, last);
         let five: BTreeSet<_> = (2..7).map(address).collect();
-        let before = places(&five);
+        let before = buckets(&five);
         for backend in &five {
-            let share = before.iter().filter(|place| *place == backend).count();
+            let share = before.iter().filter(|bucket| *bucket == backend).count();
             assert!((150..260).contains(&share), "{backend} has {share} of 1024 places");
         }
         let four: BTreeSet<_> = five.iter().copied().filter(|backend| *backend != address(4)).collect();
         let moved = |(old, new): (&Ipv4Addr, &Ipv4Addr)| old != new;
-        for (old, new) in before.iter().zip(&places(&four)).filter(|pair| moved(*pair)) {
+        for (old, new) in before.iter().zip(&buckets(&four)).filter(|pair| moved(*pair)) {
             assert_eq!(*old, address(4), "{old} to {new}");
         }
-        assert_eq!(places(&five), before, "and back, when it is");
-        assert_eq!(places(&[address(9)].into()), [address(9); 1024]);
-        assert!(places(&BTreeSet::new()).is_empty());
+        assert_eq!(buckets(&five), before, "and back, when it is");
+        assert_eq!(buckets(&[address(9)].into()), [address(9); 1024]);
+        assert!(buckets(&BTreeSet::new()).is_empty());
     }
 
     #[test]
@@ -169,15 +168,15 @@ mod tests {
                 [[192, 0, 2, last].into(), [0x2001, 0xdb8, 0, 0, 0, 0, 0, u16::from(last)].into()]
             })
             .collect();
-        let first = |port: &PublishedPort, client: IpAddr, turn, suspects: &[&str]| {
+        let first = |port: &PublishedPort, client: IpAddr, rotation, suspects: &[&str]| {
             let suspects = suspects.iter().map(NodeId::new).collect();
-            call_order(port, client, turn, &suspects)[0].clone()
+            backend_order(port, client, rotation, &suspects)[0].clone()
         };
         let mut shares = BTreeMap::new();
         for client in clients {
             let stays = first(&five, client, 0, &[]);
             *shares.entry(stays.address).or_insert(0) += 1;
-            assert!((1..5).all(|turn| first(&five, client, turn, &[]) == stays));
+            assert!((1..5).all(|rotation| first(&five, client, rotation, &[]) == stays));
             if let IpAddr::V4(client) = client {
                 assert_eq!(first(&five, client.to_ipv6_mapped().into(), 0, &[]), stays);
             }
@@ -190,8 +189,8 @@ mod tests {
 
     #[test]
     fn draining_backends_on_suspect_nodes_are_dropped_even_if_none_is_left() {
-        assert_eq!(kept(&["a1", "b1"], &suspects(&["b"]), node), ["a1"]);
-        assert!(kept(&["b1"], &suspects(&["b"]), node).is_empty());
+        assert_eq!(responsive(&["a1", "b1"], &suspects(&["b"]), node), ["a1"]);
+        assert!(responsive(&["b1"], &suspects(&["b"]), node).is_empty());
     }
 
     #[test]

@@ -1,30 +1,30 @@
-//! How long a client's connection waits for a task on a silent node before another task is tried.
+//! How long a client's connection waits for a task on an unresponsive node before another task is tried.
 
 use std::time::Duration;
 
-/// If a task has not answered by then, another one is tried beside it; if its node is silent, the task is
-/// given up.
-pub const NEXT_AFTER: Duration = Duration::from_millis(200);
-/// A node has at least this long to answer, however near it is.
-const ANSWER_MIN: Duration = Duration::from_millis(100);
+/// If a task has not responded by then, another one is tried in parallel; if its node is unresponsive, the task is
+/// abandoned.
+pub const ATTEMPT_DELAY: Duration = Duration::from_millis(200);
+/// The minimum time that a node gets to respond, however short the round trip is.
+const PING_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 
-/// The two parts of [`NEXT_AFTER`].
+/// The two parts of [`ATTEMPT_DELAY`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RetryTimes {
-    /// After this long without a packet, the node is asked for a sign of life.
-    pub ask_after: Duration,
-    /// Time for its answer.
-    pub answer_within: Duration,
+    /// After this long without a packet, the node is pinged.
+    pub ping_delay: Duration,
+    /// The timeout for that ping.
+    pub ping_timeout: Duration,
 }
 
-/// The waiting times for a node with this round trip: it gets twice that to answer, as far as there is time.
-/// `None` if no answer can arrive in time, so that silence means nothing.
+/// The timeouts for a node with this round-trip time. It gets twice that to respond, within the overall limit. `None`
+/// if no response could arrive in time, so that a timeout would be meaningless.
 pub fn retry_times(round_trip: Duration) -> Option<RetryTimes> {
-    if round_trip >= NEXT_AFTER {
+    if round_trip >= ATTEMPT_DELAY {
         return None;
     }
-    let answer_within = (round_trip * 2).clamp(ANSWER_MIN, NEXT_AFTER);
-    Some(RetryTimes { ask_after: NEXT_AFTER - answer_within, answer_within })
+    let ping_timeout = (round_trip * 2).clamp(PING_TIMEOUT_MIN, ATTEMPT_DELAY);
+    Some(RetryTimes { ping_delay: ATTEMPT_DELAY - ping_timeout, ping_timeout })
 }
 
 #[cfg(test)]
@@ -46,9 +46,9 @@ mod tests {
             (5000, None),
         ];
         for (round_trip, expected) in table {
-            let expected = expected.map(|(ask_after, answer_within)| RetryTimes {
-                ask_after: ms(ask_after),
-                answer_within: ms(answer_within),
+            let expected = expected.map(|(ping_delay, ping_timeout)| RetryTimes {
+                ping_delay: ms(ping_delay),
+                ping_timeout: ms(ping_timeout),
             });
             assert_eq!(retry_times(ms(round_trip)), expected, "{round_trip} ms");
         }

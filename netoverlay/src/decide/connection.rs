@@ -126,7 +126,7 @@ impl<C: Copy + Eq> PeerState<C> {
             Input::Connected(_) => {}
             Input::Accepted(connection) => self.adopt(connection, now, &mut actions),
             Input::Received { on, acknowledges } if self.established.contains(&on) => {
-                if let Some(change) = self.liveness.hear(now, acknowledges) {
+                if let Some(change) = self.liveness.record_packet(now, acknowledges) {
                     actions.push(Action::Report(change));
                     // A new connection would replace this one and reset all its streams.
                     actions.extend(self.dialing.take().map(|(dial, _)| Action::Close(dial)));
@@ -139,7 +139,7 @@ impl<C: Copy + Eq> PeerState<C> {
                 self.established.clear();
                 (self.dialing, self.dial_at, self.backoff) = (None, now, BACKOFF_MIN);
             }
-            Input::Paused(pause) => self.liveness.excuse(pause, now),
+            Input::Paused(pause) => self.liveness.discount_pause(pause, now),
             Input::Tick => self.tick(now, &mut actions),
         }
         actions
@@ -218,7 +218,7 @@ impl<C: Copy + Eq> PeerState<C> {
     fn tick(&mut self, now: Instant, actions: &mut Vec<Action<C>>) {
         actions.extend(self.liveness.check(now).map(Action::Report));
         if let Some(connection) = self.current()
-            && self.liveness.ask(now)
+            && self.liveness.should_ping(now)
         {
             actions.push(Action::Ping(connection));
         }

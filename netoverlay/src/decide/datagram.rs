@@ -12,9 +12,9 @@ const NO_NETWORK: u32 = 0;
 /// the flag takes the datagram for padding; this one does so with flag 2, which offered a key for another
 /// cipher.
 const OFFER: u8 = 16;
-/// The flags of a [`Barrier`] and of its answer, also without a network.
+/// The flags of a [`Barrier`] and of its acknowledgment, also without a network.
 const BARRIER: u8 = 4;
-const BARRIER_ANSWER: u8 = 8;
+const BARRIER_ACK: u8 = 8;
 // Flags 32 and 64 are reserved: older nodes with `trunk-port` send 32 to request a TCP transport. It is read as
 // padding, and without a response they keep using UDP.
 
@@ -36,20 +36,20 @@ impl Offer {
     }
 }
 
-/// A barrier, sent behind packets. The receiving node returns it once it has delivered the packets before it
-/// and has sent the immediate replies to them, so the answer proves that all of these have arrived.
+/// A barrier, sent after packets. The receiving node echoes it once it has delivered the preceding packets and sent
+/// the immediate replies to them, so the acknowledgment proves that all of these have arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Barrier {
     /// Its number, chosen by the node that sent it first.
     pub number: u64,
-    /// Whether this is the answer.
-    pub is_answer: bool,
+    /// Whether this is the acknowledgment.
+    pub is_ack: bool,
 }
 
 impl Barrier {
     /// The barrier as a datagram.
     pub fn datagram(&self) -> Vec<u8> {
-        let flags = if self.is_answer { BARRIER_ANSWER } else { BARRIER };
+        let flags = if self.is_ack { BARRIER_ACK } else { BARRIER };
         [&[flags, 0, 0, 0][..], &self.number.to_be_bytes()].concat()
     }
 }
@@ -57,11 +57,11 @@ impl Barrier {
 /// A received datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Datagram<'a> {
-    /// A probe of the path's size, without content.
+    /// A path MTU probe, without content.
     Padding,
     /// An offer of a key.
     Offer(Offer),
-    /// A barrier, or its answer.
+    /// A barrier, or its acknowledgment.
     Barrier(Barrier),
     /// A packet, not yet checked.
     Packet {
@@ -87,26 +87,26 @@ pub fn read(datagram: &[u8]) -> Result<Datagram<'_>, Reason> {
     let (&[flags, a, b, c], packet) = datagram.split_first_chunk::<HEADER>().ok_or(Reason::Malformed)?;
     let network = NetworkId::new(u32::from_be_bytes([0, a, b, c])).expect("24 bits");
     match () {
-        () if network.number() == NO_NETWORK => Ok(read_words(flags, packet).unwrap_or(Datagram::Padding)),
+        () if network.number() == NO_NETWORK => Ok(read_message(flags, packet).unwrap_or(Datagram::Padding)),
         () if flags & !PARTIAL != 0 => Err(Reason::Malformed),
         () => Ok(Datagram::Packet { flags, network, packet }),
     }
 }
 
 /// Decodes a message between nodes; `None` if this version does not know it.
-fn read_words<'a>(flags: u8, words: &[u8]) -> Option<Datagram<'a>> {
+fn read_message<'a>(flags: u8, message: &[u8]) -> Option<Datagram<'a>> {
     match flags {
-        OFFER => Some(Datagram::Offer(read_offer(words)?)),
-        BARRIER | BARRIER_ANSWER => {
-            let number = u64::from_be_bytes(words.try_into().ok()?);
-            Some(Datagram::Barrier(Barrier { number, is_answer: flags == BARRIER_ANSWER }))
+        OFFER => Some(Datagram::Offer(read_offer(message)?)),
+        BARRIER | BARRIER_ACK => {
+            let number = u64::from_be_bytes(message.try_into().ok()?);
+            Some(Datagram::Barrier(Barrier { number, is_ack: flags == BARRIER_ACK }))
         }
         _ => None,
     }
 }
 
-fn read_offer(words: &[u8]) -> Option<Offer> {
-    let (index, salt) = words.split_first_chunk()?;
+fn read_offer(message: &[u8]) -> Option<Offer> {
+    let (index, salt) = message.split_first_chunk()?;
     Some(Offer { index: u32::from_be_bytes(*index), salt: salt.try_into().ok()? })
 }
 
@@ -127,8 +127,8 @@ mod tests {
         assert_eq!(read(&offer.datagram()), Ok(Datagram::Offer(offer)));
         assert_eq!(read(&offer.datagram()[..39]), Ok(Datagram::Padding), "of a later version");
         assert_eq!(read(&[32, 0, 0, 0]), Ok(Datagram::Padding), "an older node requests a TCP transport");
-        for is_answer in [false, true] {
-            let mark = Barrier { number: 0x8000_0000_0000_0001, is_answer };
+        for is_ack in [false, true] {
+            let mark = Barrier { number: 0x8000_0000_0000_0001, is_ack };
             assert_eq!(read(&mark.datagram()), Ok(Datagram::Barrier(mark)));
             assert_eq!(read(&mark.datagram()[..11]), Ok(Datagram::Padding), "of a later version");
         }

@@ -1,7 +1,6 @@
-//! Connection draining: the tasks that are leaving a service or have just left it. A task's last packets may
-//! still be in flight when the news of its end arrives, so its connections are kept for a moment and the
-//! replies find their way back. It gets no new connections, and soon no repeated first packets either: by
-//! then it may accept none.
+//! Connection draining for tasks that are leaving a service or have just left it. A task's last packets may still be
+//! in flight when its exit is reported, so its connections are retained briefly and the replies are still routed. It
+//! gets no new connections, and soon no retransmitted first packets either, since it may no longer accept them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,22 +10,21 @@ use std::{
 
 use crate::table::{NetworkId, NodeId};
 
-pub use super::released_addresses::LINGERS;
-/// Time for a first packet to reach a leaving task, and for its answer to return, if no barrier confirms
-/// their arrival: less than until a packet is repeated.
-pub const UNDER_WAY: Duration = Duration::from_millis(900);
-/// Tasks whose time ends this shortly after another's are forgotten together, because a scan of all
-/// connections takes long.
-const TOGETHER: Duration = Duration::from_millis(500);
+pub use super::released_addresses::LINGER_PERIOD;
+/// The time for a first packet to reach a leaving task, and for the response to return, if no barrier confirms their
+/// arrival. It is shorter than the retransmission timeout.
+pub const IN_FLIGHT_TIMEOUT: Duration = Duration::from_millis(900);
+/// Tasks that expire within this time of each other are removed together, because scanning all connections is slow.
+const BATCH_WINDOW: Duration = Duration::from_millis(500);
 
-/// A virtual address in its network.
+/// A virtual IP in its network.
 pub type Address = (NetworkId, Ipv4Addr);
-/// A task, by a virtual address that leads to it.
+/// A task, together with a virtual IP that it backs.
 pub type DrainingTask = (Address, Ipv4Addr);
-/// The tasks that have connections by a virtual address, and their nodes where known.
+/// The tasks that have connections through a virtual IP, and their nodes where known.
 pub type Tasks = BTreeMap<Ipv4Addr, Option<NodeId>>;
 
-/// The tasks of each virtual address, and those that have just left it.
+/// The tasks of each virtual IP, and those that have just left it.
 #[derive(Debug, Default)]
 pub struct DrainingTasks {
     tasks: BTreeMap<Address, Tasks>,
@@ -40,8 +38,8 @@ pub struct DrainingTasks {
 }
 
 impl DrainingTasks {
-    /// Takes in the tasks that have connections now, and which of them are draining. Tasks on `suspects` are
-    /// forgotten as soon as they leave, because nothing arrives from those nodes.
+    /// Updates the tasks that have connections now, and which of them are draining. Tasks on `suspects` are removed
+    /// as soon as they leave, because nothing arrives from those nodes.
     pub fn see(
         &mut self,
         tasks: BTreeMap<Address, Tasks>,
@@ -50,8 +48,8 @@ impl DrainingTasks {
         now: Instant,
     ) {
         self.seen = Some(now);
-        let together = self.left.values().map(|(_, until)| *until).find(|until| *until >= now + LINGERS);
-        let until = together.unwrap_or(now + LINGERS + TOGETHER);
+        let together = self.left.values().map(|(_, until)| *until).find(|until| *until >= now + LINGER_PERIOD);
+        let until = together.unwrap_or(now + LINGER_PERIOD + BATCH_WINDOW);
         for (address, before) in &self.tasks {
             let after = tasks.get(address);
             let left = before.iter().filter(|(task, _)| !after.is_some_and(|after| after.contains_key(task)));
@@ -62,21 +60,21 @@ impl DrainingTasks {
         self.left.retain(|(address, task), (node, until)| {
             let there = tasks.get(address);
             let back = there.is_none_or(|tasks| tasks.contains_key(task));
-            let silent = node.as_ref().is_some_and(|node| suspects.contains(node));
-            *until > now && !back && !silent
+            let is_suspect = node.as_ref().is_some_and(|node| suspects.contains(node));
+            *until > now && !back && !is_suspect
         });
         let mut before = std::mem::take(&mut self.leaving);
-        let drains = draining.into_iter().map(|place @ (address, task)| {
+        let drains = draining.into_iter().map(|key @ (address, task)| {
             let node = tasks.get(&address).and_then(|tasks| tasks.get(&task));
-            (place, node.cloned().flatten())
+            (key, node.cloned().flatten())
         });
-        let left = self.left.iter().map(|(place, (node, _))| (*place, node.clone()));
-        for (place, node) in drains.chain(left) {
-            let arrives = before.remove(&place).unwrap_or_else(|| {
-                self.begun.push((place, node));
-                now + UNDER_WAY
+        let left = self.left.iter().map(|(key, (node, _))| (*key, node.clone()));
+        for (key, node) in drains.chain(left) {
+            let arrives = before.remove(&key).unwrap_or_else(|| {
+                self.begun.push((key, node));
+                now + IN_FLIGHT_TIMEOUT
             });
-            self.leaving.insert(place, arrives);
+            self.leaving.insert(key, arrives);
         }
         self.tasks = tasks;
     }
@@ -88,13 +86,13 @@ impl DrainingTasks {
     }
 
     /// Notes that the packets in flight to this task when it began to leave have arrived.
-    pub fn arrived(&mut self, place: &DrainingTask, now: Instant) {
-        if let Some(arrives) = self.leaving.get_mut(place) {
+    pub fn arrived(&mut self, key: &DrainingTask, now: Instant) {
+        if let Some(arrives) = self.leaving.get_mut(key) {
             *arrives = now.min(*arrives);
         }
     }
 
-    /// The tasks that have just left this virtual address.
+    /// The tasks that have just left this virtual IP.
     pub fn left(&self, network: NetworkId, vip: Ipv4Addr) -> impl Iterator<Item = Ipv4Addr> {
         let of = move |((address, task), _): (&(Address, Ipv4Addr), _)| {
             (*address == (network, vip)).then_some(*task)
@@ -102,9 +100,9 @@ impl DrainingTasks {
         self.left.iter().filter_map(of)
     }
 
-    /// The tasks of this virtual address that are leaving or have left, and to which no packet is in flight
-    /// any more: an unanswered connection attempt is made to another task. Done earlier, the refusal of a
-    /// killed task would not find its way back, and the client would wait a second before it tries again.
+    /// The tasks of this virtual IP that are leaving or have left, and to which no packet is in flight anymore. Their
+    /// unanswered connection attempts are redirected to another task. If that were done earlier, the reset from a
+    /// killed task would not be routed back, and the client would wait a second before retrying.
     pub fn closed(&self, network: NetworkId, vip: Ipv4Addr) -> impl Iterator<Item = Ipv4Addr> {
         let closed = move |((address, task), arrived): (&(Address, Ipv4Addr), &Instant)| {
             let is_due = self.seen.is_some_and(|seen| *arrived <= seen);
@@ -113,7 +111,7 @@ impl DrainingTasks {
         self.leaving.iter().filter_map(closed)
     }
 
-    /// When the next task is to be looked at again.
+    /// The next deadline of any task.
     pub fn next(&self) -> Option<Instant> {
         let arrives = self.leaving.values().filter(|arrived| self.seen.is_some_and(|seen| **arrived > seen));
         self.left.values().map(|(_, until)| until).chain(arrives).min().copied()
@@ -151,13 +149,13 @@ mod tests {
         assert!(left(&draining_tasks).is_empty());
         draining_tasks.see(tasks(&[3]), [], &BTreeSet::new(), now);
         assert_eq!(left(&draining_tasks), [task(2)]);
-        let end = now + LINGERS + TOGETHER;
-        assert_eq!(draining_tasks.next(), Some(now + UNDER_WAY));
-        for (place, _) in draining_tasks.begun() {
-            draining_tasks.arrived(&place, now);
+        let end = now + LINGER_PERIOD + BATCH_WINDOW;
+        assert_eq!(draining_tasks.next(), Some(now + IN_FLIGHT_TIMEOUT));
+        for (key, _) in draining_tasks.begun() {
+            draining_tasks.arrived(&key, now);
         }
         assert_eq!(draining_tasks.next(), Some(end));
-        draining_tasks.see(tasks(&[]), [], &BTreeSet::new(), now + TOGETHER);
+        draining_tasks.see(tasks(&[]), [], &BTreeSet::new(), now + BATCH_WINDOW);
         assert_eq!(left(&draining_tasks), [task(2), task(3)], "and no longer if it is looked at again");
         draining_tasks.see(tasks(&[]), [], &BTreeSet::new(), end);
         assert!(
@@ -188,8 +186,8 @@ mod tests {
         draining_tasks.see(tasks(&[2, 3]), leaving(), &BTreeSet::new(), now);
         assert!(closed(&draining_tasks).is_empty());
         assert_eq!(draining_tasks.begun(), [(leaving()[0], Some(NodeId::new("2")))]);
-        assert_eq!(draining_tasks.next(), Some(now + UNDER_WAY));
-        let soon = now + UNDER_WAY / 10;
+        assert_eq!(draining_tasks.next(), Some(now + IN_FLIGHT_TIMEOUT));
+        let soon = now + IN_FLIGHT_TIMEOUT / 10;
         draining_tasks.see(tasks(&[2, 3]), leaving(), &BTreeSet::new(), soon);
         assert!(closed(&draining_tasks).is_empty());
         assert_eq!(draining_tasks.begun(), [], "asked once");
@@ -205,10 +203,10 @@ mod tests {
         let closed = |draining_tasks: &DrainingTasks| draining_tasks.closed(net(), VIP).collect::<Vec<_>>();
         let leaving = || [((net(), VIP), task(2))];
         draining_tasks.see(tasks(&[2, 3]), leaving(), &BTreeSet::new(), now);
-        draining_tasks.see(tasks(&[2, 3]), leaving(), &BTreeSet::new(), now + UNDER_WAY);
+        draining_tasks.see(tasks(&[2, 3]), leaving(), &BTreeSet::new(), now + IN_FLIGHT_TIMEOUT);
         assert_eq!(closed(&draining_tasks), [task(2)]);
         assert_eq!(draining_tasks.next(), None);
-        draining_tasks.see(tasks(&[3]), [], &BTreeSet::new(), now + UNDER_WAY);
+        draining_tasks.see(tasks(&[3]), [], &BTreeSet::new(), now + IN_FLIGHT_TIMEOUT);
         assert_eq!(closed(&draining_tasks), [task(2)], "it stays so when it has ended");
     }
 
@@ -216,12 +214,12 @@ mod tests {
     fn the_refusal_by_a_killed_task_reaches_its_client() {
         let (mut draining_tasks, now) = (DrainingTasks::default(), Instant::now());
         let closed = |draining_tasks: &DrainingTasks| draining_tasks.closed(net(), VIP).collect::<Vec<_>>();
-        let place = ((net(), VIP), task(2));
+        let key = ((net(), VIP), task(2));
         draining_tasks.see(tasks(&[2, 3]), [], &BTreeSet::new(), now);
         draining_tasks.see(tasks(&[3]), [], &BTreeSet::new(), now);
         assert_eq!((left(&draining_tasks), closed(&draining_tasks)), (vec![task(2)], vec![]));
-        assert_eq!(draining_tasks.begun(), [(place, Some(NodeId::new("2")))]);
-        draining_tasks.arrived(&place, now);
+        assert_eq!(draining_tasks.begun(), [(key, Some(NodeId::new("2")))]);
+        draining_tasks.arrived(&key, now);
         assert_eq!(closed(&draining_tasks), [task(2)]);
     }
 }

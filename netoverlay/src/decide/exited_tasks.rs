@@ -1,6 +1,6 @@
-//! Tasks known to have ended before the managers say so. Their own node has seen the exit and told its peers;
-//! until the next table agrees, these tasks get no connections. The managers have the last word: an address
-//! that they go on listing is used again.
+//! Tasks that are known to have exited before the managers report it. Their node has seen the exit and notified its
+//! peers; until the next table confirms it, these tasks get no connections. The managers are authoritative: an address
+//! that they keep listing is used again.
 
 use std::{
     collections::BTreeMap,
@@ -10,16 +10,16 @@ use std::{
 
 use crate::table::{Backend, NetworkId, NodeId, Table};
 
-/// Time for the managers to agree that a task has ended.
-pub const HOLDS: Duration = Duration::from_secs(10);
+/// How long the managers have to confirm that a task has exited.
+pub const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The ended tasks, by network and address.
+/// The exited tasks, by network and address.
 #[derive(Debug, Default)]
 pub struct ExitedTasks(BTreeMap<(NetworkId, Ipv4Addr), Instant>);
 
 impl ExitedTasks {
-    /// Notes that node `by` reports the end of its task at `address`. `false` if the address is not that
-    /// node's, or the report not new.
+    /// Records that node `by` reports the exit of its task at `address`. Returns `false` if the address does not
+    /// belong to that node, or the report is a duplicate.
     pub fn note(
         &mut self,
         table: &Table,
@@ -33,17 +33,17 @@ impl ExitedTasks {
             .any(|known| known.network == network && known.address == address && known.node == *by);
         its_own
             && is_used(table, network, address)
-            && self.0.insert((network, address), now + HOLDS).is_none()
+            && self.0.insert((network, address), now + CONFIRMATION_TIMEOUT).is_none()
     }
 
     /// Forgets addresses that `table` no longer uses, so that another task may have them, and reports older
-    /// than [`HOLDS`].
+    /// than [`CONFIRMATION_TIMEOUT`].
     pub fn prune(&mut self, table: &Table, now: Instant) {
         self.0.retain(|(network, address), until| *until > now && is_used(table, *network, *address));
     }
 
-    /// `table` without new connections to the ended tasks. Packets of existing connections are still routed.
-    pub fn taken_from(&self, mut table: Table) -> Table {
+    /// `table` without new connections to the exited tasks. Packets of existing connections are still routed.
+    pub fn remove_from(&self, mut table: Table) -> Table {
         if self.0.is_empty() {
             return table;
         }
@@ -123,7 +123,7 @@ mod tests {
         let mut ended = ExitedTasks::default();
         assert!(ended.note(&told, &NodeId::new("a"), (net(), FIRST), now));
         assert!(!ended.note(&told, &NodeId::new("a"), (net(), FIRST), now), "said once");
-        let used = ended.taken_from(told.clone());
+        let used = ended.remove_from(told.clone());
         assert_eq!(used.services[0].backends, [SECOND]);
         assert_eq!(used.ports[0].backends.len(), 1);
         assert_eq!(used.endpoints.len(), 2, "open connections may still end in order");
@@ -131,7 +131,7 @@ mod tests {
         // A table without the ended task, then one with another task at its address.
         ended.prune(&table(&[SECOND]), now);
         ended.prune(&told, now);
-        assert_eq!(ended.taken_from(told.clone()), told);
+        assert_eq!(ended.remove_from(told.clone()), told);
     }
 
     #[test]
@@ -139,11 +139,11 @@ mod tests {
         let (now, told) = (Instant::now(), table(&[FIRST]));
         let mut ended = ExitedTasks::default();
         ended.note(&told, &NodeId::new("a"), (net(), FIRST), now);
-        assert_eq!(ended.next(), Some(now + HOLDS));
-        ended.prune(&told, now + HOLDS / 2);
-        assert!(ended.taken_from(told.clone()).services[0].backends.is_empty(), "refused, not tried");
-        ended.prune(&told, now + HOLDS);
-        assert_eq!(ended.taken_from(told.clone()), told);
+        assert_eq!(ended.next(), Some(now + CONFIRMATION_TIMEOUT));
+        ended.prune(&told, now + CONFIRMATION_TIMEOUT / 2);
+        assert!(ended.remove_from(told.clone()).services[0].backends.is_empty(), "refused, not tried");
+        ended.prune(&told, now + CONFIRMATION_TIMEOUT);
+        assert_eq!(ended.remove_from(told.clone()), told);
     }
 
     #[test]

@@ -1,5 +1,4 @@
-//! Hash maps for lookups by every packet. Their keys come from the managers, so that an attacker cannot
-//! choose colliding ones.
+//! Hash maps for per-packet lookups. Their keys come from the managers, so an attacker cannot choose colliding ones.
 
 use std::{
     collections::HashMap,
@@ -9,7 +8,7 @@ use std::{
 /// A map whose keys are numbers or addresses.
 pub type FastMap<K, V> = HashMap<K, V, BuildHasherDefault<Mix>>;
 
-/// A hash by multiplication, for a fraction of the price of one that withstands chosen keys.
+/// A multiplicative hash, at a fraction of the cost of one that resists hash flooding.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Mix(u64);
 

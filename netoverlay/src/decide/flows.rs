@@ -1,6 +1,5 @@
-//! The flows of a published UDP port's clients, and the choice of the one that makes room for a new one.
-//! Source addresses can be forged, so only flows that have gone both ways are safe, and no source takes room
-//! from one that has fewer flows.
+//! The flow table of a published UDP port, and its eviction policy. Source addresses can be spoofed, so only flows
+//! with traffic in both directions are protected, and a source never evicts a flow of a source that has fewer.
 
 use std::{
     cmp::Reverse,
@@ -8,12 +7,12 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
-/// The largest number of flows.
+/// The limits on the number of flows.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Of all clients together.
+    /// For all clients together.
     pub flows: usize,
-    /// Of one source address.
+    /// Per source address.
     pub per_source: usize,
 }
 
@@ -23,10 +22,9 @@ pub struct Flows<T, S> {
     limits: Limits,
     flows: HashMap<SocketAddr, Flow<T>>,
     sources: HashMap<IpAddr, Source<S>>,
-    /// The sources with flows that may be given up. The source with the most of them is last; among equals,
-    /// the one with the oldest.
+    /// The sources with evictable flows. The source with the most is last; among equals, the one with the oldest.
     ranks: BTreeSet<(usize, Reverse<u64>, IpAddr)>,
-    /// The number of flows begun so far.
+    /// The number of flows created so far.
     count: u64,
 }
 
@@ -39,15 +37,15 @@ struct Flow<T> {
 #[derive(Debug, Default)]
 struct Source<S> {
     flows: usize,
-    /// Flows that may be given up, by number.
-    loose: BTreeMap<u64, SocketAddr>,
+    /// The evictable flows, by number.
+    evictable: BTreeMap<u64, SocketAddr>,
     value: S,
 }
 
 impl<S> Source<S> {
     fn rank(&self, source: IpAddr) -> Option<(usize, Reverse<u64>, IpAddr)> {
-        let (first, _) = self.loose.first_key_value()?;
-        Some((self.loose.len(), Reverse(*first), source))
+        let (first, _) = self.evictable.first_key_value()?;
+        Some((self.evictable.len(), Reverse(*first), source))
     }
 }
 
@@ -72,12 +70,11 @@ impl<T, S: Default> Flows<T, S> {
         self.flows.is_empty()
     }
 
-    /// Begins a flow in place of the one the client may have. At a limit, a flow that has not gone both ways
-    /// is dropped for it: of the client's own address, or of one that has more of them. `false` if there is
-    /// no such flow.
+    /// Creates a flow, replacing any that the client has. At a limit, it evicts a flow that is not yet bidirectional,
+    /// either from the client's own address or from one that has more of them. Returns `false` if there is none.
     pub fn begin(&mut self, client: SocketAddr, make: impl FnOnce(u64, &S) -> T) -> bool {
         self.remove(client);
-        if !self.make_room(source_of(client)) {
+        if !self.ensure_capacity(source_of(client)) {
             return false;
         }
         self.count += 1;
@@ -85,22 +82,21 @@ impl<T, S: Default> Flows<T, S> {
         let mut value = None;
         self.change(source_of(client), |source| {
             source.flows += 1;
-            source.loose.insert(number, client);
+            source.evictable.insert(number, client);
             value = Some(make(number, &source.value));
         });
         self.flows.extend(value.map(|value| (client, Flow { number, value })));
         true
     }
 
-    /// Protects the flow of a client that has sent something after it was answered: it is not given up for
-    /// another.
+    /// Protects a flow from eviction, once its client has sent something after receiving a response.
     pub fn hold(&mut self, client: SocketAddr) {
         let Some(number) = self.flows.get(&client).map(|flow| flow.number) else { return };
-        let is_loose =
-            self.sources.get(&source_of(client)).is_some_and(|source| source.loose.contains_key(&number));
-        if is_loose {
+        let is_evictable =
+            self.sources.get(&source_of(client)).is_some_and(|source| source.evictable.contains_key(&number));
+        if is_evictable {
             self.change(source_of(client), |source| {
-                source.loose.remove(&number);
+                source.evictable.remove(&number);
             });
         }
     }
@@ -112,21 +108,21 @@ impl<T, S: Default> Flows<T, S> {
         }
     }
 
-    fn make_room(&mut self, source: IpAddr) -> bool {
+    fn ensure_capacity(&mut self, source: IpAddr) -> bool {
         let own = self.sources.get(&source);
-        let (has, loose) = own.map_or((0, 0), |own| (own.flows, own.loose.len()));
-        let whose = if has >= self.limits.per_source {
+        let (has, evictable) = own.map_or((0, 0), |own| (own.flows, own.evictable.len()));
+        let victim = if has >= self.limits.per_source {
             source
         } else if self.flows.len() < self.limits.flows {
             return true;
         } else {
             match self.ranks.last() {
-                Some((most, _, whose)) if *most > loose => *whose,
+                Some((count_max, _, victim)) if *count_max > evictable => *victim,
                 Some(_) => source,
                 None => return false,
             }
         };
-        let oldest = self.sources.get(&whose).and_then(|source| source.loose.first_key_value());
+        let oldest = self.sources.get(&victim).and_then(|source| source.evictable.first_key_value());
         let Some(client) = oldest.map(|(_, client)| *client) else { return false };
         self.remove(client);
         true
@@ -136,7 +132,7 @@ impl<T, S: Default> Flows<T, S> {
         let Some(flow) = self.flows.remove(&client) else { return };
         self.change(source_of(client), |source| {
             source.flows -= 1;
-            source.loose.remove(&flow.number);
+            source.evictable.remove(&flow.number);
         });
     }
 

@@ -59,13 +59,13 @@ pub enum Reason {
     Spoofed,
     /// A packet from a peer for an address that is not on this node.
     NotHere,
-    /// Too many packets wait for a peer that is not connected or does not answer.
+    /// Too many packets are queued for a peer that is disconnected or unresponsive.
     PeerDown,
-    /// A sealed packet that is not genuine, is a replay, or is sealed with a key from before a restart.
+    /// A sealed packet that fails authentication, is a replay, or uses a key from before a restart.
     Forged,
-    /// Larger than what the path to the peer carries.
+    /// Larger than the path MTU to the peer.
     TooBig,
-    /// The device did not take it.
+    /// The write to the device failed.
     Device,
 }
 
@@ -128,7 +128,7 @@ impl Routes {
 
     /// Adds addresses that no table lists any more, unless another task has them now.
     pub fn linger(&mut self, former: &ReleasedAddresses, own: &NodeId) {
-        for (network, address, was) in former.places() {
+        for (network, address, was) in former.addresses() {
             let Some(owner) = self.owner(&was.node, own) else { continue };
             let net = self.nets.entry(network).or_insert_with(|| Net::new(was.gateway));
             net.owners.entry(address).or_insert(owner);

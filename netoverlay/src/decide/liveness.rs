@@ -1,69 +1,69 @@
-//! Whether a peer is alive, judged by its packets alone. Pure: time is an argument.
+//! Failure detection for a peer, based only on its packets. Pure: time is an argument.
 
 use std::time::{Duration, Instant};
 
-/// A peer that is silent for this long, though asked, is suspect.
+/// A peer that sends nothing for this long, despite pings, is suspect.
 pub const SUSPECT_AFTER: Duration = Duration::from_millis(500);
-/// A peer that sends, but answers no question for this long, receives nothing, and is suspect as well. The
-/// time is longer, because answers get lost on a lossy path.
-pub const DEAF_AFTER: Duration = Duration::from_secs(1);
-/// A peer that has never answered since it was listed is suspect after this long.
+/// A peer that sends packets but acknowledges none for this long is not receiving, and is also suspect. This timeout
+/// is longer, because acknowledgments get lost on a lossy path.
+pub const ACK_TIMEOUT: Duration = Duration::from_secs(1);
+/// A peer that has never responded since it was added is suspect after this long.
 pub const FIRST_CONTACT: Duration = Duration::from_millis(1500);
-/// A peer that is silent for this long is asked.
-const ASK_AFTER: Duration = Duration::from_millis(200);
-/// A peer that sends is asked this long after its last answer.
-const PROVE_AFTER: Duration = Duration::from_millis(500);
-/// An unanswered question is repeated this often.
-const ASK_AGAIN: Duration = Duration::from_millis(100);
+/// A peer that sends nothing for this long is pinged.
+const IDLE_PING_DELAY: Duration = Duration::from_millis(200);
+/// A peer that keeps sending is pinged this long after its last acknowledgment.
+const ACTIVE_PING_DELAY: Duration = Duration::from_millis(500);
+/// The retry interval for an unacknowledged ping.
+const PING_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A change in the judgement of a peer.
+/// A change in a peer's liveness.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change {
     /// The peer is suspect now.
     Suspect,
-    /// The peer is trusted again.
+    /// The peer is responsive again.
     Recovered,
 }
 
-/// The times at which a peer was last heard, answered and asked.
+/// When a peer last sent a packet, acknowledged one, and was pinged.
 #[derive(Debug)]
 pub struct Liveness {
-    heard: Instant,
-    answered: Instant,
-    asked: Option<Instant>,
-    ever: bool,
+    received_at: Instant,
+    acknowledged_at: Instant,
+    pinged_at: Option<Instant>,
+    has_responded: bool,
     suspect: bool,
 }
 
 impl Liveness {
-    /// The record of a peer just listed.
+    /// The state of a newly added peer.
     pub fn new(now: Instant) -> Self {
-        Self { heard: now, answered: now, asked: None, ever: false, suspect: false }
+        Self { received_at: now, acknowledged_at: now, pinged_at: None, has_responded: false, suspect: false }
     }
 
-    /// Notes a genuine packet of the peer. Only one that `answers` a packet of ours proves that the peer
-    /// receives them.
-    pub fn hear(&mut self, now: Instant, answers: bool) -> Option<Change> {
-        self.heard = now;
-        if !answers {
+    /// Records an authenticated packet from the peer. Only one that acknowledges a packet of ours proves that the
+    /// peer receives them.
+    pub fn record_packet(&mut self, now: Instant, acknowledges: bool) -> Option<Change> {
+        self.received_at = now;
+        if !acknowledges {
             return None;
         }
-        self.answered = now;
-        self.asked = None;
-        self.ever = true;
+        self.acknowledged_at = now;
+        self.pinged_at = None;
+        self.has_responded = true;
         std::mem::take(&mut self.suspect).then_some(Change::Recovered)
     }
 
-    /// Whether to ask the peer now; if so, the question counts as sent.
-    pub fn ask(&mut self, now: Instant) -> bool {
-        let due = now >= self.ask_at();
+    /// Whether to ping the peer now; if so, the ping is recorded as sent.
+    pub fn should_ping(&mut self, now: Instant) -> bool {
+        let due = now >= self.ping_at();
         if due {
-            self.asked = Some(now);
+            self.pinged_at = Some(now);
         }
         due
     }
 
-    /// Suspects the peer if it has been silent for too long.
+    /// Marks the peer as suspect if it has been unresponsive for too long.
     pub fn check(&mut self, now: Instant) -> Option<Change> {
         if self.suspect || now < self.suspect_at() {
             return None;
@@ -72,17 +72,17 @@ impl Liveness {
         Some(Change::Suspect)
     }
 
-    /// Excuses the peers' silence of the time in which this thread itself has not run.
-    pub fn excuse(&mut self, pause: Duration, now: Instant) {
-        self.heard = (self.heard + pause).min(now);
-        self.answered = (self.answered + pause).min(now);
+    /// Discounts a pause of this thread from the time that the peer has been unresponsive.
+    pub fn discount_pause(&mut self, pause: Duration, now: Instant) {
+        self.received_at = (self.received_at + pause).min(now);
+        self.acknowledged_at = (self.acknowledged_at + pause).min(now);
     }
 
-    /// When to check again. Questions are due only while `connected`.
+    /// When to check again. Pings are due only while `connected`.
     pub fn next(&self, connected: bool) -> Option<Instant> {
-        let ask = connected.then(|| self.ask_at());
+        let next_ping = connected.then(|| self.ping_at());
         let suspect = (!self.suspect).then(|| self.suspect_at());
-        ask.into_iter().chain(suspect).min()
+        next_ping.into_iter().chain(suspect).min()
     }
 
     /// Whether it is suspect.
@@ -90,25 +90,25 @@ impl Liveness {
         self.suspect
     }
 
-    /// For how long it has been silent.
+    /// The time since its last packet.
     pub fn silent(&self, now: Instant) -> Duration {
-        now.saturating_duration_since(self.heard)
+        now.saturating_duration_since(self.received_at)
     }
 
     /// For how long it has acknowledged nothing.
     pub fn unacknowledged(&self, now: Instant) -> Duration {
-        now.saturating_duration_since(self.answered)
+        now.saturating_duration_since(self.acknowledged_at)
     }
 
-    fn ask_at(&self) -> Instant {
-        let first = (self.heard + ASK_AFTER).min(self.answered + PROVE_AFTER);
-        self.asked.map_or(first, |asked| asked + ASK_AGAIN)
+    fn ping_at(&self) -> Instant {
+        let first = (self.received_at + IDLE_PING_DELAY).min(self.acknowledged_at + ACTIVE_PING_DELAY);
+        self.pinged_at.map_or(first, |pinged_at| pinged_at + PING_RETRY_INTERVAL)
     }
 
     fn suspect_at(&self) -> Instant {
-        match self.ever {
-            true => (self.heard + SUSPECT_AFTER).min(self.answered + DEAF_AFTER),
-            false => self.answered + FIRST_CONTACT,
+        match self.has_responded {
+            true => (self.received_at + SUSPECT_AFTER).min(self.acknowledged_at + ACK_TIMEOUT),
+            false => self.acknowledged_at + FIRST_CONTACT,
         }
     }
 }
@@ -125,26 +125,26 @@ mod tests {
     fn a_silent_peer_is_asked_three_times_before_it_is_suspect() {
         let start = Instant::now();
         let mut peer = Liveness::new(start);
-        peer.hear(start, true);
-        let mut asked = 0;
+        peer.record_packet(start, true);
+        let mut pinged_at = 0;
         let mut now = start;
         while peer.check(now).is_none() {
-            asked += u32::from(peer.ask(now));
+            pinged_at += u32::from(peer.should_ping(now));
             now = peer.next(true).unwrap();
         }
         assert_eq!(now, start + SUSPECT_AFTER);
-        assert!(asked >= 3, "asked {asked} times");
+        assert!(pinged_at >= 3, "asked {pinged_at} times");
     }
 
     #[test]
     fn the_first_packet_clears_suspicion() {
         let start = Instant::now();
         let mut peer = Liveness::new(start);
-        peer.hear(start, true);
+        peer.record_packet(start, true);
         assert_eq!(peer.check(start + ms(500)), Some(Change::Suspect));
         assert_eq!(peer.check(start + ms(600)), None, "said once");
-        assert_eq!(peer.hear(start + ms(700), true), Some(Change::Recovered));
-        assert_eq!(peer.hear(start + ms(701), true), None);
+        assert_eq!(peer.record_packet(start + ms(700), true), Some(Change::Recovered));
+        assert_eq!(peer.record_packet(start + ms(701), true), None);
     }
 
     #[test]
@@ -159,9 +159,9 @@ mod tests {
     fn our_own_pause_is_not_held_against_peers() {
         let start = Instant::now();
         let mut peer = Liveness::new(start);
-        peer.hear(start, true);
+        peer.record_packet(start, true);
         let late = start + ms(5000);
-        peer.excuse(ms(4900), late);
+        peer.discount_pause(ms(4900), late);
         assert_eq!(peer.check(late), None);
         assert_eq!(peer.check(late + ms(400)), Some(Change::Suspect));
     }
@@ -170,16 +170,16 @@ mod tests {
     fn a_peer_that_sends_but_receives_nothing_is_suspect_until_it_answers() {
         let start = Instant::now();
         let mut peer = Liveness::new(start);
-        peer.hear(start, true);
-        let (mut asked, mut now) = (0, start);
+        peer.record_packet(start, true);
+        let (mut pinged_at, mut now) = (0, start);
         while peer.check(now).is_none() {
-            assert_eq!(peer.hear(now, false), None);
-            asked += u32::from(peer.ask(now));
+            assert_eq!(peer.record_packet(now, false), None);
+            pinged_at += u32::from(peer.should_ping(now));
             now += ms(10);
         }
-        assert_eq!(now, start + DEAF_AFTER);
-        assert!(asked >= 5, "asked {asked} times");
-        assert_eq!(peer.hear(now, false), None, "it may still hear nobody");
-        assert_eq!(peer.hear(now, true), Some(Change::Recovered));
+        assert_eq!(now, start + ACK_TIMEOUT);
+        assert!(pinged_at >= 5, "asked {pinged_at} times");
+        assert_eq!(peer.record_packet(now, false), None, "it may still hear nobody");
+        assert_eq!(peer.record_packet(now, true), Some(Change::Recovered));
     }
 }

@@ -1,5 +1,5 @@
-//! The overlay's decisions, as functions of what is known: where a packet goes, how it is cut and joined,
-//! which backend a connection gets, what a name means. No sockets, clocks or threads.
+//! The overlay's sans-IO logic: packet routing, segmentation and coalescing, backend selection and name resolution.
+//! No sockets, clocks or threads.
 
 pub mod balance;
 pub mod connect_retry;

@@ -1,6 +1,6 @@
-//! The answers to containers' DNS questions: question and table in, answer out. The container's own names come
-//! first, then those of its stack, then those of services before those of tasks, then its networks in order. A name that none of them
-//! has is left to the host's name servers.
+//! Resolves containers' DNS queries against the table. The container's own names take precedence, then those of its
+//! stack, then service names before task names, then its networks in order. Any other name is forwarded to the host's
+//! DNS servers.
 
 use std::{
     collections::HashMap,
@@ -18,17 +18,17 @@ use hickory_proto::{
 
 use crate::table::{Network, NetworkId, Table};
 
-/// How long an answer may be cached, in seconds: short enough that clients follow a rollout.
+/// How long a response may be cached, in seconds: short enough that clients follow a rollout.
 pub const TTL: u32 = 3;
 
-/// Largest answer over UDP to a client that names no size, in bytes.
-const PLAIN_UDP: usize = 512;
-/// Largest answer over UDP in any case, in bytes: fits every path without fragments.
-const LARGEST_UDP: usize = 1232;
-/// The size of an address record in an answer, in bytes: its name is a pointer to the question's.
-const RECORD: usize = 16;
+/// The maximum UDP response size for a client without EDNS, in bytes.
+const UDP_BYTES_DEFAULT: usize = 512;
+/// The maximum UDP response size with EDNS, in bytes. It avoids fragmentation on any path.
+const UDP_BYTES_MAX: usize = 1232;
+/// The size of an A record in a response, in bytes. Its name is a compression pointer to the query's.
+const RECORD_BYTES: usize = 16;
 
-/// The transport of a question; an answer over UDP has to be short.
+/// The transport of a query. UDP limits the size of the response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Transport {
     /// One datagram.
@@ -37,21 +37,21 @@ pub enum Transport {
     Tcp,
 }
 
-/// The reaction to a question.
+/// How to handle a query.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
+pub enum Resolution {
     /// Send this message back.
     Reply(Vec<u8>),
-    /// The name is not the overlay's: ask the host's name servers.
+    /// The name is not in the overlay: forward the query to the host's DNS servers.
     Forward,
-    /// The message is not a question.
+    /// The message is not a query.
     Ignore,
 }
 
 #[derive(Debug, Clone)]
 struct Net {
     network: Network,
-    addresses: HashMap<String, Vec<Meaning>>,
+    addresses: HashMap<String, Vec<NameEntry>>,
     names: HashMap<Ipv4Addr, String>,
     /// The stacks of tasks that belong to one.
     stacks: HashMap<Ipv4Addr, Arc<str>>,
@@ -59,9 +59,9 @@ struct Net {
 
 /// The addresses that one stack has for a name.
 #[derive(Debug, Clone)]
-struct Meaning {
+struct NameEntry {
     stack: Option<Arc<str>>,
-    is_of_task: bool,
+    is_task_name: bool,
     addresses: Vec<Ipv4Addr>,
 }
 
@@ -94,9 +94,9 @@ impl Names {
             let Some(net) = nets.get_mut(&service.network) else { continue };
             let stack = Some(&*service.stack).filter(|stack| !stack.is_empty()).map(Arc::from);
             stacks.extend(stack.clone().map(|stack| (service.name.as_str(), stack)));
-            let meaning = service.vip.map_or_else(|| service.backends.clone(), |vip| vec![vip]);
+            let entry = service.vip.map_or_else(|| service.backends.clone(), |vip| vec![vip]);
             for name in std::iter::once(&service.name).chain(&service.aliases) {
-                net.add(name, stack.as_ref(), false, &meaning);
+                net.add(name, stack.as_ref(), false, &entry);
                 net.add(&format!("tasks.{name}"), stack.as_ref(), false, &service.backends);
             }
             if let Some(vip) = service.vip {
@@ -117,19 +117,19 @@ impl Names {
         Self { nets }
     }
 
-    /// Answers `question` for a container with these addresses in `networks`. Several addresses are rotated by `turn`.
+    /// Resolves a query for a container with these addresses in `networks`. Multiple results are rotated by `rotation`.
     pub fn answer(
         &self,
         networks: &[(NetworkId, Ipv4Addr)],
-        question: &[u8],
+        query_bytes: &[u8],
         transport: Transport,
-        turn: usize,
-    ) -> Answer {
-        let Ok(request) = Message::from_vec(question) else {
-            return malformed(question);
+        rotation: usize,
+    ) -> Resolution {
+        let Ok(request) = Message::from_vec(query_bytes) else {
+            return malformed(query_bytes);
         };
         if request.metadata.message_type != MessageType::Query {
-            return Answer::Ignore;
+            return Resolution::Ignore;
         }
         let [query] = request.queries.as_slice() else {
             return finish(&request, ResponseCode::FormErr, vec![], transport);
@@ -138,11 +138,11 @@ impl Names {
             return finish(&request, ResponseCode::NotImp, vec![], transport);
         }
         if query.query_class() != DNSClass::IN {
-            return Answer::Forward;
+            return Resolution::Forward;
         }
         let nets = || networks.iter().filter_map(|(id, _)| self.nets.get(id));
         if query.query_type() == RecordType::PTR {
-            let Some(address) = reverse(query.name()) else { return Answer::Forward };
+            let Some(address) = reverse(query.name()) else { return Resolution::Forward };
             let name = nets().find_map(|net| net.names.get(&address));
             return match name.and_then(|name| Name::from_utf8(name).ok()) {
                 Some(mut name) => {
@@ -153,20 +153,20 @@ impl Names {
                 None if nets().any(|net| net.network.contains(address)) => {
                     finish(&request, ResponseCode::NXDomain, vec![], transport)
                 }
-                None => Answer::Forward,
+                None => Resolution::Forward,
             };
         }
         let name = key(&query.name().to_utf8());
         let Some(addresses) = self.find(networks, &name) else {
-            return Answer::Forward;
+            return Resolution::Forward;
         };
         let mut addresses = match query.query_type() {
             RecordType::A | RecordType::ANY => addresses,
-            // A known name without such a record: an empty answer, for NXDOMAIN would deny the name itself.
+            // An existing name without such a record gets NODATA, because NXDOMAIN would deny the name itself.
             _ => vec![],
         };
         if !addresses.is_empty() {
-            let by = turn % addresses.len();
+            let by = rotation % addresses.len();
             addresses.rotate_left(by);
         }
         let records = addresses
@@ -180,15 +180,15 @@ impl Names {
     fn find(&self, networks: &[(NetworkId, Ipv4Addr)], name: &str) -> Option<Vec<Ipv4Addr>> {
         let nets = || networks.iter().filter_map(|(id, address)| Some((self.nets.get(id)?, address)));
         let is_self = |(net, address): &(&Net, &Ipv4Addr)| {
-            net.meanings(name).iter().any(|it| it.is_of_task && it.addresses.contains(address))
+            net.entries(name).iter().any(|it| it.is_task_name && it.addresses.contains(address))
         };
         if let Some((_, address)) = nets().find(is_self) {
             return Some(vec![*address]);
         }
         let own = nets().find_map(|(net, address)| net.stacks.get(address));
-        let ranked = nets().enumerate().flat_map(|(place, (net, _))| {
-            let rank = move |it: &Meaning| (own.is_none() || it.stack.as_ref() != own, it.is_of_task, place);
-            net.meanings(name).iter().map(move |meaning| (rank(meaning), &meaning.addresses))
+        let ranked = nets().enumerate().flat_map(|(position, (net, _))| {
+            let rank = move |it: &NameEntry| (own.is_none() || it.stack.as_ref() != own, it.is_task_name, position);
+            net.entries(name).iter().map(move |entry| (rank(entry), &entry.addresses))
         });
         let ranked: Vec<_> = ranked.collect();
         let best = ranked.iter().map(|(rank, _)| rank).min()?;
@@ -204,34 +204,34 @@ impl Names {
 }
 
 impl Net {
-    fn add(&mut self, name: &str, stack: Option<&Arc<str>>, is_of_task: bool, addresses: &[Ipv4Addr]) {
-        let meanings = self.addresses.entry(key(name)).or_default();
-        match meanings.iter_mut().find(|it| it.stack.as_ref() == stack && it.is_of_task == is_of_task) {
-            Some(known) => {
+    fn add(&mut self, name: &str, stack: Option<&Arc<str>>, is_task_name: bool, addresses: &[Ipv4Addr]) {
+        let entries = self.addresses.entry(key(name)).or_default();
+        match entries.iter_mut().find(|it| it.stack.as_ref() == stack && it.is_task_name == is_task_name) {
+            Some(existing) => {
                 let new: Vec<_> =
-                    addresses.iter().filter(|it| !known.addresses.contains(it)).copied().collect();
-                known.addresses.extend(new);
+                    addresses.iter().filter(|it| !existing.addresses.contains(it)).copied().collect();
+                existing.addresses.extend(new);
             }
             None => {
-                meanings.push(Meaning { stack: stack.cloned(), is_of_task, addresses: addresses.to_vec() })
+                entries.push(NameEntry { stack: stack.cloned(), is_task_name, addresses: addresses.to_vec() })
             }
         }
     }
 
-    /// The meanings of a name, which may end with that of the network.
-    fn meanings(&self, name: &str) -> &[Meaning] {
+    /// The entries for a name, which may have the network's name as a suffix.
+    fn entries(&self, name: &str) -> &[NameEntry] {
         let short =
             || name.rsplit_once('.').filter(|(_, last)| last.eq_ignore_ascii_case(&self.network.name));
         self.addresses.get(name).or_else(|| self.addresses.get(short()?.0)).map_or(&[], Vec::as_slice)
     }
 }
 
-/// The answer "server failure".
-pub fn failure(question: &[u8]) -> Option<Vec<u8>> {
-    let request = Message::from_vec(question).ok()?;
+/// A SERVFAIL response.
+pub fn failure(query_bytes: &[u8]) -> Option<Vec<u8>> {
+    let request = Message::from_vec(query_bytes).ok()?;
     match finish(&request, ResponseCode::ServFail, vec![], Transport::Udp) {
-        Answer::Reply(bytes) => Some(bytes),
-        Answer::Forward | Answer::Ignore => None,
+        Resolution::Reply(bytes) => Some(bytes),
+        Resolution::Forward | Resolution::Ignore => None,
     }
 }
 
@@ -251,54 +251,54 @@ fn reverse(name: &Name) -> Option<Ipv4Addr> {
     }
 }
 
-fn finish(request: &Message, code: ResponseCode, records: Vec<Record>, transport: Transport) -> Answer {
+fn finish(request: &Message, code: ResponseCode, records: Vec<Record>, transport: Transport) -> Resolution {
     let mut response = Message::response(request.metadata.id, request.metadata.op_code);
     response.metadata.recursion_desired = request.metadata.recursion_desired;
     response.metadata.recursion_available = true;
     response.metadata.authoritative = !records.is_empty();
     response.metadata.response_code = code;
-    // Only a single question is copied: several can share a compressed name that the answer would write out
-    // each time, at any length.
+    // Only a single query is copied: several can share a compressed name that the response would expand each time,
+    // without a bound on its length.
     if let [query] = request.queries.as_slice() {
         response.add_query(query.clone());
     }
     response.add_answers(records);
     let limit = match (transport, &request.edns) {
         (Transport::Tcp, _) => usize::from(u16::MAX),
-        (Transport::Udp, None) => PLAIN_UDP,
-        (Transport::Udp, Some(edns)) => usize::from(edns.max_payload()).clamp(PLAIN_UDP, LARGEST_UDP),
+        (Transport::Udp, None) => UDP_BYTES_DEFAULT,
+        (Transport::Udp, Some(edns)) => usize::from(edns.max_payload()).clamp(UDP_BYTES_DEFAULT, UDP_BYTES_MAX),
     };
     if request.edns.is_some() {
         let mut edns = Edns::new();
-        edns.set_max_payload(u16::try_from(LARGEST_UDP).expect("1232 fits"));
+        edns.set_max_payload(u16::try_from(UDP_BYTES_MAX).expect("1232 fits"));
         response.set_edns(edns);
     }
-    // A client that does not ask again over TCP has to do with the records that fit. More than `most` never
-    // fit, and cutting there leaves few to be dropped one by one.
-    let most = limit / RECORD;
-    response.metadata.truncation = response.answers.len() > most;
-    response.answers.truncate(most);
+    // A client that does not retry over TCP must make do with the records that fit. Truncating to the upper bound
+    // first leaves only a few to be dropped one by one.
+    let records_max = limit / RECORD_BYTES;
+    response.metadata.truncation = response.answers.len() > records_max;
+    response.answers.truncate(records_max);
     loop {
-        let Ok(bytes) = response.to_vec() else { return Answer::Ignore };
+        let Ok(bytes) = response.to_vec() else { return Resolution::Ignore };
         if bytes.len() <= limit || response.answers.pop().is_none() {
-            return Answer::Reply(bytes);
+            return Resolution::Reply(bytes);
         }
         response.metadata.truncation = true;
     }
 }
 
-/// Answers a malformed question that has an id with an error, and ignores anything shorter.
-fn malformed(question: &[u8]) -> Answer {
-    let Some(&[high, low, flags, ..]) = question.first_chunk::<12>() else {
-        return Answer::Ignore;
+/// Responds to a malformed query that has an ID with FORMERR, and ignores anything shorter.
+fn malformed(query_bytes: &[u8]) -> Resolution {
+    let Some(&[high, low, flags, ..]) = query_bytes.first_chunk::<12>() else {
+        return Resolution::Ignore;
     };
     if flags & 0x80 != 0 {
-        return Answer::Ignore;
+        return Resolution::Ignore;
     }
     let id = u16::from_be_bytes([high, low]);
     Message::error_msg(id, OpCode::Query, ResponseCode::FormErr)
         .to_vec()
-        .map_or(Answer::Ignore, Answer::Reply)
+        .map_or(Resolution::Ignore, Resolution::Reply)
 }
 
 #[cfg(test)]
@@ -357,7 +357,7 @@ mod tests {
         request.add_query(Query::query(Name::from_utf8(name).unwrap(), kind));
         let networks: Vec<_> = networks.iter().map(|number| (net(*number), Ipv4Addr::UNSPECIFIED)).collect();
         match names().answer(&networks, &request.to_vec().unwrap(), Transport::Udp, 0) {
-            Answer::Reply(bytes) => {
+            Resolution::Reply(bytes) => {
                 let reply = Message::from_vec(&bytes).unwrap();
                 assert_eq!(reply.metadata.id, request.metadata.id);
                 assert!(reply.answers.iter().all(|record| record.ttl <= 5));
@@ -442,7 +442,7 @@ mod tests {
         request.add_query(Query::query(Name::from_utf8("many.").unwrap(), RecordType::A));
         let answered = |request: &Message, transport| {
             let bytes = request.to_vec().unwrap();
-            let Answer::Reply(reply) =
+            let Resolution::Reply(reply) =
                 names().answer(&[(net(BLUE), Ipv4Addr::UNSPECIFIED)], &bytes, transport, 0)
             else {
                 panic!()

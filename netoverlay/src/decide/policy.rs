@@ -1,8 +1,8 @@
-//! The access rules of a network. An address counts as the service that the table gives it, never as what a
-//! packet claims: source addresses are genuine, because no task can send from another's.
+//! The access rules of a network. An address belongs to the service that the table assigns it to, whatever a packet
+//! claims. Source addresses can be trusted, because no task can send from another's.
 //!
-//! The kernel judges packets by the rules compiled here. The same rules, asked about one connection at a
-//! time, find the existing connections that are no longer allowed.
+//! The kernel filters packets by the rules compiled here. The same rules, evaluated for one connection at a time,
+//! find the existing connections that are no longer allowed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,8 +15,8 @@ use crate::table::{Access, Allow, Endpoint, GATEWAYS, Network, NetworkId, Protoc
 /// The rules of one network. Without rules, every task may connect to every other.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Policy {
-    /// Addresses, of tasks and virtual ones, that accept connections only by the rules of their service; with
-    /// that service.
+    /// The task addresses and virtual IPs that accept connections only by the rules of their service, each with that
+    /// service.
     pub guarded: BTreeMap<Ipv4Addr, Arc<str>>,
     /// The guarded addresses that are tasks'.
     pub tasks: BTreeSet<Ipv4Addr>,
@@ -113,8 +113,8 @@ impl Policy {
         self.rules.get(service).is_some_and(|rules| rules.iter().any(is_meant))
     }
 
-    /// Whether an existing connection has to end because it is no longer allowed. A connection of a task that
-    /// is leaving goes on, because no rule about it has changed.
+    /// Whether an existing connection must be closed because it is no longer allowed. A connection of a task that is
+    /// leaving stays open, because no rule about it has changed.
     pub fn ends(&self, opening: Opening) -> bool {
         let leaves = |address: &Ipv4Addr| self.gone.contains(address);
         self.guarded.contains_key(&opening.destination)

@@ -1,6 +1,6 @@
-//! Addresses that tasks have just given up. The task's last packets may still be in flight, or be repeated
-//! after a loss: for a moment packets from such an address are still routed, although no table lists it any
-//! more. New connections to it are prevented elsewhere.
+//! Addresses that tasks have just released. A task's last packets may still be in flight or be retransmitted, so
+//! packets from such an address are routed for a short time after it has left the table. New connections to it are
+//! prevented elsewhere.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,8 +10,8 @@ use std::{
 
 use crate::table::{Endpoint, NetworkId, NodeId, Table};
 
-/// How long: several times the delay after which a kernel repeats an unacknowledged packet.
-pub const LINGERS: Duration = Duration::from_secs(2);
+/// How long a released address stays routed: several times the kernel's retransmission timeout.
+pub const LINGER_PERIOD: Duration = Duration::from_secs(2);
 
 /// An address in its network.
 type NetworkAddress = (NetworkId, Ipv4Addr);
@@ -33,7 +33,7 @@ pub struct ReleasedAddresses {
 }
 
 impl ReleasedAddresses {
-    /// Takes in the latest table. An address is forgotten at once if another task has it now, or if its node
+    /// Updates from the latest table. An address is dropped immediately if another task has it now, or if its node
     /// is gone.
     pub fn see(&mut self, table: &Table, now: Instant) {
         let gateways: BTreeMap<NetworkId, Ipv4Addr> =
@@ -44,16 +44,16 @@ impl ReleasedAddresses {
             Some(((endpoint.network, endpoint.address), owner))
         };
         let before = std::mem::replace(&mut self.known, table.endpoints.iter().filter_map(owned).collect());
-        let left = before.into_iter().filter(|(place, _)| !self.known.contains_key(place));
-        self.left.extend(left.map(|(place, owner)| (place, (owner, now + LINGERS))));
+        let left = before.into_iter().filter(|(key, _)| !self.known.contains_key(key));
+        self.left.extend(left.map(|(key, owner)| (key, (owner, now + LINGER_PERIOD))));
         let nodes: BTreeSet<&NodeId> = table.nodes.iter().map(|node| &node.id).collect();
         let known = &self.known;
-        self.left.retain(|place, (owner, until)| {
-            *until > now && !known.contains_key(place) && nodes.contains(&owner.node)
+        self.left.retain(|key, (owner, until)| {
+            *until > now && !known.contains_key(key) && nodes.contains(&owner.node)
         });
     }
 
-    /// Forgets addresses older than [`LINGERS`]; `false` if there are none.
+    /// Forgets addresses older than [`LINGER_PERIOD`]; `false` if there are none.
     pub fn prune(&mut self, now: Instant) -> bool {
         let before = self.left.len();
         self.left.retain(|_, (_, until)| *until > now);
@@ -61,13 +61,13 @@ impl ReleasedAddresses {
     }
 
     /// The addresses still routed, and their former owners.
-    pub fn places(&self) -> impl Iterator<Item = (NetworkId, Ipv4Addr, &Owner)> {
+    pub fn addresses(&self) -> impl Iterator<Item = (NetworkId, Ipv4Addr, &Owner)> {
         self.left.iter().map(|((network, address), (owner, _))| (*network, *address, owner))
     }
 
     /// Whether this address is still routed.
-    pub fn has(&self, place: &NetworkAddress) -> bool {
-        self.left.contains_key(place)
+    pub fn has(&self, key: &NetworkAddress) -> bool {
+        self.left.contains_key(key)
     }
 
     /// When to prune next.
@@ -106,7 +106,7 @@ mod tests {
     }
 
     fn lingering(former: &ReleasedAddresses) -> Vec<(u8, String)> {
-        former.places().map(|(_, address, owner)| (address.octets()[3], owner.node.to_string())).collect()
+        former.addresses().map(|(_, address, owner)| (address.octets()[3], owner.node.to_string())).collect()
     }
 
     #[test]
@@ -117,10 +117,10 @@ mod tests {
         former.see(&table(&[(3, "b")], &["a", "b"]), now);
         assert_eq!(lingering(&former), [(2, "a".to_owned())]);
         // Another table does not prolong it.
-        former.see(&table(&[(3, "b")], &["a", "b"]), now + LINGERS / 2);
-        assert_eq!(former.next(), Some(now + LINGERS));
-        assert!(!former.prune(now + LINGERS / 2));
-        assert!(former.prune(now + LINGERS));
+        former.see(&table(&[(3, "b")], &["a", "b"]), now + LINGER_PERIOD / 2);
+        assert_eq!(former.next(), Some(now + LINGER_PERIOD));
+        assert!(!former.prune(now + LINGER_PERIOD / 2));
+        assert!(former.prune(now + LINGER_PERIOD));
         assert!(lingering(&former).is_empty() && former.next().is_none());
     }
 
@@ -140,6 +140,6 @@ mod tests {
         former.see(&table(&[(2, "a"), (3, "b")], &["a", "b"]), now);
         former.see(&Table { networks: vec![], ..table(&[], &["a", "b"]) }, now);
         assert_eq!(lingering(&former), [(2, "a".to_owned()), (3, "b".to_owned())]);
-        assert!(former.places().all(|(_, _, owner)| owner.gateway == address(1)));
+        assert!(former.addresses().all(|(_, _, owner)| owner.gateway == address(1)));
     }
 }

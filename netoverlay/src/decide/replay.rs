@@ -20,7 +20,7 @@ impl Default for Window {
     }
 }
 
-fn place(number: u32) -> (usize, u64) {
+fn bit_position(number: u32) -> (usize, u64) {
     ((number / 64) as usize % WORDS, 1 << (number % 64))
 }
 
@@ -30,13 +30,13 @@ impl Window {
         self.next
     }
 
-    /// Whether the packet may be accepted, provided that it is genuine.
+    /// Whether the packet may be accepted, provided that it is authentic.
     pub fn is_fresh(&self, number: u32) -> bool {
-        let (word, bit) = place(number);
+        let (word, bit) = bit_position(number);
         number >= self.next || (self.next - number <= WIDTH && self.seen[word] & bit == 0)
     }
 
-    /// Notes a genuine packet; `false` if it must not be accepted.
+    /// Records an authenticated packet; `false` if it must be rejected.
     pub fn take(&mut self, number: u32) -> bool {
         if !self.is_fresh(number) || number == u32::MAX {
             return false;
@@ -50,7 +50,7 @@ impl Window {
             }
             self.next = number + 1;
         }
-        let (word, bit) = place(number);
+        let (word, bit) = bit_position(number);
         self.seen[word] |= bit;
         true
     }

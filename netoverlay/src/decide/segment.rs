@@ -1,7 +1,7 @@
-//! Cutting and joining packets. The kernel hands over TCP and UDP packets of up to 64 KiB ("super-packets")
-//! with a virtio header; [`split`] cuts them into packets that fit the network, [`Coalescer`] joins what
-//! arrives back into super-packets. Payload checksums stay partial throughout: the seal on the wire protects
-//! them, and the kernel completes them where a packet leaves for a real network.
+//! Segmentation and coalescing (GSO and GRO). The kernel hands over TCP and UDP packets of up to 64 KiB
+//! ("super-packets") with a virtio header; [`split`] segments them to the network's MTU, and [`Coalescer`] merges
+//! incoming segments back into super-packets. Payload checksums stay partial throughout: authenticated encryption
+//! protects them on the wire, and the kernel completes them where a packet leaves for a real network.
 
 /// Length of the virtio header before each packet of the device, in bytes.
 pub const VIRTIO: usize = 10;
@@ -9,10 +9,10 @@ pub const VIRTIO: usize = 10;
 pub const PARTIAL: u8 = 1;
 /// Longest header this module copies: IPv4 without options and TCP with all of them, in bytes.
 const HEADER_MAX: usize = 80;
-/// Longest headers of a packet that is cut: IPv4 and TCP with all their options, in bytes.
+/// The maximum header length of a packet to segment: IPv4 and TCP with all their options, in bytes.
 pub const HEADERS_MAX: usize = 120;
-/// Packets joined into one at most.
-const JOINED_MAX: usize = 64;
+/// The maximum number of packets that are coalesced into one.
+const COALESCED_MAX: usize = 64;
 
 const NEEDS_CSUM: u8 = 1;
 const GSO_NONE: u8 = 0;
@@ -27,7 +27,7 @@ const ACK: u8 = 0x10;
 
 /// The device handed over something other than a packet that this module understands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("not a whole IPv4 packet with a sound virtio header")]
+#[error("not a complete IPv4 packet with a valid virtio header")]
 pub struct Malformed;
 
 /// Where the headers of an IPv4 packet end.
@@ -57,7 +57,7 @@ impl Layout {
     }
 }
 
-/// The headers of a super-packet, from which those of its pieces are made.
+/// The headers of a super-packet, from which those of its segments are built.
 #[derive(Debug, Clone, Copy)]
 pub struct Headers<'p> {
     bytes: &'p [u8],
@@ -72,12 +72,12 @@ pub struct Headers<'p> {
 pub struct Shape {
     /// Of the IP and transport headers.
     pub headers: usize,
-    /// Of each piece's payload; the last one may be shorter.
+    /// Of each segment's payload; the last one may be shorter.
     pub size: usize,
 }
 
 impl<'p> Headers<'p> {
-    /// Reads the headers of a packet behind its virtio header; `None` if the packet is not to be cut. The
+    /// Reads the headers that follow a packet's virtio header; `None` if the packet needs no segmentation. The
     /// payload may be missing.
     pub fn of(virtio: &[u8; VIRTIO], packet: &'p [u8]) -> Result<Option<Self>, Malformed> {
         let wanted = match virtio[1] & 0x7f {
@@ -101,7 +101,7 @@ impl<'p> Headers<'p> {
         Shape { headers: self.bytes.len(), size: self.size }
     }
 
-    /// Writes the headers of the piece with this index and this much payload.
+    /// Writes the headers of the segment with this index and payload length.
     pub fn write(&self, index: usize, part: usize, is_last: bool, into: &mut [u8]) {
         into.copy_from_slice(self.bytes);
         let transport = low16(into.len() - self.ip + part);
@@ -129,7 +129,7 @@ impl<'p> Headers<'p> {
     }
 }
 
-/// Cuts one read from the device, a virtio header and a packet, into packets of the size the header asks for.
+/// Segments one read from the device, a virtio header and a packet, to the size that the header specifies.
 /// `emit` gets the flags ([`PARTIAL`] or 0), the headers and the payload of each.
 pub fn split(read: &[u8], mut emit: impl FnMut(u8, &[u8], &[u8])) -> Result<(), Malformed> {
     let (virtio, packet) = read.split_first_chunk().ok_or(Malformed)?;
@@ -152,7 +152,7 @@ pub fn split(read: &[u8], mut emit: impl FnMut(u8, &[u8], &[u8])) -> Result<(), 
     Ok(())
 }
 
-/// Joins consecutive packets of one flow into super-packets for the device. Within a flow, the order is kept.
+/// Coalesces consecutive packets of one flow into super-packets for the device, preserving their order.
 #[derive(Debug)]
 pub struct Coalescer<'p> {
     header: [u8; VIRTIO + HEADER_MAX],
@@ -198,7 +198,7 @@ impl<'p> Coalescer<'p> {
                 if pushed {
                     self.header[VIRTIO + 33] |= PSH;
                 }
-                if pushed || payload.len() < self.size || self.parts.len() == JOINED_MAX {
+                if pushed || payload.len() < self.size || self.parts.len() == COALESCED_MAX {
                     self.flush(&mut write);
                 }
                 return;
@@ -257,7 +257,7 @@ impl<'p> Coalescer<'p> {
         let fits =
             payload.len() <= self.size && self.headers + self.total + payload.len() <= usize::from(u16::MAX);
         // Compared last, because only then both headers are known to be TCP's: a container may send packets
-        // of both kinds in turn.
+        // of both kinds alternately.
         let in_sequence = || {
             !tcp || head[24..28] == self.sequence.to_be_bytes()
                 && first[28..32] == head[28..32]
@@ -268,7 +268,7 @@ impl<'p> Coalescer<'p> {
     }
 }
 
-/// Length of the headers, and whether it is TCP, of a packet that may be joined with its neighbours: IPv4
+/// Length of the headers, and whether it is TCP, of a packet that may be coalesced with its neighbors: IPv4
 /// without options or fragments, UDP or plain TCP data, with a partial checksum.
 fn joinable(flags: u8, packet: &[u8]) -> Option<(usize, bool)> {
     let plain = flags & PARTIAL != 0
@@ -462,7 +462,7 @@ mod tests {
             tcp: bool,
             options in 0usize..11,
             size in 1u16..1400,
-            pieces in 1usize..=JOINED_MAX,
+            pieces in 1usize..=COALESCED_MAX,
             last in 1usize..1400,
             pushed: bool,
         ) {

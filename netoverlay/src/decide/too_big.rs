@@ -1,6 +1,5 @@
-//! The report to the sender of a packet that is larger than the path to its destination carries: ICMP
-//! "fragmentation needed" with the size that fits, in the name of the network's gateway. Without it the
-//! connection would hang.
+//! Builds the ICMP "fragmentation needed" error for a packet that exceeds the path MTU. It carries that MTU, and comes
+//! from the network's gateway address. Without it, the connection would hang.
 
 use std::net::Ipv4Addr;
 
@@ -13,9 +12,8 @@ const FRAGMENTATION_NEEDED: u8 = 4;
 /// How much of the packet is quoted, behind its IP header, in bytes: enough to identify its connection.
 const QUOTED: usize = 8;
 
-/// The report to the sender of `packet`, of which `mtu` bytes would fit. `None` if the packet is itself a
-/// report, a later fragment, or malformed. A packet that routers may cut is reported as well: no node cuts
-/// it, so its sender has to.
+/// The ICMP error for the sender of `packet`. `None` if the packet is itself an ICMP error, a later fragment, or
+/// malformed. A packet without the DF flag also gets one: nodes never fragment, so its sender has to.
 pub fn report(packet: &[u8], gateway: Ipv4Addr, mtu: u16) -> Option<Vec<u8>> {
     let header: &[u8; HEADER] = packet.first_chunk()?;
     let length = usize::from(header[0] & 15) * 4;

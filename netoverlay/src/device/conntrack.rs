@@ -1,4 +1,4 @@
-//! Tracked connections of a namespace: listed, and forgotten when their target is gone.
+//! Lists the conntrack entries of a namespace, and deletes those whose target is gone.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -51,15 +51,15 @@ pub struct Tuple {
 pub struct Connection {
     /// The first packet's addresses, before any translation.
     pub original: Tuple,
-    /// The answers' addresses; their source is where the connection really goes.
+    /// The addresses of the reply direction; their source is the connection's real destination.
     pub reply: Tuple,
     /// Whether the destination was rewritten.
     pub dnat: bool,
-    /// Whether there has been an answer.
+    /// Whether a reply has been seen.
     pub answered: bool,
     /// Its mark.
     pub mark: u32,
-    /// The tuple of the answers and the id, as the kernel wrote them.
+    /// The reply tuple and the ID, as the kernel encoded them.
     raw_reply: Vec<u8>,
     raw_id: Vec<u8>,
 }
@@ -86,12 +86,12 @@ impl Conntrack {
         Ok(connections)
     }
 
-    /// Forgets the connections that `wanted` picks, and returns their number. Their next packet is treated as
-    /// if it were the first.
+    /// Deletes the connections that `wanted` selects, and returns their number. Their next packet is treated as if it
+    /// were the first.
     ///
-    /// Listing takes a while, and a connection may be answered meanwhile. If it were forgotten then, the next
-    /// answer would come from an address that the client does not know. So unanswered connections are looked
-    /// up again before they are forgotten.
+    /// Listing takes a while, and a connection may get a reply meanwhile. If it were deleted then, the next reply
+    /// would come from an address that the client does not know. So unreplied connections are looked up again before
+    /// they are deleted.
     pub fn delete(&self, mut wanted: impl FnMut(&Connection) -> bool) -> Result<usize> {
         let mut deleted = 0;
         for listed in self.list()? {
@@ -109,7 +109,7 @@ impl Conntrack {
         Ok(deleted)
     }
 
-    /// The connection's present state, if it still exists.
+    /// The connection's current state, if it still exists.
     fn look_up(&self, connection: &Connection) -> Result<Option<Connection>> {
         let mut found = None;
         match self.socket.dump(&connection.request(GET, "look up"), |attributes| found = parse(attributes)) {
@@ -119,14 +119,13 @@ impl Conntrack {
         }
     }
 
-    /// Forgets one connection; `false` if it was gone already.
+    /// Deletes one connection; `false` if it was already gone.
     ///
-    /// The request names it by its answers' addresses, which tell where it really goes. A client that reuses
-    /// its port at once may have made another connection since, to the same virtual address but to another
-    /// task: that one has the same original addresses, and often the same id, which the kernel derives from
-    /// these and the place in memory.
+    /// The request identifies it by its reply tuple, which has the real destination. A client that reuses its port
+    /// immediately may since have made another connection, to the same virtual IP but to another task. That one has
+    /// the same original tuple, and often the same ID, which the kernel derives from the tuple and a memory address.
     pub fn forget(&self, connection: &Connection) -> Result<bool> {
-        match self.socket.transact(&connection.request(DELETE, "forget")) {
+        match self.socket.transact(&connection.request(DELETE, "delete")) {
             Ok(()) => Ok(true),
             Err(error) if error.is_missing() => Ok(false),
             Err(error) => Err(error),

@@ -49,7 +49,7 @@ pub struct Link {
     pub index: u32,
     /// Its name, at most [`NAME_LEN_MAX`] bytes.
     pub name: String,
-    /// The largest packet it takes, in bytes.
+    /// Its MTU, in bytes.
     pub mtu: u32,
     /// Whether it is set up (not whether it has a carrier).
     pub up: bool,
@@ -237,7 +237,7 @@ impl Links {
         self.change(name, "set down", |link| link.down()).await
     }
 
-    /// Sets the largest packet of link `name`, in bytes, where it differs.
+    /// Sets the MTU of link `name`, in bytes, if it differs.
     pub async fn ensure_mtu(&self, name: &str, mtu: u32) -> Result<()> {
         if self.get(name).await?.mtu == mtu {
             return Ok(());
@@ -245,10 +245,9 @@ impl Links {
         self.change(name, "set the mtu of", |link| link.mtu(mtu)).await
     }
 
-    /// Sets how many packets of the wire's size may leave through link `name` joined into one, to be cut
-    /// later.
+    /// Sets the maximum number of segments in a GSO packet on link `name`.
     pub async fn set_segments_max(&self, name: &str, segments: u32) -> Result<()> {
-        self.change(name, "set the largest packets of", |link| {
+        self.change(name, "set gso_max_segs of", |link| {
             link.append_extra_attribute(LinkAttribute::GsoMaxSegs(segments))
         })
         .await
@@ -264,7 +263,7 @@ impl Links {
         }
     }
 
-    /// Takes an address from link `name`, if it has it.
+    /// Removes an address from link `name`, if it has it.
     pub async fn remove_address(&self, name: &str, address: IpAddr, prefix_len: u8) -> Result<()> {
         let link = self.get(name).await?;
         let request = self.handle.address().get().set_link_index_filter(link.index);
@@ -275,7 +274,7 @@ impl Links {
         let Some(message) = found.try_next().await.map_err(self.failed(action.clone()))? else {
             return Ok(());
         };
-        // The rest of the answer has to be read before the next request.
+        // The rest of the response has to be read before the next request.
         while found.next().await.is_some() {}
         self.handle.address().del(message).execute().await.map_err(self.failed(action))
     }
@@ -363,7 +362,7 @@ impl Links {
         }
     }
 
-    /// Lets link `name` answer ARP for every address that is routed elsewhere, at once.
+    /// Enables proxy ARP on link `name`, without a delay.
     pub fn set_proxy_arp(&self, name: &str) -> Result<()> {
         self.netns.set_sysctls(&[
             (&format!("net/ipv4/conf/{name}/proxy_arp"), "1"),
@@ -372,11 +371,11 @@ impl Links {
         ])
     }
 
-    /// Sends any other request of the routing family and waits for its acknowledgement.
+    /// Sends any other rtnetlink request and waits for its acknowledgment.
     pub async fn request(&self, message: NetlinkMessage<RouteNetlinkMessage>, action: &str) -> Result<()> {
-        let mut answers = self.handle.clone().request(message).map_err(self.failed(action))?;
-        while let Some(answer) = answers.next().await {
-            if let rtnetlink::packet_core::NetlinkPayload::Error(error) = answer.payload {
+        let mut responses = self.handle.clone().request(message).map_err(self.failed(action))?;
+        while let Some(response) = responses.next().await {
+            if let rtnetlink::packet_core::NetlinkPayload::Error(error) = response.payload {
                 return Err(Error::new(action, &self.netns, error.to_io()));
             }
         }
@@ -419,15 +418,15 @@ impl Links {
         };
         let any = if ipv6 { IpAddr::from([0u8; 16]) } else { IpAddr::from([0u8; 4]) };
         let (address, prefix_len) = route.destination.unwrap_or((any, 0));
-        let wrong = |error: &dyn fmt::Display| {
+        let invalid = |error: &dyn fmt::Display| {
             let source = io::Error::new(io::ErrorKind::InvalidInput, error.to_string());
-            Error::new(format!("make a request of route {route}"), &self.netns, source)
+            Error::new(format!("build the request for route {route}"), &self.netns, source)
         };
         let mut builder = RouteMessageBuilder::<IpAddr>::new()
             .destination_prefix(address, prefix_len)
-            .map_err(|error| wrong(&error))?;
+            .map_err(|error| invalid(&error))?;
         if let Some(gateway) = route.gateway {
-            builder = builder.gateway(gateway).map_err(|error| wrong(&error))?;
+            builder = builder.gateway(gateway).map_err(|error| invalid(&error))?;
         } else if !ipv6 {
             builder = builder.scope(RouteScope::Link);
         }
@@ -447,14 +446,14 @@ impl Links {
     }
 
     fn failed(&self, action: impl Into<String>) -> impl FnOnce(rtnetlink::Error) -> Error {
-        let place = self.netns.to_string();
+        let location = self.netns.to_string();
         let action = action.into();
         move |error| {
             let source = match error {
                 rtnetlink::Error::NetlinkError(error) => error.to_io(),
                 other => io::Error::other(other),
             };
-            Error::new(action, place, source)
+            Error::new(action, location, source)
         }
     }
 }

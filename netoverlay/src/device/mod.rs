@@ -1,7 +1,7 @@
 //! The Linux half: network namespaces, links, routes, TUN devices, packet filter and connection tracking.
 //!
-//! All requests go to the kernel directly; no program is called. Operations named `ensure_…` may be repeated
-//! at will and change only what differs.
+//! All requests go directly to the kernel; no external command is run. Operations named `ensure_…` are idempotent, and
+//! change only what differs.
 
 use std::{fmt, io};
 
@@ -13,12 +13,12 @@ pub mod netns;
 pub mod nft;
 pub mod tun;
 
-/// A refusal by the kernel: the action, the place, and the kernel's answer as the source.
+/// A failed kernel operation: the action, its location, and the kernel's error as the source.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot {action} in {place}")]
+#[error("cannot {action} in {location}")]
 pub struct Error {
     action: String,
-    place: String,
+    location: String,
     source: io::Error,
 }
 
@@ -27,8 +27,8 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl Error {
     /// An error of `action` ("create link ov0") in `place` ("netns /run/…").
-    pub fn new(action: impl Into<String>, place: impl fmt::Display, source: impl Into<io::Error>) -> Self {
-        Self { action: action.into(), place: place.to_string(), source: source.into() }
+    pub fn new(action: impl Into<String>, location: impl fmt::Display, source: impl Into<io::Error>) -> Self {
+        Self { action: action.into(), location: location.to_string(), source: source.into() }
     }
 
     /// The kernel's error number, if the error came from the kernel.

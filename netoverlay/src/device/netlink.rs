@@ -1,6 +1,6 @@
 //! Netlink for the netfilter subsystems: writing messages, sending batches, reading dumps.
 //!
-//! Calls are short and block; the kernel works a batch off within `sendmsg`.
+//! Calls are short and blocking; the kernel processes a batch within `sendmsg`.
 
 use std::{
     fmt, io, mem,
@@ -25,7 +25,7 @@ const NLA_F_NESTED: u16 = 0x8000;
 const NLA_TYPE_MASK: u16 = 0x3fff;
 
 const HEADER_LEN: usize = 16;
-/// Room for whole-table transactions; the kernel accounts it only when used.
+/// Large enough for whole-table transactions; the kernel accounts it only when used.
 const BUFFER_LEN: libc::c_int = 32 << 20;
 const READ_LEN: usize = 64 << 10;
 
@@ -41,7 +41,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// Appends a message; `label` completes "cannot …" should the kernel refuse it.
+    /// Appends a message; `label` completes "cannot …" if the kernel rejects it.
     pub(super) fn message(
         &mut self,
         kind: u16,
@@ -106,7 +106,7 @@ impl Writer {
         self.bytes.len()
     }
 
-    /// Asks for an acknowledgement of the message that begins at byte `start`.
+    /// Requests an acknowledgment of the message that begins at byte `start`.
     pub(super) fn acknowledge(&mut self, start: usize) {
         let flags = u16::from_ne_bytes([self.bytes[start + 6], self.bytes[start + 7]]) | NLM_F_ACK;
         self.bytes[start + 6..start + 8].copy_from_slice(&flags.to_ne_bytes());
@@ -122,7 +122,7 @@ impl Writer {
 pub(super) struct Socket {
     fd: OwnedFd,
     netns: Netns,
-    /// Held from a request to its last answer.
+    /// Held from a request to its last response.
     turn: Mutex<()>,
 }
 
@@ -133,11 +133,11 @@ impl Socket {
         Ok(Self { fd, netns: netns.clone(), turn: Mutex::new(()) })
     }
 
-    /// Sends all messages and reads the answers, which are there when the kernel returns from `send`.
-    /// The first refusal is the error. At least one message must ask to be acknowledged.
+    /// Sends all messages and reads the responses, which are queued by the time `send` returns. Returns the first
+    /// error. At least one message must request an acknowledgment.
     pub(super) fn transact(&self, messages: &Writer) -> Result<()> {
-        let failed = |source| Error::new("talk to netfilter", &self.netns, source);
-        let _turn = self.take_turn();
+        let failed = |source| Error::new("communicate with netfilter", &self.netns, source);
+        let _turn = self.acquire();
         self.send(&messages.bytes).map_err(failed)?;
         let mut acknowledged = false;
         let mut refused: Option<(u32, io::Error, String)> = None;
@@ -178,11 +178,11 @@ impl Socket {
         }
     }
 
-    /// Sends one dump request and hands the attributes of each answer to `each`.
+    /// Sends one dump request and passes the attributes of each response to `each`.
     pub(super) fn dump(&self, request: &Writer, mut each: impl FnMut(&[u8])) -> Result<()> {
         let action = request.labels.first().cloned().unwrap_or_default();
         let failed = |source| Error::new(action.clone(), &self.netns, source);
-        let _turn = self.take_turn();
+        let _turn = self.acquire();
         self.send(&request.bytes).map_err(failed)?;
         let mut buffer = vec![0; READ_LEN];
         loop {
@@ -204,9 +204,8 @@ impl Socket {
     }
 
     /// Lets another thread close the socket when this handle is dropped. After a change of the packet filter,
-    /// closing waits until no packet is judged by the replaced rules any more, which takes the kernel some
-    /// milliseconds.
-    pub(super) fn close_elsewhere(&self) {
+    /// closing waits for an RCU grace period, until no packet uses the replaced rules, which takes some milliseconds.
+    pub(super) fn close_in_background(&self) {
         // If no thread can be started, the socket is closed here.
         if let Ok(last) = self.fd.try_clone() {
             let _ = thread::Builder::new().name("nft-close".into()).spawn(move || drop(last));
@@ -214,7 +213,7 @@ impl Socket {
     }
 
     /// Waits until the socket is free, and discards what an earlier failure may have left unread.
-    fn take_turn(&self) -> MutexGuard<'_, ()> {
+    fn acquire(&self) -> MutexGuard<'_, ()> {
         let turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
         let mut buffer = [0; 4096];
         while self.receive(&mut buffer, libc::MSG_DONTWAIT).is_ok() {}
@@ -269,7 +268,7 @@ struct Message<'a> {
 }
 
 impl Message<'_> {
-    /// The error of an error message, with the kernel's own words; `None` if it is an acknowledgement.
+    /// The error in an error message, with the kernel's own description; `None` if it is an acknowledgment.
     fn error(&self) -> Option<(io::Error, String)> {
         let code = self.body.get(..4).and_then(|code| code.try_into().ok()).map_or(0, i32::from_ne_bytes);
         if code == 0 {

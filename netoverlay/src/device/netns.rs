@@ -1,4 +1,4 @@
-//! Network namespaces: pinned at a path by a bind mount, entered only by threads that end afterwards.
+//! Network namespaces: pinned at a path by a bind mount, and entered only by short-lived threads.
 
 use std::{
     fmt, fs, io,
@@ -22,7 +22,7 @@ const NSFS_MAGIC: i64 = 0x6e73_6673;
 #[derive(Clone)]
 pub struct Netns {
     file: Arc<fs::File>,
-    place: Arc<str>,
+    location: Arc<str>,
 }
 
 impl Netns {
@@ -34,7 +34,7 @@ impl Netns {
 
     /// As [`Netns::create`], with these settings below `/proc/sys` made before anyone can find the namespace.
     pub fn create_with(path: &Path, settings: &[(&str, &str)]) -> Result<Self> {
-        let failed = |source: io::Error| Error::new("create a network namespace", place_of(path), source);
+        let failed = |source: io::Error| Error::new("create a network namespace", location_of(path), source);
         if is_pinned(path) {
             return Err(failed(io::Error::from_raw_os_error(libc::EEXIST)));
         }
@@ -60,24 +60,24 @@ impl Netns {
 
     /// Makes a namespace without a pin, which ends with its last handle and socket.
     pub fn anonymous() -> Result<Self> {
-        let place = "a scratch netns";
+        let location = "a scratch netns";
         let file = on_thread("netns-create", || {
             unshare(CloneFlags::CLONE_NEWNET)?;
             fs::File::open("/proc/thread-self/ns/net")
         });
-        let file = file.map_err(|source| Error::new("create a network namespace", place, source))?;
-        Ok(Self { file: Arc::new(file), place: place.into() })
+        let file = file.map_err(|source| Error::new("create a network namespace", location, source))?;
+        Ok(Self { file: Arc::new(file), location: location.into() })
     }
 
     /// Opens the namespace at `path`: a pin, or a `/proc/…/ns/net` link.
     pub fn open(path: &Path) -> Result<Self> {
-        let place = place_of(path);
-        let file = fs::File::open(path).map_err(|source| Error::new("open the namespace", &place, source))?;
+        let location = location_of(path);
+        let file = fs::File::open(path).map_err(|source| Error::new("open the namespace", &location, source))?;
         if !is_nsfs(&file) {
-            let source = io::Error::new(io::ErrorKind::NotFound, "the file is no namespace");
-            return Err(Error::new("open the namespace", place, source));
+            let source = io::Error::new(io::ErrorKind::NotFound, "the file is not a namespace");
+            return Err(Error::new("open the namespace", location, source));
         }
-        Ok(Self { file: Arc::new(file), place: place.into() })
+        Ok(Self { file: Arc::new(file), location: location.into() })
     }
 
     /// Opens the namespace pinned at `path`, made if it is not there.
@@ -96,16 +96,16 @@ impl Netns {
 
     /// The namespace of the calling thread.
     pub fn current() -> Result<Self> {
-        let place = "the current netns";
+        let location = "the current netns";
         let file = fs::File::open("/proc/thread-self/ns/net")
-            .map_err(|source| Error::new("open the namespace", place, source))?;
-        Ok(Self { file: Arc::new(file), place: place.into() })
+            .map_err(|source| Error::new("open the namespace", location, source))?;
+        Ok(Self { file: Arc::new(file), location: location.into() })
     }
 
     /// Takes away the pin at `path`, if there is one. The namespace dies when nothing else holds it;
     /// the kernel does that later, so its links' names may be taken for some milliseconds more.
     pub fn remove(path: &Path) -> Result<()> {
-        let failed = |source: io::Error| Error::new("remove the pin", place_of(path), source);
+        let failed = |source: io::Error| Error::new("remove the bind mount", location_of(path), source);
         while is_pinned(path) {
             match umount2(path, MntFlags::MNT_DETACH) {
                 Ok(()) => {}
@@ -119,14 +119,14 @@ impl Netns {
         }
     }
 
-    /// Runs `act` on a fresh thread inside the namespace and waits for it. The thread ends afterwards, so
-    /// no other code ever runs in the wrong namespace. Sockets made by `act` stay in this namespace.
+    /// Runs `operation` on a fresh thread inside the namespace and waits for it. The thread exits afterward, so
+    /// no other code ever runs in the wrong namespace. Sockets made by `operation` stay in this namespace.
     ///
-    /// Blocks the caller; a panic of `act` is passed on.
-    pub fn run<T: Send>(&self, act: impl FnOnce() -> T + Send) -> Result<T> {
+    /// Blocks the caller; a panic of `operation` is passed on.
+    pub fn run<T: Send>(&self, operation: impl FnOnce() -> T + Send) -> Result<T> {
         on_thread("netns", || {
             setns(&*self.file, CloneFlags::CLONE_NEWNET)?;
-            Ok(act())
+            Ok(operation())
         })
         .map_err(|source| Error::new("enter the namespace", self, source))
     }
@@ -172,17 +172,17 @@ impl AsRawFd for Netns {
 
 impl fmt::Display for Netns {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.place)
+        f.write_str(&self.location)
     }
 }
 
 impl fmt::Debug for Netns {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Netns({})", self.place)
+        write!(f, "Netns({})", self.location)
     }
 }
 
-fn place_of(path: &Path) -> String {
+fn location_of(path: &Path) -> String {
     format!("netns {}", path.display())
 }
 
@@ -201,10 +201,10 @@ fn write_sysctl(key: &str, value: &str) -> io::Result<()> {
     if now.split_whitespace().eq(value.split_whitespace()) { Ok(()) } else { fs::write(&path, value) }
 }
 
-/// Runs `act` on a thread of its own that is gone when this returns.
-fn on_thread<T: Send>(name: &str, act: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+/// Runs `operation` on a thread of its own that is gone when this returns.
+fn on_thread<T: Send>(name: &str, operation: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     thread::scope(|scope| {
-        let worker = thread::Builder::new().name(name.to_owned()).spawn_scoped(scope, act)?;
+        let worker = thread::Builder::new().name(name.to_owned()).spawn_scoped(scope, operation)?;
         match worker.join() {
             Ok(done) => done,
             Err(panic) => std::panic::resume_unwind(panic),

@@ -68,16 +68,16 @@ impl Default for Options {
 /// and segmentation of TCP, and of UDP where the kernel can, are left to the reader unless that is declined.
 ///
 /// A device that is there must have been made with the same number of queues (1, or more than 1), else
-/// `EINVAL`; one that another process has open answers `EBUSY`.
+/// `EINVAL`; one that another process has open fails with `EBUSY`.
 pub fn open(netns: &Netns, name: &str, options: Options) -> Result<Vec<OwnedFd>> {
     let failed = |source: io::Error| Error::new(format!("open TUN {name}"), netns, source);
     if name.is_empty() || name.len() > NAME_LEN_MAX || options.queues == 0 {
         return Err(failed(io::ErrorKind::InvalidInput.into()));
     }
     if !Path::new(CLONE_DEVICE).exists() {
-        let cure =
+        let message =
             format!("{CLONE_DEVICE} is missing: load the kernel module tun, or give the daemon the device");
-        return Err(failed(io::Error::new(io::ErrorKind::NotFound, cure)));
+        return Err(failed(io::Error::new(io::ErrorKind::NotFound, message)));
     }
     netns
         .run(|| (0..options.queues).map(|_| open_queue(name, options)).collect::<io::Result<_>>())?

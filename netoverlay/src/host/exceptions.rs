@@ -136,7 +136,7 @@ fn run(program: &str, arguments: &str) -> io::Result<String> {
         .map(|path| path.join(program))
         .find(|path| path.is_file());
     let (reader, writer) = io::pipe()?;
-    let mut child = Command::new(found.ok_or_else(|| failed(&"the program is not installed"))?)
+    let mut child = Command::new(found.ok_or_else(|| failed(&"command not found"))?)
         .args(arguments.split(' '))
         .stdin(Stdio::null())
         .stdout(writer.try_clone()?)
@@ -156,7 +156,7 @@ fn run(program: &str, arguments: &str) -> io::Result<String> {
     }
     match (child.wait()?.success(), output) {
         (true, Some(output)) => Ok(output),
-        (_, output) => Err(failed(&output.as_deref().map_or("it did not finish in time", str::trim))),
+        (_, output) => Err(failed(&output.as_deref().map_or("timed out", str::trim))),
     }
 }
 

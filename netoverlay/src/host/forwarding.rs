@@ -137,7 +137,7 @@ fn table(mut guard: Vec<Rule>) -> Table {
     let mut table = masquerade(TABLE, Statement::Within(Field::IpSource, POOL.into(), POOL_PREFIX_LEN));
     if !guard.is_empty() {
         let is_reply = Statement::AnyOf(Field::CtState, ct::ESTABLISHED | ct::RELATED);
-        // A connection that began while another program had flushed the rules must not go on.
+        // A connection that started while another program had flushed the rules must not continue.
         let to_uplink = Statement::Within(Field::IpDestination, POOL.into(), POOL_PREFIX_LEN);
         guard.insert(0, Rule(vec![to_uplink, is_reply, Statement::Verdict(Verdict::Accept)]));
         let base = Base::new(ChainKind::Filter, Hook::Forward, priority::FILTER);

@@ -16,7 +16,7 @@ use crate::{
 };
 
 const DNS_PORT: u16 = 53;
-/// A query for the root zone's name servers. Any response will do, even an error.
+/// A query for the root zone's NS records. Any response will do, even an error.
 const DNS_QUERY: [u8; 17] = [0x72, 0x73, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 2, 0, 1];
 const DNS_RETRY: Duration = Duration::from_millis(300);
 

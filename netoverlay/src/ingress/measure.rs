@@ -1,6 +1,5 @@
-//! The throughput between two nodes, measured for a moment on a stream of the overlay's own connection. The
-//! receiving node measures, reports the result and stops reading, so that a slow link is not kept busy by
-//! bytes still in flight.
+//! Briefly measures the throughput between two nodes, on a stream of the overlay's own connection. The receiving node
+//! measures, reports the result and stops reading, so that bytes still in flight do not keep a slow link busy.
 
 use std::time::{Duration, Instant};
 
@@ -17,16 +16,16 @@ use crate::{
 };
 
 /// How long a measurement lasts, from the first byte on.
-const LASTS: Duration = Duration::from_millis(400);
+const DURATION: Duration = Duration::from_millis(400);
 /// On a link that carries this many bytes sooner, the measurement ends early.
 const BYTES_MAX: u64 = 1 << 30;
-/// How long a peer may take to begin, and then to answer.
-const PATIENCE: Duration = Duration::from_secs(3);
-/// The most peers that measure their throughput to this node at once.
-pub(super) const AT_ONCE: usize = 4;
-const PIECE: Bytes = Bytes::from_static(&[0; 64 << 10]);
+/// How long a peer may take to start, and then to respond.
+const PEER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The maximum number of concurrent measurements to this node.
+pub(super) const CONCURRENT_MAX: usize = 4;
+const CHUNK: Bytes = Bytes::from_static(&[0; 64 << 10]);
 /// The size of the result: bytes and microseconds.
-const ANSWER: usize = 16;
+const RESULT_BYTES: usize = 16;
 
 /// The result of a measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,17 +44,17 @@ impl Throughput {
     }
 }
 
-/// The reason why nothing was measured.
+/// Why a measurement failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum MeasureError {
     /// No stream could be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The peer takes no part.
-    #[error("that node takes no part: it runs an older version, or too many measure the way to it at once")]
+    /// The peer declined.
+    #[error("the node declined the measurement: it runs an older version, or has too many measurements in progress")]
     Declined,
-    /// No answer.
-    #[error("no answer within {} s", PATIENCE.as_secs())]
+    /// The peer did not respond.
+    #[error("no response within {} s", PEER_TIMEOUT.as_secs())]
     Silent,
 }
 
@@ -63,35 +62,35 @@ pub enum MeasureError {
 pub(crate) async fn measure(mesh: &Mesh, peer: NodeId) -> Result<Throughput, MeasureError> {
     let Stream { mut sender, mut receiver, .. } = mesh.open(peer).await?;
     sender.send(stream_header::measure()).await.map_err(|_| MeasureError::Declined)?;
-    let ready = timeout(PATIENCE, receiver.receive()).await.map_err(|_| MeasureError::Silent)?;
+    let ready = timeout(PEER_TIMEOUT, receiver.receive()).await.map_err(|_| MeasureError::Silent)?;
     match ready {
-        Ok(Some(word)) if *word == [stream_header::CONNECTED] => {}
+        Ok(Some(status)) if *status == [stream_header::CONNECTED] => {}
         _ => return Err(MeasureError::Declined),
     }
-    let answer = timeout(PATIENCE, answer(&mut receiver));
+    let answer = timeout(PEER_TIMEOUT, answer(&mut receiver));
     let answer = tokio::select! {
         answer = answer => answer,
-        // This never ends.
-        answer = pour(&mut sender) => answer,
+        // This never completes.
+        answer = send_load(&mut sender) => answer,
     };
     answer.map_err(|_| MeasureError::Silent)?.ok_or(MeasureError::Declined)
 }
 
-/// Sends as much as the peer takes, and then nothing.
-async fn pour<T>(sender: &mut Sender) -> T {
+/// Sends data for as long as the peer reads it, and then waits forever.
+async fn send_load<T>(sender: &mut Sender) -> T {
     let mut left = BYTES_MAX;
-    while left > 0 && sender.send(PIECE).await.is_ok() {
-        left = left.saturating_sub(PIECE.len() as u64);
+    while left > 0 && sender.send(CHUNK).await.is_ok() {
+        left = left.saturating_sub(CHUNK.len() as u64);
     }
     std::future::pending().await
 }
 
 async fn answer(receiver: &mut Receiver) -> Option<Throughput> {
-    let mut said = BytesMut::new();
-    while said.len() < ANSWER {
-        said.extend_from_slice(&receiver.receive().await.ok()??);
+    let mut message = BytesMut::new();
+    while message.len() < RESULT_BYTES {
+        message.extend_from_slice(&receiver.receive().await.ok()??);
     }
-    let (bytes, took) = (said.get_u64(), Duration::from_micros(said.get_u64()));
+    let (bytes, took) = (message.get_u64(), Duration::from_micros(message.get_u64()));
     Some(Throughput { bytes, took })
 }
 
@@ -102,22 +101,22 @@ pub(super) async fn serve(stream: Stream, limit: &Semaphore) {
     if sender.send(Bytes::from_static(&[stream_header::CONNECTED])).await.is_err() {
         return;
     }
-    let Ok(Ok(Some(_first))) = timeout(PATIENCE, receiver.receive()).await else { return };
-    let begun = Instant::now();
+    let Ok(Ok(Some(_first))) = timeout(PEER_TIMEOUT, receiver.receive()).await else { return };
+    let started = Instant::now();
     let mut bytes = 0;
-    // The first piece is not counted, as the time before it is not.
-    while bytes < BYTES_MAX - PIECE.len() as u64
-        && let Ok(Ok(Some(piece))) = timeout_at((begun + LASTS).into(), receiver.receive()).await
+    // The first chunk is not counted, because the time before it is not either.
+    while bytes < BYTES_MAX - CHUNK.len() as u64
+        && let Ok(Ok(Some(chunk))) = timeout_at((started + DURATION).into(), receiver.receive()).await
     {
-        bytes += piece.len() as u64;
+        bytes += chunk.len() as u64;
     }
-    let took = begun.elapsed().as_micros() as u64;
+    let took = started.elapsed().as_micros() as u64;
     drop(receiver);
-    let mut said = BytesMut::with_capacity(ANSWER);
-    said.put_u64(bytes);
-    said.put_u64(took);
-    if sender.send(said.freeze()).await.is_ok() {
-        // A peer that is gone needs no end of the stream.
+    let mut message = BytesMut::with_capacity(RESULT_BYTES);
+    message.put_u64(bytes);
+    message.put_u64(took);
+    if sender.send(message.freeze()).await.is_ok() {
+        // An error only means that the peer is gone.
         let _ = sender.finish().await;
     }
 }

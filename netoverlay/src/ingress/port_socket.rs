@@ -1,5 +1,5 @@
-//! The socket of a published UDP port. Clients reach it by any address of this node, and accept an answer only
-//! from the one that they have used.
+//! The socket of a published UDP port. Clients reach it at any address of this node, and accept a response only from
+//! the address that they used.
 
 use std::{
     io::{self, IoSlice, IoSliceMut},
@@ -19,7 +19,7 @@ use crate::peer::{ipv4_source, ipv6_source};
 pub(super) struct PortSocket(UdpSocket);
 
 impl PortSocket {
-    /// Lets the kernel tell which address each datagram was sent to.
+    /// Makes the kernel report the destination address of each datagram.
     pub fn new(socket: UdpSocket) -> io::Result<Self> {
         match socket.local_addr()? {
             SocketAddr::V4(_) => setsockopt(&socket, Ipv4PacketInfo, &true)?,
@@ -40,7 +40,7 @@ impl PortSocket {
                 let v4 = from.as_sockaddr_in().map(|from| SocketAddr::V4((*from).into()));
                 v4.or_else(|| from.as_sockaddr_in6().map(|from| SocketAddr::V6((*from).into())))
             });
-            let asked = received.cmsgs()?.find_map(|message| match message {
+            let local = received.cmsgs()?.find_map(|message| match message {
                 ControlMessageOwned::Ipv4PacketInfo(info) => {
                     Some(info.ipi_spec_dst.s_addr.to_ne_bytes().into())
                 }
@@ -49,16 +49,16 @@ impl PortSocket {
                     .map(IpAddr::V6),
                 _ => None,
             });
-            Ok((received.bytes, from.ok_or(io::ErrorKind::InvalidData)?, asked))
+            Ok((received.bytes, from.ok_or(io::ErrorKind::InvalidData)?, local))
         };
         self.0.async_io(Interest::READABLE, take).await
     }
 
-    /// Answers `client` from `asked`, the address that the client has sent to.
-    pub async fn answer(&self, data: &[u8], client: SocketAddr, asked: Option<IpAddr>) -> io::Result<()> {
+    /// Responds to `client` from `local`, the address that the client sent to.
+    pub async fn answer(&self, data: &[u8], client: SocketAddr, local: Option<IpAddr>) -> io::Result<()> {
         let send = || {
             let (v4, v6);
-            let control = match asked {
+            let control = match local {
                 Some(IpAddr::V4(source)) => {
                     v4 = ipv4_source(source);
                     Some(ControlMessage::Ipv4PacketInfo(&v4))
@@ -104,9 +104,9 @@ mod tests {
             // A connected socket accepts datagrams from this address only.
             client.connect((Ipv4Addr::new(127, 0, 0, last), port)).await.unwrap();
             client.send(b"who").await.unwrap();
-            let (length, from, asked) = door.receive(&mut [0; 9]).await.unwrap();
+            let (length, from, local) = door.receive(&mut [0; 9]).await.unwrap();
             assert_eq!((length, from), (3, client.local_addr().unwrap()));
-            door.answer(b"me", from, asked).await.unwrap();
+            door.answer(b"me", from, local).await.unwrap();
             assert_eq!(client.recv(&mut [0; 9]).await.unwrap(), 2);
         }
     }

@@ -1,8 +1,8 @@
 //! Connections of this node's gateway to tasks, on this node or another. The gateway chooses the task; peers let it reach
 //! only the ports that the table names.
 //!
-//! On a network where the gateway has an address, its connections run through the network like those of a container, and
-//! outlive this program. Elsewhere, those to other nodes pass through here.
+//! On a network where the gateway has an address, its connections run through the network like those of a container,
+//! and outlive the daemon. On other networks, the daemon relays connections to other nodes.
 
 use std::{
     io,
@@ -16,7 +16,7 @@ use tokio::{
 };
 
 use super::{
-    GIVE_UP, Ingress,
+    CONNECT_TIMEOUT, Ingress,
     stream_header::Request,
     tcp::{Unreachable, download, upload},
 };
@@ -25,43 +25,43 @@ use crate::{
     table::{NetworkId, NodeId, Protocol, RoutedPort, Table},
 };
 
-/// Time for a task to accept a connection from the gateway's own address. After that, the connection is made in the other
-/// way: the task's node may not have heard of the address yet.
-const DIRECTLY_WITHIN: Duration = Duration::from_millis(300);
+/// The timeout for a connection from the gateway's own address. After that, the connection is made without that
+/// address, because the task's node may not know it yet.
+const DIRECT_CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A connection of a gateway to a task.
 pub enum Reached {
-    /// The socket is connected with the task, and needs this program no more.
+    /// The socket is connected to the task, and no longer depends on the daemon.
     Here(TcpStream),
-    /// The task is on another node, and the connection passes through this program.
-    There(Distant),
+    /// The task is on another node, and the daemon relays the connection.
+    There(RelayedStream),
 }
 
 /// A stream to a task on another node.
-pub struct Distant(Stream);
+pub struct RelayedStream(Stream);
 
-/// The reason why a task was not reached.
+/// Why a connection to a task failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Unreached {
     /// The table names no such port.
-    #[error("no route leads there")]
+    #[error("no route to this task and port")]
     Unknown,
-    /// No answer.
-    #[error("no answer in time")]
+    /// The task did not respond.
+    #[error("connection timed out")]
     Silent,
-    /// The task does not accept.
+    /// The connection to a local task failed.
     #[error(transparent)]
     Here(#[from] io::Error),
     /// The task's node cannot be reached.
     #[error(transparent)]
     Cut(#[from] OpenError),
-    /// The task on another node does not accept.
-    #[error("refused")]
+    /// The task on another node refused the connection.
+    #[error("connection refused")]
     There,
 }
 
 impl Unreached {
-    /// Whether the task has refused the connection. Otherwise there is no way to it at present.
+    /// Whether the task refused the connection. Otherwise it is currently unreachable.
     pub fn is_refusal(&self) -> bool {
         match self {
             Self::Here(error) => error.kind() == io::ErrorKind::ConnectionRefused,
@@ -102,7 +102,7 @@ impl Ingress {
     /// Connects from the gateway's own address, if it has one.
     async fn reach_directly(&self, network: NetworkId, task: SocketAddrV4) -> Option<TcpStream> {
         let socket = TcpSocket::from_std_stream(self.gateway_sockets(network, 1).ok()?.pop()?);
-        timeout(DIRECTLY_WITHIN, socket.connect(task.into())).await.ok()?.ok()
+        timeout(DIRECT_CONNECT_TIMEOUT, socket.connect(task.into())).await.ok()?.ok()
     }
 
     /// Connects to a task of a routed service. The task sees the gateway, or that of its network, as its client: a
@@ -113,30 +113,30 @@ impl Ingress {
         task: SocketAddrV4,
     ) -> Result<Reached, Unreached> {
         let mut view = self.view.clone();
-        // A program that has just started knows no routes yet, and its gateway has had them all along.
-        let known = view.wait_for(|view| routed(&view.table, network, task.port()).next().is_some());
-        let _ = timeout(GIVE_UP, known).await;
+        // A daemon that has just started has no routes yet, although its gateway still has them.
+        let has_routes = view.wait_for(|view| routed(&view.table, network, task.port()).next().is_some());
+        let _ = timeout(CONNECT_TIMEOUT, has_routes).await;
         let node = node_of(&self.view.borrow().table, network, task).ok_or(Unreached::Unknown)?;
         if let Some(connected) = self.reach_directly(network, task).await {
             return Ok(Reached::Here(connected));
         }
         let client = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         if node == self.node {
-            let connected = timeout(GIVE_UP, self.connector.connect(network, client, task)).await;
+            let connected = timeout(CONNECT_TIMEOUT, self.connector.connect(network, client, task)).await;
             return Ok(Reached::Here(connected.map_err(|_| Unreached::Silent)??));
         }
         let request = Request { protocol: Protocol::Tcp, network, target: task, client };
-        let asked = timeout(GIVE_UP, self.ask(&node, request)).await.map_err(|_| Unreached::Silent)?;
-        let stream = asked.map_err(|error| match error {
+        let opened = timeout(CONNECT_TIMEOUT, self.ask(&node, request)).await.map_err(|_| Unreached::Silent)?;
+        let stream = opened.map_err(|error| match error {
             Unreachable::Open(error) => Unreached::Cut(error),
             Unreachable::Reset(_) | Unreachable::Refused => Unreached::There,
         })?;
-        Ok(Reached::There(Distant(stream)))
+        Ok(Reached::There(RelayedStream(stream)))
     }
 }
 
-impl Distant {
-    /// Passes bytes between the gateway and the task until both have ended.
+impl RelayedStream {
+    /// Relays bytes between the gateway and the task until both have closed.
     pub async fn join(self, mut gateway: UnixStream) {
         let Self(stream) = self;
         let (read, write) = gateway.split();

@@ -9,13 +9,13 @@ use crate::{
     table::{NetworkId, Protocol},
 };
 
-/// The answer to a request whose task took the connection.
+/// The response to a request whose task accepted the connection.
 pub(super) const CONNECTED: u8 = 1;
 const VERSION: u8 = 1;
 const TCP: u8 = 6;
 const UDP: u8 = 17;
 
-/// In place of a protocol: the task has ended.
+/// In place of a protocol: the task has exited.
 const ENDED: u8 = 0;
 /// In place of a protocol: the peer wants to measure its throughput to this node.
 const MEASURE: u8 = 1;
@@ -25,7 +25,7 @@ const MEASURE: u8 = 1;
 pub(super) enum StreamHeader {
     /// The sender has a client for a task.
     Reach(Request),
-    /// A task on the sending node has ended.
+    /// A task on the sending node has exited.
     Ended(NetworkId, Ipv4Addr),
     /// The sender wants to measure its throughput to this node.
     Measure,
@@ -47,7 +47,7 @@ impl StreamHeader {
         Some(Self::Ended(NetworkId::new(bytes.get_u32())?, Ipv4Addr::from(bytes.get_u32())))
     }
 
-    /// Reads one message; the peer sends nothing more before the answer.
+    /// Reads one message; the peer sends nothing more before the response.
     pub async fn read(receiver: &mut Receiver) -> Option<Self> {
         let mut bytes = BytesMut::new();
         while bytes.len() < Request::LENGTH {
@@ -57,8 +57,8 @@ impl StreamHeader {
     }
 }
 
-/// Tells a peer that this node's task at `address` has ended.
-pub(crate) fn ended_notice(network: NetworkId, address: Ipv4Addr) -> Bytes {
+/// Notifies a peer that this node's task at `address` has exited.
+pub(crate) fn exit_notice(network: NetworkId, address: Ipv4Addr) -> Bytes {
     let mut bytes = BytesMut::zeroed(Request::LENGTH);
     bytes[0] = VERSION;
     bytes[1] = ENDED;
@@ -130,7 +130,7 @@ mod tests {
     #[test]
     fn that_a_task_has_ended_survives_the_way() {
         let network = NetworkId::new(0xabcdef).unwrap();
-        let notice = ended_notice(network, [10, 50, 0, 2].into());
+        let notice = exit_notice(network, [10, 50, 0, 2].into());
         assert_eq!(StreamHeader::decode(&notice), Some(StreamHeader::Ended(network, [10, 50, 0, 2].into())));
         assert_eq!(StreamHeader::decode(&notice[..10]), None);
         assert_eq!(StreamHeader::decode(&measure()), Some(StreamHeader::Measure));

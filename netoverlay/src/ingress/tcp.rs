@@ -1,6 +1,6 @@
-//! Published TCP ports: a client's connection is joined to one that a task's node makes from the client's own
-//! address. A task that refuses or stays silent is passed over; one that is lost before either side has sent a
-//! byte is replaced by another.
+//! Published TCP ports: a client's connection is relayed to one that a task's node opens from the client's own
+//! address. A task that refuses or does not respond is skipped; one that is lost before either side has sent a byte is
+//! replaced by another.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -21,13 +21,13 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    CONNECTIONS, GIVE_UP, Ingress,
+    CONNECTIONS_MAX, CONNECT_TIMEOUT, Ingress,
     stream_header::{CONNECTED, Request},
 };
 use crate::{
     decide::{
         balance,
-        connect_retry::{NEXT_AFTER, retry_times},
+        connect_retry::{ATTEMPT_DELAY, retry_times},
         proxy,
     },
     peer::{OpenError, Receiver, Reset, Sender, Stream},
@@ -38,9 +38,9 @@ use crate::{
 /// Bytes read at once.
 const CHUNK: usize = 64 << 10;
 /// How long a client waits for disconnected nodes, if no other node has a task that accepts.
-const BACK_WITHIN: Duration = Duration::from_secs(2);
-/// For one client, the task is replaced at most this often.
-const EXCHANGES: usize = 8;
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The maximum number of failovers to another task for one client.
+const FAILOVERS_MAX: usize = 8;
 
 /// The daemon acknowledges the task's own keepalive probes, so it has to detect a vanished client itself. These times
 /// do so within two minutes, and keep NAT mappings alive.
@@ -54,17 +54,17 @@ const KEEPALIVE: socket2::TcpKeepalive = socket2::TcpKeepalive::new()
 pub(super) enum Unreachable {
     #[error(transparent)]
     Open(#[from] OpenError),
-    #[error("refused")]
+    #[error("connection refused")]
     Reset(#[from] Reset),
-    #[error("refused")]
+    #[error("connection refused")]
     Refused,
 }
 
 /// A failed attempt to reach a task.
-struct Missed {
+struct FailedAttempt {
     why: String,
     /// Whether there was no connection to the task's node.
-    was_away: bool,
+    was_disconnected: bool,
 }
 
 /// The other end of a client's connection.
@@ -75,32 +75,32 @@ enum Upstream {
 
 /// The two ends of a client's connection.
 #[derive(Clone, Copy)]
-struct Call {
+struct ClientAddresses {
     from: SocketAddr,
     to: SocketAddr,
 }
 
 /// The nodes and tasks that are not tried again for a client.
 #[derive(Default)]
-struct Passed {
+struct Excluded {
     nodes: BTreeSet<NodeId>,
     tasks: BTreeSet<Ipv4Addr>,
 }
 
-impl Passed {
+impl Excluded {
     fn has(&self, backend: &Backend) -> bool {
         self.nodes.contains(&backend.node) || self.tasks.contains(&backend.address)
     }
 }
 
 /// The first event on a connection.
-enum First {
-    /// One side has sent something, or ended the connection.
-    Word,
+enum FirstEvent {
+    /// One side has sent data, or closed the connection.
+    Data,
     /// The task's side was reset.
     Reset,
-    /// The task's node is silent.
-    Silence,
+    /// The task's node is unresponsive.
+    Unresponsive,
 }
 
 impl Ingress {
@@ -120,7 +120,7 @@ impl Ingress {
                     let Ok(permit) = self.limit.connections.clone().try_acquire_owned() else {
                         tracing::warn!(
                             port = port.port,
-                            "connection refused: this node carries {CONNECTIONS} already"
+                            "connection refused: this node has reached its limit of {CONNECTIONS_MAX} connections"
                         );
                         reset(&client);
                         continue;
@@ -135,7 +135,7 @@ impl Ingress {
                     });
                 }
                 Err(error) => {
-                    // Most likely the daemon is out of descriptors: other connections have to end first.
+                    // Most likely the daemon is out of file descriptors: other connections have to close first.
                     tracing::warn!(port = port.port, %error, "cannot accept a connection");
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
@@ -147,34 +147,34 @@ impl Ingress {
         let _ = client.set_nodelay(true);
         let _ = socket2::SockRef::from(&client).set_tcp_keepalive(&KEEPALIVE);
         let Ok(to) = client.local_addr() else { return reset(&client) };
-        let call = Call { from, to };
-        let mut passed = Passed::default();
+        let call = ClientAddresses { from, to };
+        let mut excluded = Excluded::default();
         // The fallback if no other task is found: its node may only be far away, or busy.
         let mut last = None;
         let upstream = loop {
-            let (backend, mut upstream) = match self.find(call, port, &passed).await {
+            let (backend, mut upstream) = match self.find(call, port, &excluded).await {
                 Ok(found) => found,
                 Err(why) => match last.take() {
                     Some(upstream) => break upstream,
                     None => {
-                        tracing::debug!(port = port.port, %from, why, "client turned away");
+                        tracing::debug!(port = port.port, %from, why, "client connection rejected");
                         return reset(&client);
                     }
                 },
             };
-            if !self.has_other(port, &backend, &passed) {
+            if !self.has_other(port, &backend, &excluded) {
                 break upstream;
             }
-            match self.begins(&client, &backend.node, &mut upstream).await {
-                First::Word => break upstream,
-                First::Silence => {
-                    tracing::debug!(port = port.port, %from, peer = %backend.node, "node went silent before the first byte; trying another task");
-                    passed.nodes.insert(backend.node);
+            match self.first_event_of(&client, &backend.node, &mut upstream).await {
+                FirstEvent::Data => break upstream,
+                FirstEvent::Unresponsive => {
+                    tracing::debug!(port = port.port, %from, peer = %backend.node, "node became unresponsive before the first byte; trying another task");
+                    excluded.nodes.insert(backend.node);
                     last = Some(upstream);
                 }
-                First::Reset => {
+                FirstEvent::Reset => {
                     tracing::debug!(port = port.port, %from, task = %backend.address, "reset before the first byte; trying another task");
-                    passed.tasks.insert(backend.address);
+                    excluded.tasks.insert(backend.address);
                 }
             }
         };
@@ -182,63 +182,62 @@ impl Ingress {
         upstream.join(client).await;
     }
 
-    /// Whether there is another task than `backend` and those passed over. Without one the client does best to
-    /// stay with its task.
-    fn has_other(&self, port: Binding, backend: &Backend, passed: &Passed) -> bool {
+    /// Whether there is a task other than `backend` and the excluded ones. If not, the client stays with its task.
+    fn has_other(&self, port: Binding, backend: &Backend, excluded: &Excluded) -> bool {
         let view = self.view.borrow();
         let mut others = view.port(Protocol::Tcp, port).into_iter().flat_map(|port| &port.backends);
-        passed.nodes.len() + passed.tasks.len() < EXCHANGES
-            && others.any(|other| other != backend && !passed.has(other))
+        excluded.nodes.len() + excluded.tasks.len() < FAILOVERS_MAX
+            && others.any(|other| other != backend && !excluded.has(other))
     }
 
     /// Waits for the first byte of either side, or until the task is lost. If it is lost before the first
     /// byte, another task can take the connection over.
-    async fn begins(&self, client: &TcpStream, node: &NodeId, upstream: &mut Upstream) -> First {
+    async fn first_event_of(&self, client: &TcpStream, node: &NodeId, upstream: &mut Upstream) -> FirstEvent {
         let Stream { receiver, round_trip, .. } = match upstream {
             Upstream::There(stream) => stream,
             Upstream::Here(task) => {
                 let (mut its, mut ours) = ([0], [0]);
                 return tokio::select! {
                     biased;
-                    said = task.peek(&mut its) => if said.is_ok() { First::Word } else { First::Reset },
-                    _ = client.peek(&mut ours) => First::Word,
+                    received = task.peek(&mut its) => if received.is_ok() { FirstEvent::Data } else { FirstEvent::Reset },
+                    _ = client.peek(&mut ours) => FirstEvent::Data,
                 };
             }
         };
         let retry_times = retry_times(*round_trip);
         let mut byte = [0];
-        let word = async {
+        let first_event = async {
             tokio::select! {
                 biased;
-                said = receiver.receive() => match said {
-                    Ok(said) => {
-                        receiver.put_back(said.unwrap_or_default());
-                        First::Word
+                received = receiver.receive() => match received {
+                    Ok(received) => {
+                        receiver.put_back(received.unwrap_or_default());
+                        FirstEvent::Data
                     }
-                    Err(Reset) => First::Reset,
+                    Err(Reset) => FirstEvent::Reset,
                 },
-                _ = client.peek(&mut byte) => First::Word,
+                _ = client.peek(&mut byte) => FirstEvent::Data,
             }
         };
-        tokio::pin!(word);
+        tokio::pin!(first_event);
         if let Some(retry_times) = retry_times {
-            if let Ok(first) = timeout(retry_times.ask_after, &mut word).await {
+            if let Ok(first) = timeout(retry_times.ping_delay, &mut first_event).await {
                 return first;
             }
             tokio::select! {
                 biased;
-                first = &mut word => return first,
-                answered = timeout(retry_times.answer_within, self.mesh.ask(node.clone())) => {
+                first = &mut first_event => return first,
+                answered = timeout(retry_times.ping_timeout, self.mesh.ask(node.clone())) => {
                     if !matches!(answered, Ok(true)) {
-                        return First::Silence;
+                        return FirstEvent::Unresponsive;
                     }
                 }
             }
         }
         tokio::select! {
             biased;
-            first = word => first,
-            () = self.suspected(node) => First::Silence,
+            first = first_event => first,
+            () = self.suspected(node) => FirstEvent::Unresponsive,
         }
     }
 
@@ -251,38 +250,38 @@ impl Ingress {
         }
     }
 
-    /// Finds a task that accepts the connection. The tasks are tried in order; after [`NEXT_AFTER`] without an
-    /// answer, the next one is tried beside the last.
-    async fn find(&self, call: Call, port: Binding, passed: &Passed) -> Result<(Backend, Upstream), String> {
-        let mut news = self.view.clone();
-        let view = news.borrow_and_update().clone();
+    /// Finds a task that accepts the connection. The tasks are tried in order; after [`ATTEMPT_DELAY`] without a
+    /// response, the next one is tried in parallel.
+    async fn find(&self, call: ClientAddresses, port: Binding, excluded: &Excluded) -> Result<(Backend, Upstream), String> {
+        let mut updates = self.view.clone();
+        let view = updates.borrow_and_update().clone();
         let Some(published) = view.port(Protocol::Tcp, port) else {
             return Err("the port is no longer published".into());
         };
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         let order = || -> VecDeque<Backend> {
-            let order = balance::call_order(published, call.from.ip(), turn, &view.suspects);
-            order.into_iter().filter(|backend| !passed.has(backend)).collect()
+            let order = balance::backend_order(published, call.from.ip(), turn, &view.suspects);
+            order.into_iter().filter(|backend| !excluded.has(backend)).collect()
         };
         let mut waiting = order();
-        let (give_up, back_by) = (Instant::now() + GIVE_UP, Instant::now() + BACK_WITHIN);
+        let (deadline, reconnect_deadline) = (Instant::now() + CONNECT_TIMEOUT, Instant::now() + RECONNECT_TIMEOUT);
         let mut trying = FuturesUnordered::new();
         let mut next_at = Instant::now();
-        let mut errors: Vec<Missed> = Vec::new();
+        let mut errors: Vec<FailedAttempt> = Vec::new();
         loop {
             if trying.is_empty() || Instant::now() >= next_at {
                 if let Some(backend) = waiting.pop_front() {
                     trying.push(self.reach(published, backend, call));
-                    next_at = Instant::now() + NEXT_AFTER;
+                    next_at = Instant::now() + ATTEMPT_DELAY;
                 } else if trying.is_empty() {
-                    let was_away = errors.iter().any(|error| error.was_away);
-                    if self.may_be_back(published, was_away, &mut news, back_by).await {
+                    let was_disconnected = errors.iter().any(|error| error.was_disconnected);
+                    if self.wait_for_reconnect(published, was_disconnected, &mut updates, reconnect_deadline).await {
                         waiting = order();
                         errors.clear();
                         continue;
                     }
                     return Err(if errors.is_empty() {
-                        format!("service {} has no task that takes connections", published.service)
+                        format!("service {} has no task that accepts connections", published.service)
                     } else {
                         errors.into_iter().map(|error| error.why).collect::<Vec<_>>().join("; ")
                     });
@@ -297,7 +296,7 @@ impl Ingress {
                     }
                 },
                 () = sleep_until(next_at), if !waiting.is_empty() => {}
-                () = sleep_until(give_up) => return Err("no task has answered in time".into()),
+                () = sleep_until(deadline) => return Err("timed out connecting to a task".into()),
             }
         }
     }
@@ -306,12 +305,12 @@ impl Ingress {
         &self,
         port: &PublishedPort,
         backend: Backend,
-        call: Call,
-    ) -> Result<(Backend, Upstream), Missed> {
+        call: ClientAddresses,
+    ) -> Result<(Backend, Upstream), FailedAttempt> {
         let target = SocketAddrV4::new(backend.address, port.target_port);
-        let error = |why: &dyn std::fmt::Display| Missed {
+        let error = |why: &dyn std::fmt::Display| FailedAttempt {
             why: format!("{target} on {}: {why}", backend.node),
-            was_away: false,
+            was_disconnected: false,
         };
         let mut upstream = if backend.node == self.node {
             let task = self.connector.connect(port.network, call.from, target).await;
@@ -321,36 +320,37 @@ impl Ingress {
             let request = Request { protocol: Protocol::Tcp, network, target, client };
             let stream = self.ask(&backend.node, request).await;
             Upstream::There(stream.map_err(|source| {
-                let was_away = matches!(source, Unreachable::Open(OpenError::NotConnected));
-                Missed { was_away, ..error(&source) }
+                let was_disconnected = matches!(source, Unreachable::Open(OpenError::NotConnected));
+                FailedAttempt { was_disconnected, ..error(&source) }
             })?)
         };
         if port.proxy_protocol {
             // Sent at once, because a task that speaks first waits for this header.
             let header = proxy::header(call.from, call.to).into();
-            upstream.say(header).await.map_err(|source| error(&source))?;
+            upstream.send_bytes(header).await.map_err(|source| error(&source))?;
         }
         Ok((backend, upstream))
     }
 
     /// Whether a node with a task of this port is disconnected, as during a restart, and the view changes
-    /// before `by`. It may have come back since the attempt: then it `was_away`, or the view has changed already.
-    async fn may_be_back(
+    /// before `by`. It may have reconnected since the attempt: then `was_disconnected` is set, or the view has
+    /// already changed.
+    async fn wait_for_reconnect(
         &self,
         port: &PublishedPort,
-        was_away: bool,
-        news: &mut watch::Receiver<View>,
+        was_disconnected: bool,
+        updates: &mut watch::Receiver<View>,
         by: Instant,
     ) -> bool {
-        // The data thread is not asked on behalf of clients that no other node could serve.
+        // The data thread is not queried for clients that no other node could serve.
         if port.backends.iter().all(|backend| backend.node == self.node) {
             return false;
         }
         let peers = self.mesh.status().await;
-        let is_away = |node: &NodeId| peers.iter().any(|peer| peer.node == *node && !peer.connected);
-        let is_news = Instant::now() < by && news.has_changed().is_ok_and(|changed| changed);
-        (was_away || is_news || port.backends.iter().any(|backend| is_away(&backend.node)))
-            && timeout_at(by, news.changed()).await.is_ok_and(|changed| changed.is_ok())
+        let is_disconnected = |node: &NodeId| peers.iter().any(|peer| peer.node == *node && !peer.connected);
+        let has_update = Instant::now() < by && updates.has_changed().is_ok_and(|changed| changed);
+        (was_disconnected || has_update || port.backends.iter().any(|backend| is_disconnected(&backend.node)))
+            && timeout_at(by, updates.changed()).await.is_ok_and(|changed| changed.is_ok())
     }
 
     /// Opens a stream to a task on another node; returns when that node has reached the task.
@@ -358,10 +358,10 @@ impl Ingress {
         let mut stream = self.mesh.open(node.clone()).await?;
         stream.sender.send(request.encode()).await?;
         match stream.receiver.receive().await? {
-            Some(mut answer) if answer.first() == Some(&CONNECTED) => {
+            Some(mut response) if response.first() == Some(&CONNECTED) => {
                 // The task's first bytes may be in the same message.
-                answer.advance(1);
-                stream.receiver.put_back(answer);
+                response.advance(1);
+                stream.receiver.put_back(response);
                 Ok(stream)
             }
             _ => Err(Unreachable::Refused),
@@ -370,10 +370,10 @@ impl Ingress {
 }
 
 impl Upstream {
-    async fn say(&mut self, words: Bytes) -> io::Result<()> {
+    async fn send_bytes(&mut self, bytes: Bytes) -> io::Result<()> {
         match self {
-            Self::Here(task) => task.write_all(&words).await,
-            Self::There(stream) => stream.sender.send(words).await.map_err(io::Error::other),
+            Self::Here(task) => task.write_all(&bytes).await,
+            Self::There(stream) => stream.sender.send(bytes).await.map_err(io::Error::other),
         }
     }
 
@@ -390,7 +390,7 @@ impl Upstream {
     }
 }
 
-/// Passes bytes both ways until both ends are done; a reset on one side resets the other.
+/// Relays bytes in both directions until both sides close; a reset on one side resets the other.
 pub(super) async fn join(mut tcp: TcpStream, stream: Stream) {
     let (read, write) = tcp.split();
     if tokio::try_join!(upload(read, stream.sender), download(stream.receiver, write)).is_err() {
@@ -399,16 +399,16 @@ pub(super) async fn join(mut tcp: TcpStream, stream: Stream) {
 }
 
 /// One direction was reset before its end.
-pub(super) struct Broken;
+pub(super) struct RelayError;
 
-pub(super) async fn upload(mut read: impl AsyncRead + Unpin, mut sender: Sender) -> Result<(), Broken> {
+pub(super) async fn upload(mut read: impl AsyncRead + Unpin, mut sender: Sender) -> Result<(), RelayError> {
     let mut buffer = BytesMut::new();
     loop {
         buffer.reserve(CHUNK);
         match read.read_buf(&mut buffer).await {
-            Ok(0) => return sender.finish().await.map_err(|_| Broken),
-            Ok(_) => sender.send(buffer.split().freeze()).await.map_err(|_| Broken)?,
-            Err(_) => return Err(Broken),
+            Ok(0) => return sender.finish().await.map_err(|_| RelayError),
+            Ok(_) => sender.send(buffer.split().freeze()).await.map_err(|_| RelayError)?,
+            Err(_) => return Err(RelayError),
         }
     }
 }
@@ -416,14 +416,14 @@ pub(super) async fn upload(mut read: impl AsyncRead + Unpin, mut sender: Sender)
 pub(super) async fn download(
     mut receiver: Receiver,
     mut write: impl AsyncWrite + Unpin,
-) -> Result<(), Broken> {
-    while let Some(data) = receiver.receive().await.map_err(|_| Broken)? {
-        write.write_all(&data).await.map_err(|_| Broken)?;
+) -> Result<(), RelayError> {
+    while let Some(data) = receiver.receive().await.map_err(|_| RelayError)? {
+        write.write_all(&data).await.map_err(|_| RelayError)?;
     }
-    write.shutdown().await.map_err(|_| Broken)
+    write.shutdown().await.map_err(|_| RelayError)
 }
 
-/// Makes the coming close a reset, so that the other end learns that the connection was not ended on purpose.
+/// Makes the next close send a reset, so that the other side learns that the connection was aborted.
 pub(super) fn reset(stream: &TcpStream) {
     // Fails only on a closed socket.
     let _ = socket2::SockRef::from(stream).set_linger(Some(Duration::ZERO));

@@ -3,7 +3,7 @@
 //! reordered on the way. The container sees the client's address, or the gateway's if the client reaches it by
 //! another flow already.
 //!
-//! Answers leave from the address that the client has used last.
+//! Responses are sent from the address that the client used last.
 
 use std::{
     cell::RefCell,
@@ -32,7 +32,7 @@ use super::{
 use crate::{
     decide::{
         balance,
-        connect_retry::NEXT_AFTER,
+        connect_retry::ATTEMPT_DELAY,
         flows::{Flows, Limits},
     },
     peer::{Receiver, Reset, Stream},
@@ -40,87 +40,87 @@ use crate::{
     view::View,
 };
 
-/// A flow without a datagram for this long has ended.
-const IDLE: Duration = Duration::from_secs(60);
-/// The most flows of one port at once.
+/// A flow expires after this long without a datagram.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The maximum number of concurrent flows per port.
 const FLOWS: Limits = Limits { flows: 4096, per_source: 1024 };
-/// The most datagrams of one flow that wait; more are dropped.
-const WAITING: usize = 64;
-/// The most bytes that wait of one client address: a part of the whole node's limit.
+/// The maximum number of queued datagrams per flow; more are dropped.
+const QUEUE_MAX: usize = 64;
+/// The maximum bytes queued per client address: a share of the node's limit.
 const SOURCE_BYTES: usize = DATAGRAM_BYTES / 8;
-/// The cost of a datagram beside its bytes.
+/// The overhead that is charged per datagram, in addition to its length.
 const DATAGRAM_COST: usize = 128;
 const DATAGRAM_MAX: usize = 1 << 16;
 /// Bytes before each datagram in a stream: its length.
 const PREFIX: usize = 2;
 
-/// The path to a task.
-enum Way {
-    Here(UdpSocket),
-    There(Stream),
+/// The connection to a task.
+enum Upstream {
+    Local(UdpSocket),
+    Remote(Stream),
 }
 
 /// The flow of a client, as its port sees it.
 struct Flow {
     waiting: mpsc::Sender<Bytes>,
-    talk: Arc<Talk>,
-    room: Room,
+    state: Arc<FlowState>,
+    budget: ByteBudget,
 }
 
-/// The exchange between a client and its task so far.
+/// The state that a flow shares with its port.
 #[derive(Default)]
-struct Talk {
+struct FlowState {
     /// The address of this node that the client has used last.
-    asked: Mutex<Option<IpAddr>>,
+    local_address: Mutex<Option<IpAddr>>,
     /// Whether the task has sent anything.
     answered: AtomicBool,
 }
 
-/// The room for datagrams of one client address, in bytes.
+/// The budget for the queued datagrams of one client address, in bytes.
 #[derive(Clone)]
-struct Room(Arc<Semaphore>);
+struct ByteBudget(Arc<Semaphore>);
 
-impl Default for Room {
+impl Default for ByteBudget {
     fn default() -> Self {
         Self(Arc::new(Semaphore::new(SOURCE_BYTES)))
     }
 }
 
-/// A waiting datagram, with its share of the room, which is free again when the datagram is dropped.
-struct Held {
+/// A queued datagram with its permits, which are released when it is dropped.
+struct QueuedDatagram {
     frame: Bytes,
-    _room: [OwnedSemaphorePermit; 2],
+    _permits: [OwnedSemaphorePermit; 2],
 }
 
-impl AsRef<[u8]> for Held {
+impl AsRef<[u8]> for QueuedDatagram {
     fn as_ref(&self) -> &[u8] {
         &self.frame
     }
 }
 
 impl Flow {
-    /// Queues a datagram, if there is room for it.
+    /// Queues a datagram, if the budgets allow it.
     fn offer(&self, data: &[u8], all: &Arc<Semaphore>) {
         let cost = u32::try_from(DATAGRAM_COST + data.len()).expect("a datagram is shorter than 4 GiB");
         let (Ok(own), Ok(all)) =
-            (self.room.0.clone().try_acquire_many_owned(cost), all.clone().try_acquire_many_owned(cost))
+            (self.budget.0.clone().try_acquire_many_owned(cost), all.clone().try_acquire_many_owned(cost))
         else {
             return;
         };
-        // If too many wait already it is dropped, and the room is free again.
-        let _ = self.waiting.try_send(Bytes::from_owner(Held { frame: frame(data), _room: [own, all] }));
+        // If the queue is full, the datagram is dropped and its permits are released.
+        let _ = self.waiting.try_send(Bytes::from_owner(QueuedDatagram { frame: frame(data), _permits: [own, all] }));
     }
 }
 
 impl Ingress {
-    /// Takes the datagrams that clients send to `port`.
+    /// Receives the datagrams that clients send to `port`.
     pub(super) async fn accept_datagrams(
         self: &Arc<Self>,
-        door: &Arc<PortSocket>,
+        port_socket: &Arc<PortSocket>,
         port: Binding,
         stop: CancellationToken,
     ) {
-        let mut flows: Flows<Flow, Room> = Flows::new(FLOWS);
+        let mut flows: Flows<Flow, ByteBudget> = Flows::new(FLOWS);
         let mut view = self.view.clone();
         let (tasks, _) = watch::channel(Tasks::of(&view.borrow_and_update(), port));
         // Each flow reports its end once.
@@ -139,26 +139,26 @@ impl Ingress {
                     tasks.send_if_modified(|before| mem::replace(before, now.clone()) != now);
                     continue;
                 }
-                received = door.receive(&mut buffer) => received,
+                received = port_socket.receive(&mut buffer) => received,
             };
-            // An error belongs to an answer sent earlier, to a client that is gone.
-            let Ok((length, from, asked)) = received else { continue };
+            // An error refers to an earlier response, to a client that is gone.
+            let Ok((length, from, local_address)) = received else { continue };
             if flows.get(from).is_none_or(|flow| flow.waiting.is_closed()) {
-                let (waiting, queue) = mpsc::channel(WAITING);
-                let talk = Arc::<Talk>::default();
+                let (waiting, queue) = mpsc::channel(QUEUE_MAX);
+                let state = Arc::<FlowState>::default();
                 let mut begun = None;
-                let fits = flows.begin(from, |number, room: &Room| {
+                let fits = flows.begin(from, |number, budget: &ByteBudget| {
                     begun = Some(number);
-                    Flow { waiting, talk: talk.clone(), room: room.clone() }
+                    Flow { waiting, state: state.clone(), budget: budget.clone() }
                 });
                 let Some(number) = begun.filter(|_| fits) else {
-                    tracing::debug!(port = port.port, %from, "datagram dropped: enough clients are served already");
+                    tracing::debug!(port = port.port, %from, "datagram dropped: too many flows");
                     continue;
                 };
-                let (ingress, door, stop) = (self.clone(), door.clone(), stop.clone());
+                let (ingress, port_socket, stop) = (self.clone(), port_socket.clone(), stop.clone());
                 let (ended, tasks) = (ended.clone(), tasks.subscribe());
                 self.tracker.spawn(async move {
-                    let client = Client { door: &door, address: from, talk: &talk };
+                    let client = Client { port_socket: &port_socket, address: from, state: &state };
                     tokio::select! {
                         () = stop.cancelled() => {}
                         () = ingress.serve_flow(client, port, queue, tasks) => {}
@@ -168,9 +168,9 @@ impl Ingress {
                 });
             }
             let Some(flow) = flows.get(from) else { continue };
-            *flow.talk.asked.lock().unwrap_or_else(PoisonError::into_inner) = asked;
+            *flow.state.local_address.lock().unwrap_or_else(PoisonError::into_inner) = local_address;
             flow.offer(&buffer[..length], &self.limit.datagram_bytes);
-            if flow.talk.answered.load(Ordering::Relaxed) {
+            if flow.state.answered.load(Ordering::Relaxed) {
                 flows.hold(from);
             }
         }
@@ -185,17 +185,17 @@ impl Ingress {
         waiting: mpsc::Receiver<Bytes>,
         mut tasks: watch::Receiver<Tasks>,
     ) {
-        let Some((task, way)) = self.way(client.address, port).await else {
-            tracing::debug!(port = port.port, client = %client.address, "no task takes datagrams");
+        let Some((task, upstream)) = self.upstream(client.address, port).await else {
+            tracing::debug!(port = port.port, client = %client.address, "no task is available for the UDP flow");
             return;
         };
-        // If the task's node was suspect from the beginning, it has answered nevertheless.
+        // If the task's node was already suspect, it has responded nevertheless.
         let suspect = self.view.borrow().suspects.contains(&task.node);
         let left = |tasks: &Tasks| !(if suspect { &tasks.listed } else { &tasks.usable }).contains(&task);
         let carry = async {
-            match way {
-                Way::Here(socket) => carry_here(client, waiting, socket).await,
-                Way::There(stream) => carry_there(client, waiting, stream).await,
+            match upstream {
+                Upstream::Local(socket) => relay_local(client, waiting, socket).await,
+                Upstream::Remote(stream) => relay_remote(client, waiting, stream).await,
             }
         };
         tokio::select! {
@@ -204,24 +204,24 @@ impl Ingress {
         }
     }
 
-    /// The path to a task whose node answers.
-    async fn way(&self, client: SocketAddr, port: Binding) -> Option<(Backend, Way)> {
+    /// Connects to a task on a responsive node.
+    async fn upstream(&self, client: SocketAddr, port: Binding) -> Option<(Backend, Upstream)> {
         let view = self.view.borrow().clone();
         let published = view.port(Protocol::Udp, port)?;
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        for backend in balance::call_order(published, client.ip(), turn, &view.suspects) {
+        for backend in balance::backend_order(published, client.ip(), turn, &view.suspects) {
             let target = SocketAddrV4::new(backend.address, published.target_port);
             if backend.node == self.node {
                 if let Ok(task) = self.local(published.network, client, target) {
-                    return Some((backend, Way::Here(task)));
+                    return Some((backend, Upstream::Local(task)));
                 }
                 continue;
             }
             let request = Request { protocol: Protocol::Udp, network: published.network, target, client };
-            // The node answers before anything is sent to the task, so trying the next node does no harm.
-            let retry_times = NEXT_AFTER * 5;
-            if let Ok(Ok(stream)) = timeout(retry_times, self.ask(&backend.node, request)).await {
-                return Some((backend, Way::There(stream)));
+            // The node responds before anything is sent to the task, so trying the next node is harmless.
+            let time_limit = ATTEMPT_DELAY * 5;
+            if let Ok(Ok(stream)) = timeout(time_limit, self.ask(&backend.node, request)).await {
+                return Some((backend, Upstream::Remote(stream)));
             }
         }
         None
@@ -236,7 +236,7 @@ impl Ingress {
         let task = match self.local(request.network, request.client, request.target) {
             Ok(task) => task,
             Err(error) => {
-                tracing::debug!(target = %request.target, %error, "no socket to the task");
+                tracing::debug!(target = %request.target, %error, "cannot open a UDP socket to the task");
                 return;
             }
         };
@@ -244,26 +244,26 @@ impl Ingress {
         if sender.send(Bytes::from_static(&[CONNECTED])).await.is_err() {
             return;
         }
-        let mut questions = Datagrams { receiver, bytes: BytesMut::new() };
-        let mut idle_at = Instant::now() + IDLE;
+        let mut requests = Datagrams { receiver, bytes: BytesMut::new() };
+        let mut idle_at = Instant::now() + IDLE_TIMEOUT;
         loop {
             tokio::select! {
                 () = sleep_until(idle_at) => return,
-                question = questions.next() => {
-                    let Ok(Some(question)) = question else { return };
-                    if task.send(&question).await.is_err() {
+                request_datagram = requests.next() => {
+                    let Ok(Some(request_datagram)) = request_datagram else { return };
+                    if task.send(&request_datagram).await.is_err() {
                         return;
                     }
                 }
-                answer = next_frame(&task) => {
+                response = next_frame(&task) => {
                     // A task that refuses ends the flow, and the client's next datagram goes to another.
-                    let Ok(answer) = answer else { return };
-                    if sender.send(answer).await.is_err() {
+                    let Ok(response) = response else { return };
+                    if sender.send(response).await.is_err() {
                         return;
                     }
                 }
             }
-            idle_at = Instant::now() + IDLE;
+            idle_at = Instant::now() + IDLE_TIMEOUT;
         }
     }
 }
@@ -285,33 +285,33 @@ impl Tasks {
     }
 }
 
-/// Carries datagrams between a client and a task on this node, until both have been silent for [`IDLE`].
-async fn carry_here(client: Client<'_>, mut waiting: mpsc::Receiver<Bytes>, task: UdpSocket) {
-    let mut idle_at = Instant::now() + IDLE;
+/// Relays datagrams between a client and a task on this node, until both have been idle for [`IDLE_TIMEOUT`].
+async fn relay_local(client: Client<'_>, mut waiting: mpsc::Receiver<Bytes>, task: UdpSocket) {
+    let mut idle_at = Instant::now() + IDLE_TIMEOUT;
     loop {
         tokio::select! {
             () = sleep_until(idle_at) => return,
             data = waiting.recv() => {
-                // Without a sender, the flow was given up for another.
+                // Without a sender, the flow was evicted.
                 let Some(data) = data else { return };
                 if task.send(&data[PREFIX..]).await.is_err() {
                     return;
                 }
             }
-            answer = next_frame(&task) => {
-                let Ok(answer) = answer else { return };
-                client.answer(&answer[PREFIX..]).await;
+            response = next_frame(&task) => {
+                let Ok(response) = response else { return };
+                client.answer(&response[PREFIX..]).await;
             }
         }
-        idle_at = Instant::now() + IDLE;
+        idle_at = Instant::now() + IDLE_TIMEOUT;
     }
 }
 
-/// Carries datagrams between a client and a task on another node.
-async fn carry_there(client: Client<'_>, mut waiting: mpsc::Receiver<Bytes>, stream: Stream) {
+/// Relays datagrams between a client and a task on another node.
+async fn relay_remote(client: Client<'_>, mut waiting: mpsc::Receiver<Bytes>, stream: Stream) {
     let Stream { mut sender, receiver, .. } = stream;
-    let mut answers = Datagrams { receiver, bytes: BytesMut::new() };
-    let mut idle_at = Instant::now() + IDLE;
+    let mut responses = Datagrams { receiver, bytes: BytesMut::new() };
+    let mut idle_at = Instant::now() + IDLE_TIMEOUT;
     loop {
         tokio::select! {
             () = sleep_until(idle_at) => return,
@@ -321,28 +321,28 @@ async fn carry_there(client: Client<'_>, mut waiting: mpsc::Receiver<Bytes>, str
                     return;
                 }
             }
-            answer = answers.next() => {
-                let Ok(Some(answer)) = answer else { return };
-                client.answer(&answer).await;
+            response = responses.next() => {
+                let Ok(Some(response)) = response else { return };
+                client.answer(&response).await;
             }
         }
-        idle_at = Instant::now() + IDLE;
+        idle_at = Instant::now() + IDLE_TIMEOUT;
     }
 }
 
 /// The client of a flow.
 struct Client<'a> {
-    door: &'a PortSocket,
+    port_socket: &'a PortSocket,
     address: SocketAddr,
-    talk: &'a Talk,
+    state: &'a FlowState,
 }
 
 impl Client<'_> {
     async fn answer(&self, data: &[u8]) {
-        self.talk.answered.store(true, Ordering::Relaxed);
-        let asked = *self.talk.asked.lock().unwrap_or_else(PoisonError::into_inner);
+        self.state.answered.store(true, Ordering::Relaxed);
+        let local_address = *self.state.local_address.lock().unwrap_or_else(PoisonError::into_inner);
         // A client that is gone makes the flow idle.
-        let _ = self.door.answer(data, self.address, asked).await;
+        let _ = self.port_socket.answer(data, self.address, local_address).await;
     }
 }
 
@@ -405,12 +405,12 @@ mod tests {
     fn waiting_datagrams_are_bounded_by_address_and_in_total_and_free_their_room() {
         let all = Arc::new(Semaphore::new(DATAGRAM_BYTES));
         let largest = vec![7; 65_507];
-        let room = Room::default();
+        let budget = ByteBudget::default();
         let mut queues = vec![];
         // One address with as many flows as it may have, all of them full.
         for _ in 0..FLOWS.per_source {
-            let (waiting, queue) = mpsc::channel(WAITING);
-            let flow = Flow { waiting, talk: Arc::default(), room: room.clone() };
+            let (waiting, queue) = mpsc::channel(QUEUE_MAX);
+            let flow = Flow { waiting, state: Arc::default(), budget: budget.clone() };
             (0..3).for_each(|_| flow.offer(&largest, &all));
             queues.push(queue);
         }
@@ -422,9 +422,9 @@ mod tests {
         // Other addresses still have room, until the node has none.
         let mut others = vec![];
         for _ in 0..20 {
-            let (waiting, queue) = mpsc::channel(WAITING);
-            let flow = Flow { waiting, talk: Arc::default(), room: Room::default() };
-            (0..WAITING + 5).for_each(|_| flow.offer(&largest, &all));
+            let (waiting, queue) = mpsc::channel(QUEUE_MAX);
+            let flow = Flow { waiting, state: Arc::default(), budget: ByteBudget::default() };
+            (0..QUEUE_MAX + 5).for_each(|_| flow.offer(&largest, &all));
             others.push(queue);
         }
         assert!(others[0].len() > 60);

@@ -1,4 +1,4 @@
-//! A network's packet filter: virtual IPs, hairpins, refusals, and the path back for transparent sockets.
+//! A network's packet filter: virtual IPs, hairpin NAT, rejects, and the return path for transparent sockets.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,17 +20,17 @@ use crate::{
     },
 };
 
-/// A virtual IP and the tasks that answer for it, on every port and protocol.
+/// A virtual IP and its backend tasks, on every port and protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Vip {
     /// The address clients use.
     pub address: Ipv4Addr,
-    /// Tasks that get new connections, in turn. Without any, connections are refused at once.
+    /// Tasks that get new connections, round robin. Without any, connections are refused immediately.
     pub backends: BTreeSet<Ipv4Addr>,
     /// Tasks that keep their connections and get no new ones.
     pub draining: BTreeSet<Ipv4Addr>,
-    /// The draining tasks with which no connection begins any more, not even one whose first packet was lost:
-    /// when that is repeated, it goes to another task. So do UDP packets, whose connections have no end.
+    /// The draining tasks that cannot even complete a connection whose first packet was lost: the retransmission goes
+    /// to another task. So do UDP packets, whose connections never close.
     pub closed: BTreeSet<Ipv4Addr>,
     /// Whether a client's connections go to the same task as long as that task accepts any.
     pub affinity: bool,
@@ -71,7 +71,7 @@ pub(super) fn table(spec: &Spec, backends: &Backends) -> Table {
 
     for vip in served {
         let (pick, tasks) = match vip.affinity {
-            true => (Pick::BySource, balance::places(&vip.backends)),
+            true => (Pick::BySource, balance::buckets(&vip.backends)),
             false => (Pick::RoundRobin, vip.backends.iter().copied().collect()),
         };
         let tasks = tasks.into_iter().map(IpAddr::V4).collect();
@@ -85,7 +85,7 @@ pub(super) fn table(spec: &Spec, backends: &Backends) -> Table {
             Statement::Is(Field::SocketTransparent, Value::Byte(1)),
             Statement::SetMark(TRANSPARENT_MARK),
         ]),
-        // Only the first packet, because connections to draining tasks go on.
+        // Only the first packet, because connections to draining tasks stay open.
         Rule(vec![
             Statement::In(vec![Field::IpDestination], "empty".to_owned()),
             Statement::AnyOf(Field::CtState, ct::NEW),
@@ -105,7 +105,7 @@ pub(super) fn table(spec: &Spec, backends: &Backends) -> Table {
     ));
     // While a table is being replaced, a packet may meet the old table's rules and find its maps empty. Its
     // destination is then still a virtual IP, which no task has: it would be tracked as a connection to that,
-    // and so would each repetition. A packet dropped before it leaves is not tracked, and the next attempt is
+    // and so would each retransmission. A packet dropped before it leaves is not tracked, and the next attempt is
     // translated.
     table.chains.push(Chain::base(
         "untranslated",
@@ -130,7 +130,7 @@ pub(super) fn table(spec: &Spec, backends: &Backends) -> Table {
     table
 }
 
-/// A chain that refuses at once, so that clients do not wait for an answer: TCP by a reset, other protocols by
+/// A chain that rejects immediately, so that clients do not wait for a timeout: TCP with a reset, other protocols with
 /// `otherwise`.
 pub(super) fn refusal(name: &str, otherwise: Refusal) -> Chain {
     let is_tcp = Statement::Is(Field::Protocol, Value::Byte(TCP));
@@ -153,21 +153,21 @@ pub(super) fn ends_connections(before: &Backends, now: &Backends) -> bool {
     before.policy != now.policy || before.outdated && !now.outdated || before.vips.iter().any(ends)
 }
 
-/// The rules by which tracked connections go on or are forgotten.
-pub(super) struct Keepers<'a> {
+/// The rules that decide which conntrack entries are stale.
+pub(super) struct ConntrackRules<'a> {
     spec: &'a Spec,
     vips: BTreeMap<Ipv4Addr, &'a Vip>,
     policy: &'a Policy,
     outdated: bool,
 }
 
-impl<'a> Keepers<'a> {
+impl<'a> ConntrackRules<'a> {
     pub(super) fn of(spec: &'a Spec, backends: &'a Backends) -> Self {
         let vips = backends.vips.iter().map(|vip| (vip.address, vip)).collect();
         Self { spec, vips, policy: &backends.policy, outdated: backends.outdated }
     }
 
-    /// Whether the connection's task no longer answers for the virtual IP it was made to, or its client is no
+    /// Whether the connection's task no longer backs the virtual IP it was made to, or its client is no
     /// longer allowed to make it.
     pub(super) fn is_stale(&self, connection: &Connection) -> bool {
         let (IpAddr::V4(source), IpAddr::V4(destination), IpAddr::V4(task)) =
@@ -178,13 +178,13 @@ impl<'a> Keepers<'a> {
         if self.outdated && connection.answered {
             return false;
         }
-        let kept = self.vips.get(&destination).is_some_and(|vip| {
+        let is_retained = self.vips.get(&destination).is_some_and(|vip| {
             vip.backends.contains(&task)
                 || (vip.draining.contains(&task)
                     && (!vip.closed.contains(&task)
                         || (connection.answered && connection.original.protocol != UDP)))
         });
-        (connection.dnat && !kept)
+        (connection.dnat && !is_retained)
             || (self.is_between_tasks(source, destination) && {
                 let (protocol, port) = (connection.original.protocol, connection.original.destination_port);
                 self.policy.ends(Opening { source, destination, protocol, port })

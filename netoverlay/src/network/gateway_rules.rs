@@ -1,5 +1,5 @@
-//! The connections that this node's gateway opens by itself, as a part of a network's packet filter. The gateway holds
-//! sockets of the network, and somebody may have broken into it: they lead to the ports of routes, and nowhere else.
+//! Packet filter rules for the connections that this node's gateway opens itself. The gateway holds sockets in the
+//! network and may be compromised, so they can reach only the ports of routes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -69,7 +69,7 @@ pub(super) fn add(table: &mut Table, ports: &GatewayPorts) {
         "gateways",
         Base::new(ChainKind::Filter, Hook::Output, priority::FILTER),
         vec![Rule(vec![
-            // Connections that are open go on.
+            // Established connections stay open.
             Statement::Is(Field::Protocol, Value::Byte(TCP)),
             Statement::AnyOf(Field::TcpFlags, tcp_flags::SYN),
             Statement::In(vec![Field::IpSource], "gateway".to_owned()),

@@ -1,6 +1,6 @@
-//! The access rules of a network as a part of its packet filter. It judges the first packet of a connection
-//! before a virtual IP is translated, both when the packet leaves a task and when it arrives: each node judges
-//! for itself and need not trust the others.
+//! The access rules of a network, as part of its packet filter. The first packet of a connection is checked before a
+//! virtual IP is translated, both when it leaves a task and when it arrives: each node enforces the rules itself and
+//! need not trust the others.
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
@@ -13,7 +13,7 @@ use crate::{
     },
 };
 
-/// The states of packets that belong to no known connection. An answer always belongs to one.
+/// The states of packets that belong to no tracked connection. A reply always belongs to one.
 const UNKNOWN: u32 = ct::NEW | ct::INVALID | ct::UNTRACKED;
 
 /// Adds the sets and chains of the policy to the table; returns the rules that lead to them.
@@ -61,8 +61,8 @@ pub(super) fn add(table: &mut Table, spec: &Spec, policy: &Policy) -> Vec<Rule> 
         table.chains.push(Chain::regular(to(service), rules));
     }
     table.chains.push(refusal("forbid", Refusal::Prohibited));
-    // Packets from the middle of an unknown connection. The kernel would take such a packet for the beginning
-    // of a connection in the other direction, and a forbidden connection would go on as the answers to it.
+    // Mid-stream packets of an untracked connection. The kernel would treat such a packet as the start of a connection
+    // in the other direction, and a forbidden connection would continue as the replies to it.
     table.chains.push(Chain::regular(
         "middle",
         vec![

@@ -1,4 +1,4 @@
-//! A container's network namespace: its loopback, its settings, and the path to its name server.
+//! A container's network namespace: its loopback, its settings, and the path to its DNS server.
 
 use std::{
     fs, io,
@@ -18,10 +18,10 @@ use crate::device::{
     },
 };
 
-/// The address at which containers look names up.
+/// The address of the containers' DNS server.
 pub const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 
-/// The table that redirects DNS questions to our sockets.
+/// The table that redirects DNS queries to our sockets.
 const DNS_TABLE: &str = "rswarm_dns";
 
 /// A container's network namespace. Without an attachment it has the loopback only.
@@ -33,12 +33,12 @@ pub struct Sandbox {
     links: Links,
 }
 
-/// The sockets on which a container's DNS questions arrive, bound inside its namespace, nonblocking.
+/// The sockets on which a container's DNS queries arrive, bound inside its namespace, nonblocking.
 #[derive(Debug)]
 pub struct DnsSockets {
-    /// Questions over UDP.
+    /// For queries over UDP.
     pub udp: UdpSocket,
-    /// Connections for questions over TCP.
+    /// For queries over TCP.
     pub tcp: TcpListener,
 }
 
@@ -85,7 +85,7 @@ impl Sandbox {
     }
 
     /// Opens sockets inside the namespace and redirects to them the container's packets to port 53 of
-    /// [`NAME_SERVER`]. Port 53 itself stays free for a name server of the container's own. If this is called
+    /// [`NAME_SERVER`]. Port 53 itself stays free for the container's own DNS server. If this is called
     /// again, for instance by a new daemon, the new sockets replace the old ones, unless the old ones are
     /// handed over as `left`.
     pub fn open_dns(&self, left: Option<DnsSockets>) -> Result<DnsSockets> {
@@ -99,10 +99,10 @@ impl Sandbox {
         };
         let sockets = match left {
             Some(sockets) => sockets,
-            None => self.netns.run(open)?.map_err(failed("open sockets for name queries", &self.netns))?,
+            None => self.netns.run(open)?.map_err(failed("open sockets for DNS queries", &self.netns))?,
         };
         let port = |address: io::Result<std::net::SocketAddr>| {
-            address.map(|address| address.port()).map_err(failed("ask a socket for its port", &self.netns))
+            address.map(|address| address.port()).map_err(failed("get the port of a socket", &self.netns))
         };
         let table = dns_table(port(sockets.udp.local_addr())?, port(sockets.tcp.local_addr())?);
         let nft = Nft::open(&self.netns)?;

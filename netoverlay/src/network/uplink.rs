@@ -1,4 +1,4 @@
-//! The path from a network's containers to the outside world: a veth to the host, and masquerading.
+//! Egress for a network's containers: a veth to the host, and masquerading.
 //!
 //! What the host needs for it is in [`HostRules`](crate::host::HostRules), to be synced after each change.
 
@@ -21,7 +21,7 @@ const NEAR: &str = "up0";
 pub(crate) const HOST_PREFIX: &str = "ru";
 /// The network's table.
 const NEAR_TABLE: &str = "rswarm_uplink";
-/// Addresses between host and networks, in pairs: 169.254.128.0/19, which no address of clouds is in.
+/// Addresses between host and networks, in pairs: 169.254.128.0/19, which no cloud provider uses.
 pub(crate) const POOL: Ipv4Addr = Ipv4Addr::new(169, 254, 128, 0);
 pub(crate) const POOL_PREFIX_LEN: u8 = 19;
 
@@ -67,7 +67,7 @@ impl Uplink {
         Ok(())
     }
 
-    /// Removes the uplink, if it exists. `near` are the links of the network, if that goes on.
+    /// Removes the uplink, if it exists. `near` are the links of the network, if the network remains.
     pub async fn remove(&self, near: Option<&Links>) -> Result<()> {
         if let Some(near) = near {
             Nft::open(near.netns())?.remove(Family::Ip, NEAR_TABLE)?;

@@ -61,7 +61,7 @@ impl Networks {
     ) -> io::Result<(Arc<network::Network>, SocketAddrV4, SocketAddrV4)> {
         let get = |id| self.get(id).ok_or_else(|| io::Error::from(io::ErrorKind::NetworkUnreachable));
         let network = get(id)?;
-        let source = shown(client, &network);
+        let source = source_address(client, &network);
         if network.spec().holds(*source.ip()) {
             return Ok((network, source, target));
         }
@@ -69,7 +69,7 @@ impl Networks {
         let routes = self.default_routes.read().unwrap_or_else(PoisonError::into_inner);
         let (id, address) = routes.get(&endpoint).copied().unwrap_or(endpoint);
         let network = get(id)?;
-        let source = shown(client, &network);
+        let source = source_address(client, &network);
         Ok((network, source, SocketAddrV4::new(address, target.port())))
     }
 }
@@ -105,10 +105,10 @@ impl Connect for Networks {
 }
 
 /// The client address that a container sees.
-fn shown(client: SocketAddr, network: &network::Network) -> SocketAddrV4 {
+fn source_address(client: SocketAddr, network: &network::Network) -> SocketAddrV4 {
     match client {
-        // A loopback address has no meaning in a container: answers to it would not leave. And a client that
-        // forges an address of the network must not pass for a container.
+        // A loopback address has no meaning in a container: replies to it would not leave. And a client that spoofs
+        // an address of the network must not pass for a container.
         SocketAddr::V4(client) if !client.ip().is_loopback() && !network.spec().holds(*client.ip()) => client,
         SocketAddr::V4(_) | SocketAddr::V6(_) => SocketAddrV4::new(network.spec().gateway, 0),
     }

@@ -57,7 +57,7 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
-    /// A reason code for programs.
+    /// A machine-readable reason code.
     pub fn code(&self) -> &'static str {
         match self {
             Self::PeerUnreachable { .. } => "peer-unreachable",
@@ -196,7 +196,7 @@ fn port_problems(seen: &Observation, verdicts: &mut PortVerdicts) -> impl Iterat
             PortState::Failed(message) => Problem {
                 message: message.clone(),
                 fix: format!(
-                    "find the program with `ss -lnp --{protocol} sport = :{port}` and stop it, or publish another port"
+                    "find the process with `ss -lnp --{protocol} sport = :{port}` and stop it, or publish another port"
                 ),
                 kind: ProblemKind::PortUnavailable { protocol, port, service },
             },

@@ -1,5 +1,5 @@
-//! The owner of all parts of the overlay: takes calls, tables and events one after the other, and keeps the
-//! kernel in step with them.
+//! The task that owns all parts of the overlay. It processes calls, tables and events sequentially, and reconciles the
+//! kernel with them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -42,24 +42,24 @@ use crate::{
 };
 
 /// Everything is compared with the kernel this often, in case another program has changed it.
-pub(super) const RECONCILE_EVERY: Duration = Duration::from_secs(30);
+pub(super) const RECONCILE_INTERVAL: Duration = Duration::from_secs(30);
 /// A failed change is tried again after this long.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// How long a new network waits for the host's firewall. After that its containers start, and get egress later.
 const FIREWALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a node that leaves waits for its firewall exceptions to be removed.
 const FIREWALL_CLEANUP_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time for a peer to receive the report that a task has ended.
-const TELL_PATIENCE: Duration = Duration::from_secs(5);
+/// The timeout for notifying a peer that a task has exited.
+const NOTIFY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The node of each address.
-type Homes<'a> = BTreeMap<(NetworkId, Ipv4Addr), &'a NodeId>;
+type AddressNodes<'a> = BTreeMap<(NetworkId, Ipv4Addr), &'a NodeId>;
 
 pub(super) struct Attached {
     networks: Vec<(NetworkId, Ipv4Addr)>,
-    /// Stops its name server.
+    /// Stops its DNS server.
     dns: CancellationToken,
-    /// The task that opens its name server.
+    /// The task that starts its DNS server.
     opening: JoinHandle<()>,
 }
 
@@ -68,16 +68,16 @@ pub(super) struct Reconciler {
     pub node: NodeId,
     pub mesh: Mesh,
     pub run_dir: PathBuf,
-    /// The host's namespace, if containers may reach the world through it.
+    /// The host's namespace, if containers have egress through it.
     pub host: Option<Netns>,
     pub host_rules: Option<HostWatch>,
     pub networks: Arc<Networks>,
     pub ports: Ports,
     pub resolver: Arc<Resolver>,
     pub view: watch::Sender<View>,
-    /// The table as the managers sent it; the view's table lacks the tasks that have ended since.
-    pub told: Arc<Table>,
-    /// Signalled when the first table is in force.
+    /// The table as the managers sent it; the view's table omits the tasks that have exited since.
+    pub desired: Arc<Table>,
+    /// Signaled when the first table has been applied.
     pub ready: Option<oneshot::Sender<()>>,
     pub exited_tasks: ExitedTasks,
     pub draining_tasks: DrainingTasks,
@@ -88,94 +88,94 @@ pub(super) struct Reconciler {
     pub events: mpsc::UnboundedSender<Event>,
     pub stop: CancellationToken,
     pub sandboxes: BTreeMap<String, Attached>,
-    /// Sandboxes whose containers have ended, with the addresses of these.
+    /// Sandboxes whose containers have exited, with their addresses.
     pub retired: BTreeMap<String, Vec<(NetworkId, Ipv4Addr)>>,
     pub problems: BTreeMap<NetworkId, String>,
     /// A copy of `problems` after each pass, readable while this task is busy.
     pub reported_problems: watch::Sender<BTreeMap<NetworkId, String>>,
     /// When to compare with the kernel next.
-    pub look_at: Instant,
+    pub reconcile_at: Instant,
 }
 
 /// The messages that the owner receives from the other parts.
 pub(super) struct Inbox {
     pub peers: mpsc::UnboundedReceiver<peer::Event>,
     pub ports: mpsc::UnboundedReceiver<PortEvent>,
-    /// Reports by nodes that a task of theirs has ended.
+    /// Reports from nodes that one of their tasks has exited.
     pub ended: mpsc::Receiver<(NodeId, NetworkId, Ipv4Addr)>,
     /// Tasks that are leaving, once the packets then in flight to them have arrived.
     pub arrived: mpsc::Receiver<Vec<draining::DrainingTask>>,
 }
 
 impl Reconciler {
-    pub async fn run(mut self, mut calls: mpsc::Receiver<Call>, mut hearing: Inbox) {
+    pub async fn run(mut self, mut calls: mpsc::Receiver<Call>, mut inbox: Inbox) {
         let mut part = Supervised::new("networks");
-        while part.panics(self.listen(&mut calls, &mut hearing)).await {
+        while part.panics(self.listen(&mut calls, &mut inbox)).await {
             // The comparison with the kernel completes whatever was half done.
-            self.look_at = Instant::now();
+            self.reconcile_at = Instant::now();
         }
         self.stop.cancel();
         let mesh = self.mesh.clone();
         // Joins the data thread.
         if tokio::task::spawn_blocking(move || mesh.stop()).await.is_err() {
-            tracing::error!("the overlay's data thread could not be stopped");
+            tracing::error!("cannot stop the overlay's data thread");
         }
     }
 
-    async fn listen(&mut self, calls: &mut mpsc::Receiver<Call>, hearing: &mut Inbox) {
+    async fn listen(&mut self, calls: &mut mpsc::Receiver<Call>, inbox: &mut Inbox) {
         loop {
             let pruned_at =
                 [self.exited_tasks.next(), self.draining_tasks.next(), self.released_addresses.next()];
             let pruned_at = pruned_at.into_iter().flatten().min();
-            let pruned_at = pruned_at.map_or(self.look_at, Instant::from_std);
+            let pruned_at = pruned_at.map_or(self.reconcile_at, Instant::from_std);
             tokio::select! {
                 () = self.stop.cancelled() => break,
                 call = calls.recv() => match call {
                     Some(call) => self.serve(call).await,
                     None => break,
                 },
-                event = hearing.peers.recv() => match event {
+                event = inbox.peers.recv() => match event {
                     Some(event) => self.handle(event).await,
                     None => {
-                        tracing::error!("the overlay's data thread has ended; the overlay stops");
+                        tracing::error!("the overlay's data thread exited; stopping the overlay");
                         break;
                     }
                 },
-                Some(event) = hearing.ports.recv() => self.tell(Event::Port(event)),
-                Some((node, network, address)) = hearing.ended.recv() => {
-                    self.note_ended(&node, &[(network, address)]).await;
+                Some(event) = inbox.ports.recv() => self.emit(Event::Port(event)),
+                Some((node, network, address)) = inbox.ended.recv() => {
+                    self.record_exits(&node, &[(network, address)]).await;
                 }
-                Some(places) = hearing.arrived.recv() => {
+                Some(addresses) = inbox.arrived.recv() => {
                     let now = std::time::Instant::now();
-                    places.iter().for_each(|place| self.draining_tasks.arrived(place, now));
+                    addresses.iter().for_each(|entry| self.draining_tasks.arrived(entry, now));
                     self.render().await;
                 }
-                () = sleep_until(self.look_at) => self.mend().await,
-                () = sleep_until(pruned_at) => self.look().await,
+                () = sleep_until(self.reconcile_at) => self.repair().await,
+                () = sleep_until(pruned_at) => self.refresh().await,
             }
         }
     }
 
     async fn serve(&mut self, call: Call) {
-        // A caller that has given up waiting needs no answer.
+        // The caller may have stopped waiting.
         match call {
             Call::Apply(table, reply) => drop(reply.send(self.apply(table).await)),
             Call::Join(attach, reply) => drop(reply.send(self.join(attach, false).await)),
             Call::Resume(attach, reply) => drop(reply.send(self.join(attach, true).await)),
             Call::Detach(sandbox, reply) => drop(reply.send(self.detach(&sandbox).await)),
-            Call::Ended(places, reply) => {
-                self.tell_peers(&places);
+            Call::Ended(addresses, reply) => {
+                self.notify_peers(&addresses);
                 let node = self.node.clone();
-                self.note_ended(&node, &places).await;
+                self.record_exits(&node, &addresses).await;
                 drop(reply.send(Ok(())));
             }
-            Call::Retire(sandbox, places, reply) => {
-                self.retired.insert(sandbox, places);
-                self.take_away().await;
+            Call::Retire(sandbox, addresses, reply) => {
+                self.retired.insert(sandbox, addresses);
+                self.remove_retired().await;
                 drop(reply.send(Ok(())));
             }
-            Call::Mend(reply) => {
-                self.mend().await;
+            Call::Repair(reply) => {
+                self.repair().await;
                 drop(reply.send(Ok(())));
             }
             Call::Status(reply) => drop(reply.send(self.status().await)),
@@ -183,7 +183,7 @@ impl Reconciler {
         }
     }
 
-    fn tell(&self, event: Event) {
+    fn emit(&self, event: Event) {
         // The receiver is gone only while the node stops.
         let _ = self.events.send(event);
     }
@@ -194,8 +194,8 @@ impl Reconciler {
         if table.generation < current {
             return Err(Invalid::Stale { given: table.generation, current }.into());
         }
-        self.told = Arc::new(table);
-        self.released_addresses.see(&self.told, std::time::Instant::now());
+        self.desired = Arc::new(table);
+        self.released_addresses.see(&self.desired, std::time::Instant::now());
         self.route();
         self.see();
         self.reconcile().await;
@@ -208,15 +208,15 @@ impl Reconciler {
 
     /// Gives the data thread its routes.
     fn route(&self) {
-        let mut routes = Routes::new(&self.told, &self.node);
+        let mut routes = Routes::new(&self.desired, &self.node);
         routes.linger(&self.released_addresses, &self.node);
         self.mesh.route(routes);
     }
 
-    /// Publishes the managers' table, without the tasks known to have ended.
+    /// Publishes the managers' table, without the tasks known to have exited.
     fn see(&mut self) {
-        self.exited_tasks.prune(&self.told, std::time::Instant::now());
-        let table = self.exited_tasks.taken_from((*self.told).clone());
+        self.exited_tasks.prune(&self.desired, std::time::Instant::now());
+        let table = self.exited_tasks.remove_from((*self.desired).clone());
         let suspects: BTreeSet<NodeId> = {
             let view = self.view.borrow();
             let listed = |node: &&NodeId| table.nodes.iter().any(|listed| listed.id == **node);
@@ -225,25 +225,25 @@ impl Reconciler {
         self.view.send_replace(View { suspects: Arc::new(suspects), ..View::new(table) });
     }
 
-    /// Applies what has expired: a task reported as ended is used again if the managers go on listing it.
-    async fn look(&mut self) {
+    /// Handles expired deadlines: a task reported as exited is used again if the managers still list it.
+    async fn refresh(&mut self) {
         if self.released_addresses.prune(std::time::Instant::now()) {
             self.route();
         }
         self.see();
-        self.take_away().await;
+        self.remove_retired().await;
         self.render().await;
     }
 
     /// Removes the retired sandboxes whose addresses are no longer this node's, nor still routed.
-    async fn take_away(&mut self) {
+    async fn remove_retired(&mut self) {
         if self.retired.is_empty() {
             return;
         }
-        let endpoints = self.told.endpoints.iter().filter(|endpoint| endpoint.node == self.node);
+        let endpoints = self.desired.endpoints.iter().filter(|endpoint| endpoint.node == self.node);
         let own: BTreeSet<_> = endpoints.map(|endpoint| (endpoint.network, endpoint.address)).collect();
-        let is_over = |place| !own.contains(place) && !self.released_addresses.has(place);
-        let over = self.retired.iter().filter(|(_, places)| places.iter().all(is_over));
+        let is_over = |entry| !own.contains(entry) && !self.released_addresses.has(entry);
+        let over = self.retired.iter().filter(|(_, addresses)| addresses.iter().all(is_over));
         for name in over.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
             if let Err(error) = self.remove_sandbox(&name).await {
                 tracing::warn!(sandbox = name, error = chain(&error), "cannot remove the sandbox yet");
@@ -251,28 +251,27 @@ impl Reconciler {
         }
     }
 
-    /// Takes in the report of `node` that these tasks of its own have ended.
-    async fn note_ended(&mut self, node: &NodeId, places: &[(NetworkId, Ipv4Addr)]) {
+    /// Handles a report from `node` that these tasks of its own have exited.
+    async fn record_exits(&mut self, node: &NodeId, addresses: &[(NetworkId, Ipv4Addr)]) {
         let now = std::time::Instant::now();
-        let mut news = false;
-        for place in places {
-            news |= self.exited_tasks.note(&self.told, node, *place, now);
+        let mut changed = false;
+        for entry in addresses {
+            changed |= self.exited_tasks.note(&self.desired, node, *entry, now);
         }
-        if news {
-            tracing::debug!(%node, ?places, "tasks have ended and get no new connections");
-            self.look().await;
+        if changed {
+            tracing::debug!(%node, ?addresses, "tasks exited and receive no new connections");
+            self.refresh().await;
         }
     }
 
-    /// Tells all peers that tasks of this node have ended. A peer that cannot be reached learns it from the
-    /// managers.
-    fn tell_peers(&self, places: &[(NetworkId, Ipv4Addr)]) {
-        for node in self.told.nodes.iter().filter(|node| node.id != self.node) {
-            for (network, address) in places {
+    /// Notifies all peers that tasks of this node have exited. An unreachable peer learns it from the managers.
+    fn notify_peers(&self, addresses: &[(NetworkId, Ipv4Addr)]) {
+        for node in self.desired.nodes.iter().filter(|node| node.id != self.node) {
+            for (network, address) in addresses {
                 let (mesh, stop, id) = (self.mesh.clone(), self.stop.clone(), node.id.clone());
-                let notice = ingress::ended_notice(*network, *address);
+                let notice = ingress::exit_notice(*network, *address);
                 self.tracker.spawn(async move {
-                    let told = async {
+                    let delivery = async {
                         let mut stream = mesh.open(id.clone()).await.ok()?;
                         stream.sender.send(notice).await.ok()?;
                         stream.sender.finish().await.ok()?;
@@ -281,8 +280,8 @@ impl Reconciler {
                     };
                     tokio::select! {
                         () = stop.cancelled() => {}
-                        heard = tokio::time::timeout(TELL_PATIENCE, told) => {
-                            tracing::debug!(peer = %id, heard = matches!(heard, Ok(Some(_))), "a peer was informed that a task has ended");
+                        heard = tokio::time::timeout(NOTIFY_TIMEOUT, delivery) => {
+                            tracing::debug!(peer = %id, heard = matches!(heard, Ok(Some(_))), "notified a peer that a task exited");
                         }
                     }
                 });
@@ -291,11 +290,11 @@ impl Reconciler {
     }
 
     /// Compares the kernel with the table and with everything made before, and repairs the differences.
-    async fn mend(&mut self) {
-        self.look_at = Instant::now() + RECONCILE_EVERY;
+    async fn repair(&mut self) {
+        self.reconcile_at = Instant::now() + RECONCILE_INTERVAL;
         for id in self.networks.ids() {
             let Some(network) = self.networks.get(id) else { continue };
-            if let Err(error) = self.mend_network(id, &network).await {
+            if let Err(error) = self.repair_network(id, &network).await {
                 self.problem(id, &error);
                 // The network is made again, below or at the next attempt.
                 self.mesh.remove_device(id);
@@ -305,9 +304,9 @@ impl Reconciler {
         self.reconcile().await;
     }
 
-    async fn mend_network(&mut self, id: NetworkId, network: &network::Network) -> Result<(), Error> {
+    async fn repair_network(&mut self, id: NetworkId, network: &network::Network) -> Result<(), Error> {
         network.settle().await?;
-        let internal = self.told.network(id).is_some_and(|network| network.internal);
+        let internal = self.desired.network(id).is_some_and(|network| network.internal);
         if let Some(uplink) = self.uplink(id).filter(|_| !internal) {
             uplink.ensure(network.links(), network.spec().mtu).await?;
         }
@@ -318,15 +317,15 @@ impl Reconciler {
     async fn attach_all(&self, id: NetworkId, network: &network::Network) -> Result<(), Error> {
         let mut all = Ok(());
         for (name, attached) in &self.sandboxes {
-            let places = attached.networks.iter().zip(0..);
-            for (_, number) in places.filter(|((network, _), _)| *network == id) {
+            let addresses = attached.networks.iter().zip(0..);
+            for (_, number) in addresses.filter(|((network, _), _)| *network == id) {
                 let attached = match Sandbox::ensure(name, &sandbox_pin(&self.run_dir, name)).await {
                     Ok(sandbox) => {
                         network.attach(&sandbox, &self.attachment(&attached.networks, number)).await
                     }
                     Err(error) => Err(error),
                 };
-                // A broken container keeps no other off the network.
+                // A broken container must not keep the others off the network.
                 all = all.and(attached);
             }
         }
@@ -347,12 +346,12 @@ impl Reconciler {
             // Another part may wait for this change.
             self.view.send_modify(|_| ());
         }
-        self.tell(Event::Peer(event));
+        self.emit(Event::Peer(event));
     }
 
     /// Makes the kernel agree with the table.
     async fn reconcile(&mut self) {
-        self.take_away().await;
+        self.remove_retired().await;
         let table = self.view.borrow().table.clone();
         let mut needed: BTreeSet<NetworkId> = table
             .endpoints
@@ -364,10 +363,10 @@ impl Reconciler {
             .extend(self.sandboxes.values().flat_map(|attached| attached.networks.iter().map(|(id, _)| *id)));
         self.problems.retain(|id, _| needed.contains(id));
         for id in &needed {
-            let was_well = self.networks.get(*id).is_some() && !self.problems.contains_key(id);
+            let was_healthy = self.networks.get(*id).is_some() && !self.problems.contains_key(id);
             let ensured = match self.ensure_network(*id).await {
                 // Containers may have been attached before the network was made.
-                Ok(network) if !was_well => self.attach_all(*id, &network).await,
+                Ok(network) if !was_healthy => self.attach_all(*id, &network).await,
                 ensured => ensured.map(drop),
             };
             if let Err(error) = ensured
@@ -398,27 +397,27 @@ impl Reconciler {
     fn problem(&mut self, network: NetworkId, error: &dyn std::error::Error) {
         let why = chain(error);
         if self.problems.get(&network) != Some(&why) {
-            tracing::warn!(%network, why, "network is not as it should be");
-            self.tell(Event::Network { network, why: why.clone() });
+            tracing::warn!(%network, why, "cannot configure the network");
+            self.emit(Event::Network { network, why: why.clone() });
             self.problems.insert(network, why);
         }
     }
 
-    /// Makes the virtual addresses of all networks lead to the backends that answer.
+    /// Points the virtual IPs of all networks at their responsive backends.
     async fn render(&mut self) {
         let view = self.view.borrow().clone();
         let endpoints = view.table.endpoints.iter();
-        let homes: Homes<'_> =
+        let address_nodes: AddressNodes<'_> =
             endpoints.map(|endpoint| ((endpoint.network, endpoint.address), &endpoint.node)).collect();
-        let of = |id: NetworkId| (id, backends(&view, &homes, &self.node, id));
+        let of = |id: NetworkId| (id, backends(&view, &address_nodes, &self.node, id));
         let mut rendered = self.networks.ids().into_iter().map(of).collect();
-        self.keep_draining(&view, &homes, &mut rendered);
+        self.keep_draining(&view, &address_nodes, &mut rendered);
         for (id, backends) in rendered {
             let Some(network) = self.networks.get(id) else { continue };
             let rendered = tokio::task::spawn_blocking(move || network.render(&backends)).await;
             match rendered {
                 Ok(Ok(rendered)) => {
-                    tracing::debug!(network = %id, rendered.changed, rendered.forgotten, "virtual addresses");
+                    tracing::debug!(network = %id, rendered.changed, rendered.forgotten, "updated virtual IPs");
                 }
                 Ok(Err(error)) => self.problem(id, &error),
                 Err(error) => self.problem(id, &error),
@@ -428,20 +427,20 @@ impl Reconciler {
         self.reported_problems.send_replace(self.problems.clone());
         // Never later than planned, or frequent changes would postpone the repair forever.
         if !self.problems.is_empty() {
-            self.look_at = self.look_at.min(Instant::now() + RETRY_AFTER);
+            self.reconcile_at = self.reconcile_at.min(Instant::now() + RETRY_AFTER);
         }
     }
 
-    /// Keeps the connections of tasks that have just left a service for a moment.
+    /// Briefly retains the connections of tasks that have just left a service.
     fn keep_draining(
         &mut self,
         view: &View,
-        homes: &Homes<'_>,
+        address_nodes: &AddressNodes<'_>,
         rendered: &mut BTreeMap<NetworkId, Backends>,
     ) {
         let vips = rendered.iter().flat_map(|(id, backends)| backends.vips.iter().map(|vip| (*id, vip)));
         let tasks = vips.map(|(id, vip)| {
-            let known = |task: &Ipv4Addr| (*task, homes.get(&(id, *task)).copied().cloned());
+            let known = |task: &Ipv4Addr| (*task, address_nodes.get(&(id, *task)).copied().cloned());
             let tasks: Tasks =
                 vip.backends.iter().chain(&vip.draining).chain(&vip.closed).map(known).collect();
             ((id, vip.address), tasks)
@@ -459,29 +458,29 @@ impl Reconciler {
         }
     }
 
-    /// Tasks that begin to leave get no new packets any more: sends a barrier behind those sent before, and
-    /// notes when they have arrived.
+    /// Tasks that start to leave get no more new packets. Sends a barrier after those already sent, and records when
+    /// they have arrived.
     fn send_barriers(&mut self) {
         let mut by_node: BTreeMap<NodeId, Vec<draining::DrainingTask>> = BTreeMap::new();
-        for (place, node) in self.draining_tasks.begun() {
-            // The node is not known, so only time can tell.
+        for (entry, node) in self.draining_tasks.begun() {
+            // The node is unknown, so only the timeout applies.
             let Some(node) = node else { continue };
-            by_node.entry(node).or_default().push(place);
+            by_node.entry(node).or_default().push(entry);
         }
-        for (node, places) in by_node {
+        for (node, addresses) in by_node {
             let (mesh, stop, arrived) = (self.mesh.clone(), self.stop.clone(), self.arrived.clone());
             let is_here = node == self.node;
             self.tracker.spawn(async move {
                 let settled = async {
-                    // On this node, a packet is delivered before its sender goes on.
+                    // On this node, a packet is delivered before its sender continues.
                     is_here || mesh.settle(&node).await
                 };
                 tokio::select! {
                     () = stop.cancelled() => {}
-                    settled = tokio::time::timeout(draining::UNDER_WAY, settled) => {
-                        tracing::debug!(peer = %node, ?settled, "barrier behind the packets to tasks that are leaving");
+                    settled = tokio::time::timeout(draining::IN_FLIGHT_TIMEOUT, settled) => {
+                        tracing::debug!(peer = %node, ?settled, "finished waiting for packets to draining tasks");
                         // The receiver is gone only while the overlay stops.
-                        let _ = arrived.send(places).await;
+                        let _ = arrived.send(addresses).await;
                     }
                 }
             });
@@ -545,7 +544,7 @@ impl Reconciler {
     fn attachment(&self, networks: &[(NetworkId, Ipv4Addr)], number: usize) -> Attachment {
         // A network that is missing from a remembered table keeps the route that it may have.
         let has_egress =
-            |(id, _): &(NetworkId, Ipv4Addr)| self.told.network(*id).is_none_or(|its| !its.internal);
+            |(id, _): &(NetworkId, Ipv4Addr)| self.desired.network(*id).is_none_or(|its| !its.internal);
         let default = networks.iter().position(has_egress).unwrap_or(0);
         self.networks.set_default_route(networks[number], networks[default]);
         Attachment {
@@ -567,10 +566,10 @@ impl Reconciler {
         if name.is_empty() || name.contains('/') || name.starts_with('.') {
             return Err(Error::Name(name));
         }
-        // An address has one container. Its previous container has ended, and must not go on answering for it.
+        // An address belongs to one container. The previous one has exited, and must not keep responding for it.
         let attached = self.sandboxes.iter().map(|(other, attached)| (other, &attached.networks));
         let others = attached.chain(&self.retired).filter(|(other, _)| **other != name);
-        let former = others.filter(|(_, places)| places.iter().any(|place| networks.contains(place)));
+        let former = others.filter(|(_, addresses)| addresses.iter().any(|entry| networks.contains(entry)));
         for former in former.map(|(other, _)| other.clone()).collect::<BTreeSet<_>>() {
             self.remove_sandbox(&former).await?;
         }
@@ -595,7 +594,7 @@ impl Reconciler {
         self.render().await;
         let ids = networks.to_vec();
         let (dns, resolver) = (self.stop.child_token(), self.resolver.clone());
-        let (told, served) = oneshot::channel();
+        let (dns_ready, served) = oneshot::channel();
         let before = self.sandboxes.remove(&name);
         let (stop, container) = (dns.clone(), name.clone());
         let opening = self.tracker.spawn(async move {
@@ -608,15 +607,15 @@ impl Reconciler {
                 let left = resolver.left(&container);
                 let opened = tokio::task::spawn_blocking(move || sandbox.open_dns(left)).await;
                 let sockets = opened.map_err(|source| Error::Io {
-                    what: "open the name server's sockets".into(),
+                    what: "open the DNS server's sockets".into(),
                     source: source.into(),
                 })??;
                 resolver.serve(&container, ids, upstreams, sockets, stop).map_err(|source| Error::Io {
-                    what: format!("serve names to container {container}"),
+                    what: format!("serve DNS for container {container}"),
                     source,
                 })
             };
-            let _ = told.send(open.await);
+            let _ = dns_ready.send(open.await);
         });
         self.sandboxes.insert(name, Attached { networks, dns, opening });
         Ok(Joined { netns: pin, served })
@@ -709,19 +708,18 @@ impl Reconciler {
     }
 }
 
-/// The virtual addresses of `network` with the backends to use, its policy, and the ports for the gateway of `node`.
-fn backends(view: &View, homes: &Homes<'_>, node: &NodeId, network: NetworkId) -> Backends {
+/// The virtual IPs of `network` with the backends to use, its policy, and the ports for the gateway of `node`.
+fn backends(view: &View, address_nodes: &AddressNodes<'_>, node: &NodeId, network: NetworkId) -> Backends {
     let services = view.table.services.iter().filter(|service| service.network == network);
     let vips = services.filter_map(|service| {
-        let node_of = |address: &Ipv4Addr| homes.get(&(network, *address)).copied().cloned();
+        let node_of = |address: &Ipv4Addr| address_nodes.get(&(network, *address)).copied().cloned();
         let set = |tasks: Vec<Ipv4Addr>| tasks.into_iter().collect::<BTreeSet<_>>();
         let backends = set(balance::usable(&service.backends, &view.suspects, node_of));
-        let draining = set(balance::kept(&service.draining, &view.suspects, node_of));
+        let draining = set(balance::responsive(&service.draining, &view.suspects, node_of));
         let all = set([&service.backends[..], &service.draining].concat());
         Some(Vip {
             address: service.vip?,
-            // The node of a silent task may only have been held up: answered connections wait for it, as they
-            // do elsewhere.
+            // An unresponsive node may only be stalled: established connections wait for it, as they do elsewhere.
             closed: &(&all - &backends) - &draining,
             backends,
             draining,

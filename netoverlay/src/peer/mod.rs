@@ -39,11 +39,11 @@ use crate::{
     table::{NetworkId, NodeId},
 };
 
-/// Streams opened by peers that wait for [`Accept`], at most.
+/// The maximum number of streams from peers that are queued for [`Accept`].
 const BACKLOG: usize = 256;
 
-/// A barrier that has not come back is sent again after this long.
-const MARK_AGAIN: Duration = Duration::from_millis(200);
+/// The retry interval for an unacknowledged barrier.
+const BARRIER_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The settings of a mesh.
 pub struct Config {
@@ -52,19 +52,19 @@ pub struct Config {
     /// Where its socket listens, in the calling thread's network namespace. A wildcard of either family stands for
     /// both, as far as the kernel has them.
     pub listen: SocketAddr,
-    /// TLS as the accepting side: TLS 1.3, asks for a client certificate and verifies it.
+    /// The server-side TLS configuration: TLS 1.3, requires a client certificate and verifies it.
     pub server: Arc<rustls::ServerConfig>,
-    /// TLS as the dialling side: TLS 1.3, shows this node's certificate and verifies the peer's chain. Which
+    /// The client-side TLS configuration: TLS 1.3, presents this node's certificate, verifies the peer's chain. Which
     /// node the chain names is left to `identity`, so the verifier has to accept `server_name` for every node.
     pub client: Arc<rustls::ClientConfig>,
-    /// The name asked for in the handshake.
+    /// The server name (SNI) in the handshake.
     pub server_name: String,
     /// Reads the node out of a certificate.
     pub identity: Arc<dyn Identity>,
-    /// Secret from which a restarted node derives the same tokens, so that peers notice at once that their old
-    /// connections are void. The same after each start, different on each node.
+    /// The secret for QUIC stateless reset tokens, with which peers notice immediately that this node has restarted.
+    /// The same after each start, different on each node.
     pub reset_key: Option<[u8; 32]>,
-    /// The largest packets between nodes, as far as this node's own link tells.
+    /// The maximum packet size between nodes, according to this node's own link.
     pub underlay: Underlay,
 }
 
@@ -82,11 +82,11 @@ impl fmt::Debug for Config {
 pub enum Event {
     /// A connection to the peer exists.
     Connected(NodeId),
-    /// The peer does not answer.
+    /// The peer is unresponsive.
     Suspect(NodeId),
-    /// The peer answers again.
+    /// The peer is responsive again.
     Recovered(NodeId),
-    /// A connection was refused.
+    /// A connection was rejected.
     Refused {
         /// Its address.
         from: SocketAddr,
@@ -137,12 +137,12 @@ pub struct Counters {
 }
 
 impl Counters {
-    /// Packets given to peers.
+    /// Packets sent to peers.
     pub fn sent(&self) -> u64 {
         self.sent.load(Ordering::Relaxed)
     }
 
-    /// Packets taken from peers into local networks.
+    /// Packets received from peers for local networks.
     pub fn received(&self) -> u64 {
         self.received.load(Ordering::Relaxed)
     }
@@ -170,7 +170,7 @@ pub enum StartError {
     Listen {
         /// The wanted address.
         listen: SocketAddr,
-        /// The system's answer.
+        /// The OS error.
         source: io::Error,
     },
     /// A TLS configuration without the cipher QUIC starts with.
@@ -190,17 +190,17 @@ pub enum OpenError {
     /// The peer allows no more streams.
     #[error("too many connections are open to that node")]
     Exhausted,
-    /// The data thread has ended.
+    /// The data thread has exited.
     #[error("the overlay has stopped")]
     Stopped,
 }
 
-/// A question to a peer.
+/// The kind of a ping.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Question {
-    /// Answer with a sign of life.
+enum PingKind {
+    /// A liveness check.
     Alive,
-    /// The same, beside a packet of the largest size.
+    /// The same, along with a maximum-size packet.
     Path,
 }
 
@@ -211,7 +211,7 @@ enum Command {
     RemoveDevice(NetworkId),
     Open(NodeId, oneshot::Sender<Result<Stream, OpenError>>),
     Stream(stream::Key),
-    Ask(NodeId, Question, oneshot::Sender<()>),
+    Ask(NodeId, PingKind, oneshot::Sender<()>),
     Barrier(NodeId, mpsc::Sender<bool>),
     Status(oneshot::Sender<Vec<PeerStatus>>),
     Stop,
@@ -275,38 +275,38 @@ impl Mesh {
 
     /// Opens a stream to `node`.
     pub async fn open(&self, node: NodeId) -> Result<Stream, OpenError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.0.wake.send(Command::Open(node, reply));
-        answer.await.unwrap_or(Err(OpenError::Stopped))
+        response.await.unwrap_or(Err(OpenError::Stopped))
     }
 
-    /// Asks `node` for a sign of life, and waits for it; `false` at once if there is no connection to the
-    /// node. Has no time limit of its own.
+    /// Pings `node`, and waits for the response. Returns `false` immediately if there is no connection to the node.
+    /// Has no timeout of its own.
     pub async fn ask(&self, node: NodeId) -> bool {
-        self.question(node, Question::Alive).await
+        self.question(node, PingKind::Alive).await
     }
 
-    /// As [`Mesh::ask`], with a packet beside the question that is as large as the path is believed to carry.
-    /// The loss of a few of them shows that the path no longer does.
+    /// As [`Mesh::ask`], along with a packet of the size of the assumed path MTU. The loss of a few of these shows
+    /// that the path MTU has shrunk.
     pub async fn probe(&self, node: NodeId) -> bool {
-        self.question(node, Question::Path).await
+        self.question(node, PingKind::Path).await
     }
 
-    async fn question(&self, node: NodeId, question: Question) -> bool {
-        let (reply, answer) = oneshot::channel();
+    async fn question(&self, node: NodeId, question: PingKind) -> bool {
+        let (reply, response) = oneshot::channel();
         self.0.wake.send(Command::Ask(node, question, reply));
-        answer.await.is_ok()
+        response.await.is_ok()
     }
 
     /// Waits until the packets that this node's containers have sent to `node` have arrived there, and the
     /// immediate replies have arrived here; `false` if there is no connection to the node, or it ends. Has no
-    /// time limit of its own: a version that does not know barriers never answers.
+    /// timeout of its own: a version that does not support barriers never responds.
     pub async fn settle(&self, node: &NodeId) -> bool {
         let (reply, mut back) = mpsc::channel(1);
         loop {
             self.0.wake.send(Command::Barrier(node.clone(), reply.clone()));
             // Earlier barriers may still come back.
-            if let Ok(heard) = tokio::time::timeout(MARK_AGAIN, back.recv()).await {
+            if let Ok(heard) = tokio::time::timeout(BARRIER_RETRY_INTERVAL, back.recv()).await {
                 return heard.unwrap_or(false);
             }
         }
@@ -314,9 +314,9 @@ impl Mesh {
 
     /// The peers, sorted by id; none once stopped.
     pub async fn status(&self) -> Vec<PeerStatus> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.0.wake.send(Command::Status(reply));
-        answer.await.unwrap_or_default()
+        response.await.unwrap_or_default()
     }
 
     /// Packet counts.
@@ -324,7 +324,7 @@ impl Mesh {
         &self.0.counters
     }
 
-    /// Tells the peers and ends the thread. Devices stay as they are.
+    /// Notifies the peers and stops the thread. Devices stay as they are.
     pub fn stop(&self) {
         self.0.stop();
     }
@@ -337,7 +337,7 @@ impl Inner {
         if let Some(thread) = thread
             && thread.join().is_err()
         {
-            tracing::error!("the overlay's data thread has panicked");
+            tracing::error!("the overlay's data thread panicked");
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Packets sealed without QUIC: no acknowledgement, no record of sent packets, half the price. QUIC still
-//! makes the keys, authenticates the peers, measures the path and notices when a peer is gone.
+//! Packets that are sealed (AEAD-encrypted) outside of QUIC: no acknowledgments, no record of sent packets, half the
+//! cost. QUIC still derives the keys, authenticates the peers, measures the path and detects when a peer is gone.
 //!
 //! The receiving side offers a key in a QUIC datagram: a number and random bytes, from which both ends derive
 //! the key with the session's exported secret. Until an offer arrives, after the last use that it allows, and
@@ -16,9 +16,9 @@ use crate::decide::{
     replay::Window,
 };
 
-/// Bytes before the sealed content: kind, number of the key, number of the packet.
+/// The header length before the ciphertext: kind, key number and packet number.
 pub const HEAD: usize = 9;
-/// Bytes behind it.
+/// The length of the authentication tag after it.
 pub const TAG: usize = 16;
 /// The bytes that sealing adds to a packet of a network.
 pub const OVERHEAD: usize = HEAD + HEADER + TAG;
@@ -32,24 +32,24 @@ const KEY_LEN: usize = 16;
 /// The size of the secret from which a key is made, in bytes.
 pub const MATERIAL: usize = 2 * KEY_LEN;
 
-/// The most packets sealed with one key. The cipher would allow as many as there are numbers (RFC 10032); a
-/// lower limit leaves fewer packets open to an attacker who learns a key.
+/// The maximum number of packets per key. The cipher would allow as many as there are packet numbers (RFC 10032); a
+/// lower limit exposes fewer packets to an attacker who learns a key.
 const PACKETS_MAX: u32 = 1 << 23;
-/// The longest use of one key; a live receiver has offered another one by then.
-const LIFE: Duration = Duration::from_secs(600);
+/// The maximum lifetime of a key; a live receiver has offered another one by then.
+const KEY_LIFETIME: Duration = Duration::from_secs(600);
 /// After so many packets, or this long, the receiver offers another key.
 const RENEW_PACKETS: u32 = 1 << 22;
 const RENEW_AFTER: Duration = Duration::from_secs(120);
 /// For this long after its successor's first use, a key still opens packets in flight.
 const LINGER: Duration = Duration::from_secs(3);
-/// An offer that is not taken is repeated after this long, and then ever more rarely.
+/// An unaccepted offer is resent after this long, with exponential backoff.
 const REPEAT: Duration = Duration::from_millis(100);
 const REPEAT_DOUBLINGS: u32 = 7;
 /// After so many offers another key is offered: the other side may have taken this one and lost it since, and
 /// takes none twice.
 const OFFERED_MAX: u32 = 3;
 
-/// A datagram that is not QUIC's, by its head.
+/// A non-QUIC datagram, classified by its header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outer {
     /// A packet sealed with that key.
@@ -73,7 +73,7 @@ pub fn is_foreign(datagram: &[u8]) -> bool {
     datagram.first().is_some_and(|first| first & 0xc0 == 0)
 }
 
-/// Reads the head of a datagram that is not QUIC's.
+/// Parses the header of a non-QUIC datagram.
 pub fn read(datagram: &[u8]) -> Outer {
     let number = |at: usize| Some(u32::from_be_bytes(*datagram.get(at..)?.first_chunk()?));
     match (datagram.first(), number(1), number(5)) {
@@ -85,7 +85,7 @@ pub fn read(datagram: &[u8]) -> Outer {
     }
 }
 
-/// The answer to a packet whose key is not known here; it is shorter than any such packet.
+/// The response to a packet whose key is unknown here; it is shorter than any such packet.
 pub fn unknown(index: u32) -> [u8; 5] {
     let [a, b, c, d] = index.to_be_bytes();
     [UNKNOWN, a, b, c, d]
@@ -174,7 +174,7 @@ pub struct Seals {
     /// How many offers there have been since a key was used.
     offers: u32,
     /// Whether packets have arrived otherwise than with the newest key.
-    astray: bool,
+    needs_offer: bool,
     /// Packets opened, of all keys.
     opened: u64,
 }
@@ -200,24 +200,24 @@ impl Seals {
         self.opening.push(Opening { offer, key, window: Window::default(), made: now, until: None });
         // If the last key was never used, the count goes on, so that offers become ever rarer.
         self.offers = if unused { self.offers.saturating_add(1) } else { 1 };
-        (self.offered, self.astray) = (Some(now), false);
+        (self.offered, self.needs_offer) = (Some(now), false);
         dropped
     }
 
-    /// Takes a key that the other side offers. An offer older than the last one taken is refused: it may have
+    /// Accepts a key that the other side offers. An offer older than the last accepted one is rejected: it may have
     /// been sent twice, and no packet number may be used twice with a key. Returns whether the key replaces
     /// another.
     pub fn take_offer(&mut self, connection: &Connection, offer: &Offer, now: Instant) -> bool {
         self.take(offer, now, || Key::of(connection, !connection.side(), offer))
     }
 
-    fn is_news(&self, offer: &Offer) -> bool {
+    fn is_newer(&self, offer: &Offer) -> bool {
         self.taken.is_none_or(|taken| (1..1 << 31).contains(&offer.index.wrapping_sub(taken)))
     }
 
     /// As [`Seals::take_offer`], with the key that the offer stands for.
     pub fn take(&mut self, offer: &Offer, now: Instant, key: impl FnOnce() -> Option<Key>) -> bool {
-        if self.is_news(offer)
+        if self.is_newer(offer)
             && let Some(key) = key()
         {
             self.sealing = Some(Sealing { index: offer.index, key, next: 0, since: now });
@@ -233,7 +233,7 @@ impl Seals {
 
     /// Whether packets can be sealed at `now`. Until the next call, only the limit on their number is checked.
     pub fn ready(&mut self, now: Instant) -> bool {
-        let spent = |key: &mut Sealing| now.duration_since(key.since) >= LIFE || key.next >= PACKETS_MAX;
+        let spent = |key: &mut Sealing| now.duration_since(key.since) >= KEY_LIFETIME || key.next >= PACKETS_MAX;
         self.sealing.take_if(spent);
         self.sealing.is_some()
     }
@@ -253,7 +253,7 @@ impl Seals {
         is_sealed
     }
 
-    /// Seals the content of `frame`, which lies between room for [`HEAD`] and for [`TAG`] bytes. `false`, with
+    /// Seals the content of `frame`, which has space for [`HEAD`] bytes before and [`TAG`] bytes after. `false`, with
     /// the content as it was, if there is no key.
     pub fn seal_in_place(&mut self, frame: &mut [u8]) -> bool {
         let sealing = self.sealing.as_mut().filter(|sealing| sealing.next < PACKETS_MAX);
@@ -270,8 +270,8 @@ impl Seals {
         true
     }
 
-    /// Opens a sealed packet in place; its content follows [`HEAD`] bytes. `None` if it is not genuine, or is
-    /// a replay.
+    /// Decrypts a sealed packet in place; its content follows [`HEAD`] bytes. `None` if it fails authentication, or
+    /// is a replay.
     pub fn open(&mut self, index: u32, number: u32, datagram: &mut [u8], now: Instant) -> Option<Opened> {
         let at = self.opening.iter().rposition(|opening| opening.offer.index == index)?;
         let is_newest = at + 1 == self.opening.len();
@@ -286,7 +286,7 @@ impl Seals {
         let first = opening.window.next() == 0;
         opening.window.take(number).then_some(())?;
         self.opened += 1;
-        self.astray |= !is_newest;
+        self.needs_offer |= !is_newest;
         if is_newest && first {
             for older in &mut self.opening[..at] {
                 older.until = Some(now + LINGER);
@@ -297,7 +297,7 @@ impl Seals {
 
     /// Notes that a packet has arrived as a QUIC datagram.
     pub fn bypassed(&mut self) {
-        self.astray = true;
+        self.needs_offer = true;
     }
 
     /// The offer that is due now, if any.
@@ -305,14 +305,14 @@ impl Seals {
         let newest = self.opening.last()?;
         let used = newest.window.next();
         let old = used >= RENEW_PACKETS || (used > 0 && now.duration_since(newest.made) >= RENEW_AFTER);
-        if !self.astray && !old {
+        if !self.needs_offer && !old {
             return None;
         }
         let pause = REPEAT * (1 << self.offers.saturating_sub(1).min(REPEAT_DOUBLINGS));
         if self.offered.is_some_and(|last| now.duration_since(last) < pause) {
             return None;
         }
-        self.astray = false;
+        self.needs_offer = false;
         if used > 0 || self.offers >= OFFERED_MAX {
             return Some(Due::Another);
         }
@@ -320,7 +320,7 @@ impl Seals {
         Some(Due::Again(newest.offer))
     }
 
-    /// Forgets a key whose time is over; returns its number.
+    /// Removes an expired key; returns its number.
     pub fn retire(&mut self, now: Instant) -> Option<u32> {
         let over = self.opening.iter().position(|opening| opening.until.is_some_and(|until| until <= now))?;
         Some(self.opening.remove(over).offer.index)
@@ -423,24 +423,24 @@ mod tests {
         let mut from = Seals::default();
         from.take(&offer(u32::MAX), now, || Some(key(1)));
         let first = sealed(&mut from, b"packet");
-        assert!(!from.is_news(&offer(u32::MAX)), "an offer that is sent twice is taken once");
-        assert!(from.is_news(&offer(0)), "numbers go round");
+        assert!(!from.is_newer(&offer(u32::MAX)), "an offer that is sent twice is taken once");
+        assert!(from.is_newer(&offer(0)), "numbers go round");
         from.take(&offer(0), now, || Some(key(2)));
-        assert!(!from.is_news(&offer(u32::MAX)), "an older one comes too late");
+        assert!(!from.is_newer(&offer(u32::MAX)), "an older one comes too late");
         from.forget(0);
         assert!(!from.ready(now) && !from.seal([b"", b"", b""], &mut vec![]));
-        assert!(!from.is_news(&offer(0)), "nor is it taken again after it was forgotten");
+        assert!(!from.is_newer(&offer(0)), "nor is it taken again after it was forgotten");
         assert_ne!(first, sealed(&mut pair(now).0, b"packet"));
         let mut from = pair(now).0;
         from.clear().for_each(drop);
-        assert!(!from.is_news(&offer(7)));
+        assert!(!from.is_newer(&offer(7)));
     }
 
     #[test]
     fn a_key_ends_by_number_and_by_time() {
         let now = Instant::now();
         let (mut from, _) = pair(now);
-        assert!(from.ready(now) && !from.ready(now + LIFE), "by time");
+        assert!(from.ready(now) && !from.ready(now + KEY_LIFETIME), "by time");
         let (mut from, _) = pair(now);
         from.sealing.as_mut().unwrap().next = PACKETS_MAX - 1;
         let mut out = vec![];
@@ -455,7 +455,7 @@ mod tests {
         let mut to = Seals::default();
         assert_eq!(to.due(now), None, "before the first");
         to.add(key(1), offer(7), now);
-        assert_eq!(to.due(now + LIFE), None, "nobody sends anything");
+        assert_eq!(to.due(now + KEY_LIFETIME), None, "nobody sends anything");
         let (mut repeated, mut others) = (0, 0);
         for ms in 0..60_000 {
             let now = now + Duration::from_millis(ms);
@@ -493,7 +493,7 @@ mod tests {
 
         to.add(key(2), offer(8), now);
         from.take(&offer(8), now, || Some(key(2)));
-        assert_eq!(to.retire(now + LIFE), None, "as long as the new one is not in use");
+        assert_eq!(to.retire(now + KEY_LIFETIME), None, "as long as the new one is not in use");
         let next = sealed(&mut from, b"next");
         let mut datagram = next.clone();
         assert!(to.open(8, 0, &mut datagram, now).unwrap().replaced);
@@ -513,7 +513,7 @@ mod tests {
         let mut at = now;
         let another = loop {
             at += REPEAT;
-            assert!(at < now + LIFE, "never another");
+            assert!(at < now + KEY_LIFETIME, "never another");
             to.bypassed();
             match to.due(at) {
                 Some(Due::Again(offer)) => assert!(!from.take(&offer, at, || Some(key(1)))),

@@ -13,11 +13,11 @@ use socket2::{Domain, Socket, Type};
 
 /// Wanted size of the kernel's buffers, in bytes: bursts of many peers come at once.
 const BUFFER: libc::c_int = 8 << 20;
-/// How long one send may wait for room in the socket's buffer.
-const SEND_PATIENCE: Duration = Duration::from_millis(5);
+/// How long one send may wait for space in the socket's buffer.
+const SEND_TIMEOUT: Duration = Duration::from_millis(5);
 /// Largest UDP payload, in bytes.
 pub const DATAGRAM_MAX: usize = 65507;
-/// Room for the control messages of one call, in words of 8 bytes.
+/// The size of the control message buffer for one call, in 8-byte words.
 const CONTROL: usize = 12;
 
 /// A non-blocking UDP socket with segmentation offload.
@@ -101,8 +101,8 @@ impl Udp {
     /// Sends `bytes` as datagrams of `segment` bytes. Datagrams that the network does not take are lost.
     pub fn send(&self, to: Path, bytes: &[u8], segment: usize) {
         if bytes.len() > segment && self.segments.load(Ordering::Relaxed) {
-            match self.send_patiently(to, bytes, Some(segment)) {
-                // EIO means that the device cannot segment at all. After another refusal, which may pass, the
+            match self.send_with_retry(to, bytes, Some(segment)) {
+                // EIO means that the device cannot segment at all. After any other error, which may be temporary, the
                 // datagrams are sent one by one this time.
                 Err(error) if error.raw_os_error() == Some(libc::EIO) => {
                     self.segments.store(false, Ordering::Relaxed);
@@ -112,21 +112,21 @@ impl Udp {
             }
         }
         for datagram in bytes.chunks(segment.max(1)) {
-            if let Err(error) = self.send_patiently(to, datagram, None) {
+            if let Err(error) = self.send_with_retry(to, datagram, None) {
                 tracing::trace!(?to, %error, "datagram not sent");
             }
         }
     }
 
-    fn send_patiently(&self, to: Path, bytes: &[u8], segment: Option<usize>) -> io::Result<()> {
+    fn send_with_retry(&self, to: Path, bytes: &[u8], segment: Option<usize>) -> io::Result<()> {
         match self.send_once(to, bytes, segment) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                let retry_times = Timespec {
+                let timeout = Timespec {
                     tv_sec: 0,
-                    tv_nsec: i64::try_from(SEND_PATIENCE.as_nanos()).expect("milliseconds fit"),
+                    tv_nsec: i64::try_from(SEND_TIMEOUT.as_nanos()).expect("milliseconds fit"),
                 };
                 let mut fds = [PollFd::new(&self.socket, PollFlags::OUT)];
-                rustix::event::poll(&mut fds, Some(&retry_times))?;
+                rustix::event::poll(&mut fds, Some(&timeout))?;
                 self.send_once(to, bytes, segment)
             }
             result => result,

@@ -15,9 +15,9 @@ use tokio::sync::mpsc;
 
 use super::{Command, wake::Wake};
 
-/// The most chunks in flight in one direction of a stream.
+/// The maximum number of chunks in flight in one direction of a stream.
 const CHUNKS: usize = 8;
-/// Largest piece [`Sender::send`] passes on at once, in bytes.
+/// The maximum size of a chunk that [`Sender::send`] passes on, in bytes.
 const CHUNK_MAX: usize = 64 << 10;
 
 /// The stream or its connection is gone.
@@ -29,7 +29,7 @@ pub struct Reset;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Key {
     pub handle: ConnectionHandle,
-    /// Tells a connection from an earlier one with the same handle.
+    /// Distinguishes a connection from an earlier one with the same handle.
     pub serial: u64,
     pub id: StreamId,
 }
@@ -38,15 +38,15 @@ pub(super) struct Key {
 struct Shared {
     key: Key,
     wake: Arc<Wake<Command>>,
-    /// Whether the data thread has been notified and has not looked yet.
-    told: AtomicBool,
+    /// Whether the data thread has been notified and has not polled the stream yet.
+    notified: AtomicBool,
     /// Whether the data thread holds back data because the channel was full.
     held_back: AtomicBool,
 }
 
 impl Shared {
-    fn tell(&self) {
-        if !self.told.swap(true, Ordering::AcqRel) {
+    fn notify(&self) {
+        if !self.notified.swap(true, Ordering::AcqRel) {
             self.wake.send(Command::Stream(self.key));
         }
     }
@@ -84,7 +84,7 @@ impl Sender {
     async fn push(&mut self, item: Out) -> Result<(), Reset> {
         let channel = self.channel.as_ref().ok_or(Reset)?;
         channel.send(item).await.map_err(|_| Reset)?;
-        self.shared.tell();
+        self.shared.notify();
         Ok(())
     }
 }
@@ -92,7 +92,7 @@ impl Sender {
 impl Drop for Sender {
     fn drop(&mut self) {
         self.channel = None;
-        self.shared.tell();
+        self.shared.notify();
     }
 }
 
@@ -106,7 +106,7 @@ pub struct Receiver {
 }
 
 impl Receiver {
-    /// The next piece; `None` at the end. Cancel-safe.
+    /// The next chunk; `None` at the end. Cancel-safe.
     pub async fn receive(&mut self) -> Result<Option<Bytes>, Reset> {
         if let Some(data) = self.put_back.take() {
             return Ok(Some(data));
@@ -116,13 +116,13 @@ impl Receiver {
         }
         let item = self.channel.as_mut().ok_or(Reset)?.recv().await.unwrap_or(Err(Reset));
         if self.shared.held_back.swap(false, Ordering::AcqRel) {
-            self.shared.tell();
+            self.shared.notify();
         }
         self.ended = matches!(item, Ok(None));
         item
     }
 
-    /// Puts back `data`, the unused rest of the last piece, to be received again.
+    /// Puts back `data`, the unused rest of the last chunk, to be received again.
     pub fn put_back(&mut self, data: Bytes) {
         self.put_back = Some(data).filter(|data| !data.is_empty());
     }
@@ -131,7 +131,7 @@ impl Receiver {
 impl Drop for Receiver {
     fn drop(&mut self) {
         self.channel = None;
-        self.shared.tell();
+        self.shared.notify();
     }
 }
 
@@ -160,7 +160,7 @@ pub(super) fn pair(key: Key, wake: Arc<Wake<Command>>, round_trip: Duration) -> 
     let (out, from_app) = mpsc::channel(CHUNKS);
     let (to_app, incoming) = mpsc::channel(CHUNKS);
     let shared =
-        Arc::new(Shared { key, wake, told: AtomicBool::new(false), held_back: AtomicBool::new(false) });
+        Arc::new(Shared { key, wake, notified: AtomicBool::new(false), held_back: AtomicBool::new(false) });
     let stream = Stream {
         sender: Sender { channel: Some(out), shared: shared.clone() },
         receiver: Receiver { channel: Some(incoming), shared: shared.clone(), ended: false, put_back: None },
@@ -175,7 +175,7 @@ const ABANDONED: quinn_proto::VarInt = quinn_proto::VarInt::from_u32(0);
 impl End {
     /// Moves as much as possible in both directions. `true` when both have ended.
     pub fn turn(&mut self, connection: &mut quinn_proto::Connection) -> bool {
-        self.shared.told.store(false, Ordering::Release);
+        self.shared.notified.store(false, Ordering::Release);
         self.write(connection);
         self.read(connection);
         self.to_app.is_none() && self.from_app.is_none()

@@ -1,4 +1,4 @@
-//! The data thread: sleeps in `poll`, then takes one turn over socket, devices, connections and peers.
+//! The data thread: an event loop that sleeps in `poll`, then services the socket, devices, connections and peers.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -55,17 +55,17 @@ mod sealed;
 #[cfg(test)]
 mod tests;
 
-/// Reads from each device in one turn, each up to 64 KiB.
+/// The number of reads from each device per iteration, each up to 64 KiB.
 const DEVICE_READS: usize = 4;
-/// With more handshakes in progress than this, unknown clients have to prove their address first.
+/// With more handshakes in progress than this, unknown clients must validate their address first (QUIC Retry).
 const HANDSHAKES: usize = 64;
 /// The thread's nice value: the packets of all containers wait for it, so it goes before the daemon's other
 /// threads.
 const NICE: i32 = -10;
 /// How long peers may take to acknowledge the last bytes of streams when the thread is to stop.
-const LAST_WORDS: Duration = Duration::from_millis(200);
-/// If the thread wakes later than this after its alarm, it was itself held up.
-const HELD_UP: Duration = Duration::from_millis(100);
+const STOP_GRACE_PERIOD: Duration = Duration::from_millis(200);
+/// If the thread wakes more than this after its deadline, it was itself stalled.
+const STALL_THRESHOLD: Duration = Duration::from_millis(100);
 
 /// The QUIC settings for each endpoint that this thread begins.
 struct Quic {
@@ -107,20 +107,20 @@ pub(super) struct Driver {
     incoming: Vec<u8>,
     buffer: Vec<u8>,
     out: Vec<u8>,
-    /// Sealed packets of this turn, for one peer.
+    /// The sealed packets of this iteration, for one peer.
     batch: Batch,
-    /// The places of a large packet's pieces.
+    /// The buffers for the segments of a large packet.
     frames: Frames,
     refusals_from: Option<Instant>,
     /// Whether there is more to send, so that the thread does not sleep.
     busy: bool,
 }
 
-/// The sources that have ended the last sleep.
+/// The event sources that the last `poll` reported as ready.
 #[derive(Debug, Default)]
 struct Ready {
     socket: bool,
-    bell: bool,
+    eventfd: bool,
     devices: Vec<NetworkId>,
 }
 
@@ -186,17 +186,17 @@ impl Driver {
         }
     }
 
-    /// Runs until the thread is told to stop, or cannot go on.
+    /// Runs until the thread is told to stop, or fails.
     fn go(&mut self) -> Result<(), Failure> {
         let mut now = Instant::now();
         loop {
-            // An overdue alarm counts from the previous turn, so that no pause is excused twice.
+            // An overdue deadline is measured from the previous iteration, so that no pause is discounted twice.
             let alarm =
                 if mem::take(&mut self.busy) { Some(now) } else { self.alarm().map(|at| at.max(now)) };
             self.sleep(alarm).map_err(Failure::Poll)?;
             now = Instant::now();
             if let Some(late) = alarm.and_then(|alarm| now.checked_duration_since(alarm))
-                && late > HELD_UP
+                && late > STALL_THRESHOLD
             {
                 (0..self.peers.len()).for_each(|slot| self.feed(slot, Input::Paused(late), now));
             }
@@ -208,7 +208,7 @@ impl Driver {
 
     /// Does everything that is due at `now` or was found by the last sleep; `false` when told to stop.
     fn turn(&mut self, now: Instant) -> bool {
-        if self.ready.bell {
+        if self.ready.eventfd {
             self.pending.extend(self.wake.take());
         }
         self.commands(now);
@@ -221,12 +221,12 @@ impl Driver {
             self.ready.devices.extend(self.devices.keys().copied());
         }
         let all_read = self.read_devices(now);
-        self.send_marks(all_read);
+        self.send_due_barriers(all_read);
         self.drive_links(now);
-        self.barriers.tell();
+        self.barriers.notify_callers();
         self.busy |= self.barriers.are_due();
         self.check_peers(now);
-        if self.stopping.is_some_and(|at| at <= now || self.has_said_all()) {
+        if self.stopping.is_some_and(|at| at <= now || self.is_flushed()) {
             self.stop(now);
             return false;
         }
@@ -234,7 +234,7 @@ impl Driver {
     }
 
     /// Whether the peers have acknowledged all bytes of all streams.
-    fn has_said_all(&mut self) -> bool {
+    fn is_flushed(&mut self) -> bool {
         self.links.values_mut().all(|link| link.connection.streams().send_streams() == 0)
     }
 
@@ -271,7 +271,7 @@ impl Driver {
         }
         let woken: Vec<bool> = fds.iter().map(|fd| !fd.revents().is_empty()).collect();
         self.ready.socket = woken[0];
-        self.ready.bell = woken[1];
+        self.ready.eventfd = woken[1];
         self.ready.devices.clear();
         let devices = self.devices.keys().zip(&woken[2..]);
         self.ready.devices.extend(devices.filter(|(_, woken)| **woken).map(|(network, _)| *network));
@@ -310,7 +310,7 @@ impl Driver {
                     let _ = reply.send(self.status(now));
                 }
                 Command::Stop => {
-                    self.stopping = Some(now + LAST_WORDS);
+                    self.stopping = Some(now + STOP_GRACE_PERIOD);
                     return;
                 }
             }
@@ -411,10 +411,10 @@ impl Driver {
             if link.connection.next_timeout().is_some_and(|at| at <= now) {
                 link.connection.handle_timeout(now);
             }
-            if !link.take_news() {
+            if !link.take_changed() {
                 continue;
             }
-            if link.connection.is_stirred() {
+            if link.connection.is_dirty() {
                 while let Some(event) = self.links.get_mut(&handle).and_then(|link| link.connection.poll()) {
                     self.link_event(handle, event, now);
                 }
@@ -422,7 +422,7 @@ impl Driver {
             }
             self.hear(handle, now);
             self.renew_keys(handle, now);
-            if self.links.get(&handle).is_some_and(|link| link.connection.is_stirred()) {
+            if self.links.get(&handle).is_some_and(|link| link.connection.is_dirty()) {
                 self.transmit(handle, now);
             }
         }
@@ -481,7 +481,7 @@ impl Driver {
             let stream = link.adopt(handle, id, &self.wake);
             // If the stream is not taken, its halves are dropped here, and that resets it.
             if self.accepted.try_send((peer.clone(), stream)).is_err() {
-                tracing::debug!(%peer, "stream refused: too many wait to be accepted");
+                tracing::debug!(%peer, "stream rejected: the accept queue is full");
             }
             link.turn(id);
         }

@@ -22,8 +22,8 @@ use crate::table::NodeId;
 
 /// Protocol name in the handshake. Changes when the meaning of datagrams or streams does.
 const ALPN: &[u8] = b"rswarm-overlay/1";
-/// The largest UDP payload assumed until the path is probed, in bytes: an Ethernet carries some more, but
-/// there may be a tunnel on the way. A smaller path is noticed as a black hole and left for 1200.
+/// The maximum UDP payload until the path is probed, in bytes. Ethernet allows a little more, but there may be a
+/// tunnel on the path. A smaller MTU is detected as a black hole, and QUIC then falls back to 1200.
 const INITIAL_MTU: u16 = 1452;
 /// The path is probed to within this many bytes, because networks are made for exactly the size that fits.
 const MTU_STEP: u16 = 1;
@@ -60,7 +60,7 @@ pub fn provider() -> CryptoProvider {
 }
 
 /// The configuration of all endpoints of this node. With the same secret as before a restart, the node
-/// recognises packets of its earlier connections, and tells their senders that these are void.
+/// recognizes packets of its earlier connections, and responds with a stateless reset.
 pub(super) fn endpoint(secret: Option<[u8; 32]>, underlay: Underlay) -> EndpointConfig {
     let mut config = EndpointConfig::default();
     let made = || {
@@ -74,7 +74,7 @@ pub(super) fn endpoint(secret: Option<[u8; 32]>, underlay: Underlay) -> Endpoint
         config.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(ids)));
         config.reset_key(Arc::new(key));
     }
-    // So that QUIC packets can be told from those sealed without QUIC.
+    // So that QUIC packets can be distinguished from those sealed without QUIC.
     config.grease_quic_bit(false);
     config.max_udp_payload_size(underlay.payload()).expect("a link carries what QUIC needs");
     config
@@ -98,9 +98,9 @@ pub(super) fn configs(
     Ok((Arc::new(server), client))
 }
 
-/// The node named by the chain that the peer has shown.
-pub(super) fn node_of(identity: &dyn Identity, shown: Option<Box<dyn Any>>) -> Option<NodeId> {
-    let chain = shown?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
+/// The node named by the chain that the peer has presented.
+pub(super) fn node_of(identity: &dyn Identity, presented: Option<Box<dyn Any>>) -> Option<NodeId> {
+    let chain = presented?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
     identity.node_of(&chain)
 }
 
@@ -135,7 +135,7 @@ struct FixedWindow {
     acknowledged: u64,
 }
 
-/// How many packets the peer has acknowledged, each counted once. The number of acknowledgement frames would
+/// How many packets the peer has acknowledged, each counted once. The number of ACK frames would
 /// not do: they are repeated with other frames, and do not prove that the peer still receives packets.
 pub fn acknowledged(connection: &Connection) -> u64 {
     let state = connection.congestion_state().clone_box().into_any();

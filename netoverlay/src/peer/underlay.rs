@@ -1,4 +1,4 @@
-//! The largest packet between two nodes, as far as this node's own link tells.
+//! The maximum packet size between two nodes, according to this node's own link.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -12,7 +12,7 @@ use crate::{
 
 /// The MTU of an Ethernet, in bytes.
 const ETHERNET: u32 = 1500;
-/// The largest MTU that is believed, in bytes: jumbo frames. The loopback and some fabrics claim more.
+/// The maximum MTU that is trusted, in bytes: jumbo frames. The loopback and some fabrics claim more.
 const JUMBO: u32 = 9000;
 /// Every path of QUIC carries this much (RFC 9000, 14), in bytes.
 const PAYLOAD_MIN: u32 = 1200;
@@ -30,7 +30,7 @@ pub struct Underlay {
 
 impl Underlay {
     /// From the link of the calling thread's network namespace that has `address`. If no link has it, it
-    /// belongs to a gateway in front of this machine, and the link that leads outside counts.
+    /// belongs to a NAT gateway in front of this machine, and the link with the default route is used.
     pub async fn of(address: IpAddr) -> Self {
         let mut mtu = link_mtu(address).await;
         if let (None, Ok(address)) = (mtu, outward(address.is_ipv4())) {

@@ -11,15 +11,15 @@ use rustix::event::EventfdFlags;
 /// The queue. Its senders bound it: one entry for each stream at most, and one for each call in progress.
 #[derive(Debug)]
 pub(super) struct Wake<T> {
-    bell: OwnedFd,
-    /// `None` once the thread has ended.
+    eventfd: OwnedFd,
+    /// `None` once the thread has exited.
     queue: Mutex<Option<Vec<T>>>,
 }
 
 impl<T> Wake<T> {
     pub fn new() -> io::Result<Self> {
-        let bell = rustix::event::eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
-        Ok(Self { bell, queue: Mutex::new(Some(Vec::new())) })
+        let eventfd = rustix::event::eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
+        Ok(Self { eventfd, queue: Mutex::new(Some(Vec::new())) })
     }
 
     /// Adds an entry and wakes the thread. If the thread has ended, the entry is dropped.
@@ -32,20 +32,20 @@ impl<T> Wake<T> {
         };
         if first {
             // Fails only when the counter is full, and then the thread is being woken already.
-            let _ = rustix::io::write(&self.bell, &1u64.to_ne_bytes());
+            let _ = rustix::io::write(&self.eventfd, &1u64.to_ne_bytes());
         }
     }
 
     /// Takes all entries and resets the eventfd.
     pub fn take(&self) -> Vec<T> {
         // Read before the queue is emptied, so that an entry added in between wakes the thread again.
-        let _ = rustix::io::read(&self.bell, &mut [0; 8]);
+        let _ = rustix::io::read(&self.eventfd, &mut [0; 8]);
         let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
         queue.as_mut().map(mem::take).unwrap_or_default()
     }
 
-    /// Closes the queue when the thread ends. Waiting and later entries are dropped, so that their callers do
-    /// not wait for an answer.
+    /// Closes the queue when the thread exits. Queued and later entries are dropped, so that their callers do not wait
+    /// for a response.
     pub fn close(&self) {
         let waited = self.queue.lock().unwrap_or_else(PoisonError::into_inner).take();
         drop(waited);
@@ -54,6 +54,6 @@ impl<T> Wake<T> {
 
 impl<T> AsFd for Wake<T> {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.bell.as_fd()
+        self.eventfd.as_fd()
     }
 }

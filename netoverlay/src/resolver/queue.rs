@@ -1,5 +1,4 @@
-//! One container's questions to upstream servers: a number of them are under way at once, and others wait for
-//! their turn.
+//! Limits the concurrent upstream queries of one container, and queues the others.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,41 +7,41 @@ use tokio::{
     time::timeout,
 };
 
-/// How long a question waits for its turn: its client asks again after 5 s.
-const PATIENCE: Duration = Duration::from_secs(4);
+/// How long a query may be queued: its client retries after 5 s.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Debug)]
 pub(super) struct Queue {
-    places: Arc<Semaphore>,
-    turns: Arc<Semaphore>,
+    capacity: Arc<Semaphore>,
+    in_flight_permits: Arc<Semaphore>,
 }
 
-/// One question's place in the queue, until it is dropped.
+/// One query's entry in the queue, released on drop.
 #[derive(Debug)]
-pub(super) struct Place {
-    turns: Arc<Semaphore>,
-    _place: OwnedSemaphorePermit,
+pub(super) struct QueueEntry {
+    in_flight_permits: Arc<Semaphore>,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl Queue {
-    pub fn new(under_way: usize, waiting: usize) -> Self {
+    pub fn new(in_flight: usize, waiting: usize) -> Self {
         Self {
-            places: Arc::new(Semaphore::new(under_way + waiting)),
-            turns: Arc::new(Semaphore::new(under_way)),
+            capacity: Arc::new(Semaphore::new(in_flight + waiting)),
+            in_flight_permits: Arc::new(Semaphore::new(in_flight)),
         }
     }
 
-    /// Takes a place, unless too many questions wait already.
-    pub fn enter(&self) -> Option<Place> {
-        let place = self.places.clone().try_acquire_owned().ok()?;
-        Some(Place { turns: self.turns.clone(), _place: place })
+    /// Enqueues a query, unless the queue is full.
+    pub fn enter(&self) -> Option<QueueEntry> {
+        let permit = self.capacity.clone().try_acquire_owned().ok()?;
+        Some(QueueEntry { in_flight_permits: self.in_flight_permits.clone(), _permit: permit })
     }
 }
 
-impl Place {
-    /// Waits until the question may be asked. It is under way until the result is dropped.
+impl QueueEntry {
+    /// Waits until the query may be sent. It is in flight until the result is dropped.
     pub async fn turn(&self) -> Option<SemaphorePermit<'_>> {
-        timeout(PATIENCE, self.turns.acquire()).await.ok()?.ok()
+        timeout(QUEUE_TIMEOUT, self.in_flight_permits.acquire()).await.ok()?.ok()
     }
 }
 

@@ -1,4 +1,4 @@
-//! Asks name servers outside of the overlay: the first one that looks the name up has the last word.
+//! Queries DNS servers outside of the overlay. The first one that resolves the name, or denies it, is authoritative.
 
 use std::{
     io,
@@ -15,58 +15,58 @@ use tokio::{
 use super::DATAGRAM_MAX;
 use crate::decide::names::Transport;
 
-/// Time for one server to answer.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// The timeout for one server.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Asks `servers` in order. If all that reply have refused, this returns the first refusal.
-pub(super) async fn ask(servers: &[SocketAddr], question: &[u8], transport: Transport) -> Option<Vec<u8>> {
+/// Queries `servers` in order. If all that reply return an error, this returns the first error.
+pub(super) async fn ask(servers: &[SocketAddr], query: &[u8], transport: Transport) -> Option<Vec<u8>> {
     let mut refusal = None;
     for server in servers {
         let asked = async {
             match transport {
-                Transport::Udp => ask_udp(*server, question).await,
-                Transport::Tcp => ask_tcp(*server, question).await,
+                Transport::Udp => query_udp(*server, query).await,
+                Transport::Tcp => query_tcp(*server, query).await,
             }
         };
-        match timeout(PATIENCE, asked).await {
+        match timeout(QUERY_TIMEOUT, asked).await {
             Ok(Ok(reply)) if is_refusal(&reply) => {
-                tracing::debug!(%server, "upstream name server did not look a name up");
+                tracing::debug!(%server, "upstream DNS server rejected the query");
                 refusal.get_or_insert(reply);
             }
             Ok(Ok(reply)) => return Some(reply),
-            Ok(Err(error)) => tracing::debug!(%server, %error, "upstream name server failed"),
-            Err(_) => tracing::debug!(%server, "upstream name server does not answer"),
+            Ok(Err(error)) => tracing::debug!(%server, %error, "upstream DNS server failed"),
+            Err(_) => tracing::debug!(%server, "upstream DNS server timed out"),
         }
     }
     refusal
 }
 
-/// Whether the server has said nothing about the name: SERVFAIL, NOTIMP or REFUSED. Programs on the host ask
-/// their next server then; a container knows only this one, which has to do it for them.
+/// Whether the reply has no information about the name: SERVFAIL, NOTIMP or REFUSED. Resolvers on the host then try
+/// their next server; a container knows only this one, which has to do that for it.
 fn is_refusal(reply: &[u8]) -> bool {
     reply.get(3).is_some_and(|flags| matches!(flags & 0x0f, 2 | 4 | 5))
 }
 
-pub(super) async fn ask_udp(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
+pub(super) async fn query_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let any: SocketAddr =
         if server.is_ipv4() { (Ipv4Addr::UNSPECIFIED, 0).into() } else { (Ipv6Addr::UNSPECIFIED, 0).into() };
     let socket = UdpSocket::bind(any).await?;
     socket.connect(server).await?;
-    socket.send(question).await?;
+    socket.send(query).await?;
     let mut reply = vec![0; DATAGRAM_MAX];
     loop {
         let length = socket.recv(&mut reply).await?;
-        // The port is random and the socket connected; the id tells this answer from a late one.
-        if length >= 12 && reply[..2] == question[..2] {
+        // The port is random and the socket connected; the ID distinguishes this response from a late one.
+        if length >= 12 && reply[..2] == query[..2] {
             reply.truncate(length);
             return Ok(reply);
         }
     }
 }
 
-pub(super) async fn ask_tcp(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
+pub(super) async fn query_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let mut connection = TcpStream::connect(server).await?;
-    write_message(&mut connection, question).await?;
+    write_message(&mut connection, query).await?;
     read_message(&mut connection).await
 }
 
@@ -104,23 +104,23 @@ mod tests {
                 break (udp, tcp, address);
             }
         };
-        let reply = move |question: &[u8]| {
-            let mut reply = names::failure(question).unwrap();
+        let reply = move |query: &[u8]| {
+            let mut reply = names::failure(query).unwrap();
             reply[3] = (reply[3] & 0xf0) | code.low();
             reply
         };
         tokio::spawn(async move {
-            let mut question = [0; 512];
+            let mut query = [0; 512];
             loop {
-                let (length, from) = udp.recv_from(&mut question).await.unwrap();
-                udp.send_to(&reply(&question[..length]), from).await.unwrap();
+                let (length, from) = udp.recv_from(&mut query).await.unwrap();
+                udp.send_to(&reply(&query[..length]), from).await.unwrap();
             }
         });
         tokio::spawn(async move {
             loop {
                 let (mut connection, _) = tcp.accept().await.unwrap();
-                let question = read_message(&mut connection).await.unwrap();
-                write_message(&mut connection, &reply(&question)).await.unwrap();
+                let query = read_message(&mut connection).await.unwrap();
+                write_message(&mut connection, &reply(&query)).await.unwrap();
             }
         });
         address
@@ -129,9 +129,9 @@ mod tests {
     #[tokio::test]
     async fn the_next_server_is_asked_unless_this_one_has_looked_the_name_up() {
         use ResponseCode::{NXDomain, NoError, NotImp, Refused, ServFail};
-        let mut question = Message::query();
-        question.add_query(Query::query(Name::from_utf8("example.org.").unwrap(), RecordType::A));
-        let question = question.to_vec().unwrap();
+        let mut query = Message::query();
+        query.add_query(Query::query(Name::from_utf8("example.org.").unwrap(), RecordType::A));
+        let query = query.to_vec().unwrap();
         for (codes, answer) in [
             ([ServFail, NoError], NoError),
             ([Refused, NXDomain], NXDomain),
@@ -142,7 +142,7 @@ mod tests {
         ] {
             let servers = [server(codes[0]).await, server(codes[1]).await];
             for transport in [Transport::Udp, Transport::Tcp] {
-                let reply = ask(&servers, &question, transport).await.unwrap();
+                let reply = ask(&servers, &query, transport).await.unwrap();
                 let code = Message::from_vec(&reply).unwrap().metadata.response_code;
                 assert_eq!(code, answer, "{codes:?} over {transport:?}");
             }

@@ -5,7 +5,7 @@ use rswarm_netoverlay::{
     decide::{
         datagram::{self, Datagram, Offer},
         forward::{Routes, Slot},
-        names::{self, Answer, Names, Transport},
+        names::{self, Resolution, Names, Transport},
         segment::{Coalescer, VIRTIO, split},
         too_big,
     },
@@ -197,7 +197,7 @@ pub fn packet(bytes: &[u8]) {
 pub fn question(bytes: &[u8]) {
     let names = Names::new(&table());
     for transport in [Transport::Udp, Transport::Tcp] {
-        let Answer::Reply(reply) =
+        let Resolution::Reply(reply) =
             names.answer(&[(net(), std::net::Ipv4Addr::UNSPECIFIED)], bytes, transport, 1)
         else {
             continue;

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use rswarm_netoverlay::{
     decide::{
         forward::{Reason, Routes, Slot},
-        released_addresses::{LINGERS, ReleasedAddresses},
+        released_addresses::{LINGER_PERIOD, ReleasedAddresses},
     },
     table::{Endpoint, Network, NetworkId, Node, NodeId, Table},
 };
@@ -83,7 +83,7 @@ fn the_last_packets_of_a_task_are_routed_after_it_left_the_table() {
     assert_eq!(routes(&former).outgoing(net(1), &answer), Ok(B));
     assert_eq!(routes(&former).incoming(net(1), B, &packet(TCP, 11, 10, b"ok")), Ok(()));
     assert_eq!(routes(&former).incoming(net(1), C, &packet(TCP, 11, 10, b"ok")), Err(Reason::Spoofed));
-    assert!(former.prune(now + LINGERS));
+    assert!(former.prune(now + LINGER_PERIOD));
     assert_eq!(routes(&former).outgoing(net(1), &answer), Err(Reason::UnknownNetwork));
 }
 

@@ -15,7 +15,7 @@ use crate::device::{
 
 /// The size of a packet filter, over all tables.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Holds {
+pub struct FilterSize {
     /// Tables.
     pub tables: usize,
     /// Chains.
@@ -97,8 +97,8 @@ impl Nft {
     }
 
     /// The size of the packet filter.
-    pub fn holds(&self) -> Result<Holds> {
-        let mut holds = Holds { tables: self.tables()?.len(), ..Holds::default() };
+    pub fn holds(&self) -> Result<FilterSize> {
+        let mut holds = FilterSize { tables: self.tables()?.len(), ..FilterSize::default() };
         for family in [Family::Inet, Family::Ip, Family::Ip6] {
             self.socket.dump(&request(GET_CHAIN, family, "list chains"), |_| holds.chains += 1)?;
             self.socket.dump(&request(GET_RULE, family, "list rules"), |_| holds.rules += 1)?;
@@ -131,7 +131,7 @@ impl Nft {
 
 impl Drop for Nft {
     fn drop(&mut self) {
-        self.socket.close_elsewhere();
+        self.socket.close_in_background();
     }
 }
 

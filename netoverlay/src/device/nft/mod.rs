@@ -9,7 +9,7 @@ mod decode;
 mod encode;
 mod kernel;
 
-pub use kernel::{Holds, Nft};
+pub use kernel::{FilterSize, Nft};
 
 /// The longest name of a table, chain, set or map, in bytes.
 pub const NAME_LEN_MAX: usize = 255;
@@ -95,7 +95,7 @@ impl Base {
     }
 }
 
-/// The usual priorities of base chains.
+/// The standard priorities of base chains.
 pub mod priority {
     /// Marks that routing uses.
     pub const MANGLE: i32 = -150;
@@ -214,9 +214,9 @@ pub enum Verdict {
 /// How one of several targets is picked, for each new connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pick {
-    /// One after the other.
+    /// In rotation.
     RoundRobin,
-    /// By chance.
+    /// At random.
     Random,
     /// The same for the same source address, as long as the targets stay.
     BySource,
@@ -231,7 +231,7 @@ pub enum Target {
     Of(Pick, Vec<IpAddr>),
 }
 
-/// How a packet is refused.
+/// How a packet is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// TCP is reset; match the protocol before.
@@ -245,19 +245,19 @@ pub enum Refusal {
 /// A part of a rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Statement {
-    /// Goes on only if the field has this value.
+    /// Matches if the field has this value.
     Is(Field, Value),
-    /// Goes on only if the field has another value.
+    /// Matches if the field has another value.
     IsNot(Field, Value),
-    /// Goes on only if one of the bits is set.
+    /// Matches if one of the bits is set.
     AnyOf(Field, u32),
-    /// Goes on only if the address is within the prefix.
+    /// Matches if the address is within the prefix.
     Within(Field, IpAddr, u8),
-    /// Goes on only if the fields, taken together, are an element of the set.
+    /// Matches if the concatenation of the fields is an element of the set.
     In(Vec<Field>, String),
-    /// Goes on only if they are not.
+    /// Matches if it is not.
     NotIn(Vec<Field>, String),
-    /// Looks the fields up in a verdict map; goes on if they are not there.
+    /// Looks up the fields in a verdict map; continues if they are not found.
     VerdictOf(Vec<Field>, String),
     /// Ends with a verdict.
     Verdict(Verdict),
@@ -269,7 +269,7 @@ pub enum Statement {
     Masquerade,
     /// Rewrites the destination to this namespace and the port.
     Redirect(u16),
-    /// Answers with an error.
+    /// Rejects the packet with an error.
     Reject(Refusal),
     /// Marks the packet.
     SetMark(u32),
@@ -279,7 +279,7 @@ pub enum Statement {
     MarkFromCt,
     /// Copies the packet's mark to the connection.
     CtMarkFromMark,
-    /// Lowers the segment size in a TCP handshake to what the route carries; match SYN before.
+    /// Clamps the MSS in a TCP handshake to the route's MTU; match SYN first.
     ClampMss,
     /// Counts packets and bytes.
     Counter,

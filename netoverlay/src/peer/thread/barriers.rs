@@ -14,11 +14,11 @@ use crate::{
     table::NodeId,
 };
 
-/// The most packets that wait in a device: the length of its queue (`TUN_READQ_SIZE` in the kernel). After so
+/// The maximum number of packets queued in a device (`TUN_READQ_SIZE` in the kernel). After this
 /// many reads, the packets from before the barrier have been read, even if the device is never empty.
 const QUEUE: usize = 500;
-/// The most barriers of one kind that wait; more are dropped, and the caller has to ask again.
-const WAITING: usize = 4096;
+/// The maximum number of queued barriers of one kind; more are dropped, and the caller has to retry.
+const PENDING_MAX: usize = 4096;
 
 /// The barriers of all connections.
 #[derive(Default)]
@@ -28,7 +28,7 @@ pub(super) struct Barriers {
     due: Vec<Due>,
     /// Barriers that have not come back.
     open: FastMap<u64, (ConnectionHandle, mpsc::Sender<bool>)>,
-    /// The callers whose barriers have come back in this turn.
+    /// The callers whose barriers were acknowledged in this iteration.
     back: Vec<mpsc::Sender<bool>>,
 }
 
@@ -41,28 +41,28 @@ struct Due {
 impl Barriers {
     fn ask(&mut self, handle: ConnectionHandle, reply: mpsc::Sender<bool>) {
         self.open.retain(|_, (_, reply)| !reply.is_closed());
-        if self.open.len() < WAITING {
+        if self.open.len() < PENDING_MAX {
             self.count += 1;
             self.open.insert(self.count, (handle, reply));
             self.due.push(Due {
                 handle,
-                barrier: Barrier { number: self.count, is_answer: false },
+                barrier: Barrier { number: self.count, is_ack: false },
                 turns: 0,
             });
         }
     }
 
-    /// Takes a barrier that has arrived. The packets before it are delivered later in this turn.
+    /// Handles a received barrier. The packets before it are delivered later in this iteration.
     pub fn take(&mut self, handle: ConnectionHandle, barrier: Barrier) {
-        if barrier.is_answer {
+        if barrier.is_ack {
             // Only the peer that it was sent to may return it.
             if self.open.get(&barrier.number).is_some_and(|(sent, _)| *sent == handle)
                 && let Some((_, reply)) = self.open.remove(&barrier.number)
             {
                 self.back.push(reply);
             }
-        } else if self.due.len() < WAITING {
-            self.due.push(Due { handle, barrier: Barrier { is_answer: true, ..barrier }, turns: 0 });
+        } else if self.due.len() < PENDING_MAX {
+            self.due.push(Due { handle, barrier: Barrier { is_ack: true, ..barrier }, turns: 0 });
         }
     }
 
@@ -71,10 +71,10 @@ impl Barriers {
         !self.due.is_empty()
     }
 
-    /// Answers the callers whose barriers came back: the packets before these have been delivered.
-    pub fn tell(&mut self) {
+    /// Notifies the callers whose barriers were acknowledged: the packets before these have been delivered.
+    pub fn notify_callers(&mut self) {
         for reply in self.back.drain(..) {
-            // A caller that has given up waiting needs no answer.
+            // The caller may have stopped waiting.
             let _ = reply.try_send(true);
         }
     }
@@ -100,8 +100,8 @@ impl Driver {
     }
 
     /// Sends the barriers that are due, now that the devices have been read: to the end, or as much as one
-    /// turn allows.
-    pub(super) fn send_marks(&mut self, all_read: bool) {
+    /// iteration allows.
+    pub(super) fn send_due_barriers(&mut self, all_read: bool) {
         for mut due in mem::take(&mut self.barriers.due) {
             due.turns += 1;
             if !all_read && due.turns * DEVICE_READS < QUEUE {

@@ -1,7 +1,6 @@
-//! Large packets of containers, read from the device straight into the places from which their pieces are sent.
-//! Between these places there is room for headers and seals, so that the program copies no payload. The places
-//! follow from the shape of an earlier packet; a packet of another shape is put together, and goes the usual
-//! way.
+//! Zero-copy segmentation: large packets from containers are read from the device directly into the frames from which
+//! their segments are sent. Each frame has space for headers and the authentication tag, so no payload is copied. The
+//! layout is predicted from an earlier packet; a packet with another shape is reassembled, and takes the regular path.
 
 use std::{io::IoSliceMut, os::fd::OwnedFd, sync::atomic::Ordering, time::Instant};
 
@@ -20,9 +19,9 @@ use crate::{
     table::NetworkId,
 };
 
-/// Packets of fewer pieces go the usual way, on which several of them leave in one call.
-const PIECES_MIN: usize = 16;
-/// After so many packets of other shapes in a row, no more are foreseen until another large one comes.
+/// Packets with fewer segments take the regular path, which batches several of them into one call.
+const SEGMENTS_MIN: usize = 16;
+/// After this many consecutive mispredictions, prediction is off until the next large packet.
 const MISSES_MAX: u8 = 8;
 
 /// The result of a read from a device.
@@ -35,14 +34,14 @@ pub(super) enum Read {
     Packet(usize),
 }
 
-/// The places of the pieces of one packet.
+/// The frames for the segments of one packet.
 pub(super) struct Frames {
     /// The shape that the next packet is expected to have.
     shape: Option<Shape>,
     misses: u8,
     /// The virtio header, and the packet's own headers.
     head: [u8; VIRTIO + HEADERS_MAX],
-    /// For each piece [`HEAD`] bytes, its datagram's header, its own headers, its payload, and [`TAG`] bytes.
+    /// For each segment [`HEAD`] bytes, its datagram's header, its own headers, its payload, and [`TAG`] bytes.
     bytes: Vec<u8>,
 }
 
@@ -52,7 +51,7 @@ impl Default for Frames {
     }
 }
 
-/// The distance from one piece to the next, in bytes.
+/// The distance from one frame to the next, in bytes.
 fn stride(shape: Shape) -> usize {
     OVERHEAD + shape.headers + shape.size
 }
@@ -63,25 +62,24 @@ fn payload_at(shape: Shape) -> usize {
 }
 
 impl Frames {
-    /// Reads a packet into the places of its pieces, and what is left into `buffer`, at its place in the whole.
-    /// Returns the length.
+    /// Reads a packet into the frames, and any overflow into `buffer`, at its offset in the packet. Returns the length.
     fn read(&mut self, device: &OwnedFd, shape: Shape, buffer: &mut [u8]) -> rustix::io::Result<usize> {
         let rest = VIRTIO + shape.headers + self.payload_max(shape);
-        let mut places = Vec::with_capacity(SEGMENTS + 2);
-        places.push(IoSliceMut::new(&mut self.head[..VIRTIO + shape.headers]));
+        let mut slices = Vec::with_capacity(SEGMENTS + 2);
+        slices.push(IoSliceMut::new(&mut self.head[..VIRTIO + shape.headers]));
         for frame in self.bytes.chunks_exact_mut(stride(shape)).take(SEGMENTS) {
-            places.push(IoSliceMut::new(&mut frame[payload_at(shape)..][..shape.size]));
+            slices.push(IoSliceMut::new(&mut frame[payload_at(shape)..][..shape.size]));
         }
-        places.push(IoSliceMut::new(&mut buffer[rest..]));
-        rustix::io::readv(device, &mut places)
+        slices.push(IoSliceMut::new(&mut buffer[rest..]));
+        rustix::io::readv(device, &mut slices)
     }
 
-    /// The most payload that has a place, in bytes.
+    /// The maximum payload that fits into the frames, in bytes.
     fn payload_max(&self, shape: Shape) -> usize {
         (self.bytes.len() / stride(shape)).min(SEGMENTS) * shape.size
     }
 
-    /// Copies a packet that was read into the places of `shape` to the rest of it in `buffer`.
+    /// Reassembles in `buffer` a packet that was read into the frames of `shape`.
     fn gather(&self, shape: Shape, length: usize, buffer: &mut [u8]) {
         let head = VIRTIO + shape.headers;
         let (first, others) =
@@ -92,12 +90,12 @@ impl Frames {
         }
     }
 
-    /// Learns from a packet that went the usual way which shape the next one may have.
+    /// Predicts the shape of the next packet from one that took the regular path.
     fn learn(&mut self, read: &[u8]) {
         let headers =
             read.split_first_chunk().and_then(|(virtio, packet)| Headers::of(virtio, packet).ok()?);
         let shape = headers.map(|headers| headers.shape());
-        let is_large = |shape: &Shape| read.len() >= VIRTIO + shape.headers + PIECES_MIN * shape.size;
+        let is_large = |shape: &Shape| read.len() >= VIRTIO + shape.headers + SEGMENTS_MIN * shape.size;
         if let Some(shape) = shape.filter(is_large) {
             (self.shape, self.misses) = (Some(shape), 0);
         } else {
@@ -106,7 +104,7 @@ impl Frames {
         }
     }
 
-    /// Whether the places of the next packet's pieces are known.
+    /// Whether there is a prediction for the next packet.
     #[cfg(test)]
     pub fn are_known(&self) -> bool {
         self.shape.is_some()
@@ -114,17 +112,17 @@ impl Frames {
 }
 
 impl Driver {
-    /// Reads a packet from the device of `network`. If its shape was foreseen, it is sent at once; otherwise it
+    /// Reads a packet from the device of `network`. If its shape was predicted, it is sent at once; otherwise it
     /// is in `buffer`.
     pub(super) fn read_packet(&mut self, network: NetworkId, buffer: &mut [u8], now: Instant) -> Read {
         let Some(device) = self.devices.get(&network) else { return Read::Nothing };
-        let foreseen = self.frames.shape;
-        let read = match foreseen {
+        let predicted = self.frames.shape;
+        let read = match predicted {
             Some(shape) => self.frames.read(device, shape, buffer),
             None => rustix::io::read(device, &mut *buffer),
         };
         let Ok(length) = read else { return Read::Nothing };
-        if let Some(shape) = foreseen {
+        if let Some(shape) = predicted {
             if self.send_frames(network, shape, length, now).is_some() {
                 self.frames.misses = 0;
                 return Read::Sent;
@@ -135,7 +133,7 @@ impl Driver {
         Read::Packet(length)
     }
 
-    /// Sends the packet that lies in its places; `None`, with everything as it was, if it has another shape or
+    /// Sends the packet that is in the frames; `None`, with everything as it was, if it has another shape or
     /// cannot be sealed.
     fn send_frames(&mut self, network: NetworkId, shape: Shape, length: usize, now: Instant) -> Option<()> {
         let payload = length.checked_sub(VIRTIO + shape.headers).filter(|payload| *payload > 0)?;
@@ -145,7 +143,7 @@ impl Driver {
         let Frames { head, bytes, .. } = &mut self.frames;
         let (virtio, packet) = head[..VIRTIO + shape.headers].split_first_chunk()?;
         let headers = Headers::of(virtio, packet).ok()?.filter(|headers| headers.shape() == shape)?;
-        // If there is no way, the usual one counts why.
+        // If there is no route, the regular path counts the drop.
         let slot = self.routes.outgoing_by_headers(network, packet, length - VIRTIO).ok()?;
         let handle = self.peers.get(slot as usize)?.state.usable()?;
         let link = self.links.get_mut(&handle)?;
@@ -167,7 +165,7 @@ impl Driver {
                 sealed += frame.len();
                 sent += 1;
             } else {
-                // The key is used up, and the rest takes the way of packets without one.
+                // The key is exhausted, so the remaining segments are sent as QUIC datagrams.
                 let datagram = Bytes::copy_from_slice(&frame[HEAD..frame.len() - TAG]);
                 let _ = link.send(datagram, &self.counters);
             }

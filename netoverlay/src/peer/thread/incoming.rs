@@ -1,5 +1,5 @@
 //! The path of a packet from a peer into a device. The packets of one read are written before the next read,
-//! while the processor's caches still hold them.
+//! while they are still in the CPU cache.
 
 use std::{io::IoSlice, os::fd::OwnedFd, sync::atomic::Ordering, time::Instant};
 
@@ -20,7 +20,7 @@ use crate::{
     table::NetworkId,
 };
 
-/// Reads from the socket in one turn, each up to 64 KiB.
+/// The number of reads from the socket per iteration, each up to 64 KiB.
 const SOCKET_READS: usize = 8;
 
 impl Driver {

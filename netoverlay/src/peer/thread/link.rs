@@ -25,28 +25,28 @@ use crate::{
     },
 };
 
-/// The most transmits of one connection in one turn, each up to 64 KiB.
+/// The maximum number of transmits per connection and iteration, each up to 64 KiB.
 const TRANSMITS: usize = 16;
-/// Segments in one transmit, at most.
+/// The maximum number of segments in one transmit.
 const SEGMENTS: usize = 64;
 /// Packets of at least this length, in bytes, could be too large for a path.
 const LARGE: usize = 1100;
 /// For this long after a connection is made, its path is being probed, and packets too large now may fit soon.
 const PROBING: Duration = Duration::from_secs(1);
 /// While large packets are sent, the path is tested this often.
-const TRY_EVERY: Duration = Duration::from_millis(200);
+const PATH_TEST_INTERVAL: Duration = Duration::from_millis(200);
 /// From the replacement of a key to the update of QUIC's own keys, which is one for both directions.
 const UPDATE_AFTER: Duration = Duration::from_secs(1);
 
 /// A connection that knows whether it was used since it was last driven; if not, it need not be driven again.
 pub(super) struct Watched {
     connection: Connection,
-    is_stirred: bool,
+    is_dirty: bool,
 }
 
 impl Watched {
     pub fn new(connection: Connection) -> Self {
-        Self { connection, is_stirred: true }
+        Self { connection, is_dirty: true }
     }
 
     /// When the connection is to be driven at the latest.
@@ -58,13 +58,13 @@ impl Watched {
         self.connection.poll_endpoint_events()
     }
 
-    pub fn is_stirred(&self) -> bool {
-        self.is_stirred
+    pub fn is_dirty(&self) -> bool {
+        self.is_dirty
     }
 
     /// Notes that the connection has been driven.
     pub fn rest(&mut self) {
-        self.is_stirred = false;
+        self.is_dirty = false;
     }
 
     /// The largest datagram the path carries, in bytes.
@@ -83,7 +83,7 @@ impl Deref for Watched {
 
 impl DerefMut for Watched {
     fn deref_mut(&mut self) -> &mut Connection {
-        self.is_stirred = true;
+        self.is_dirty = true;
         &mut self.connection
     }
 }
@@ -95,11 +95,11 @@ pub(super) struct Link {
     pub since: Instant,
     /// The slot of the peer that has adopted the connection, to attribute packets to it.
     pub peer: Option<Slot>,
-    /// The count of genuine frames and packets when last looked at.
+    /// The count of authenticated frames and packets at the last check.
     pub heard: u64,
-    /// The count of opened sealed packets when last looked at.
+    /// The count of opened sealed packets at the last check.
     pub opened: u64,
-    /// The count of acknowledged packets when last looked at.
+    /// The count of acknowledged packets at the last check.
     pub acknowledged: u64,
     pub streams: HashMap<StreamId, stream::End>,
     pub seals: Seals,
@@ -113,9 +113,9 @@ pub(super) struct Link {
 
 impl Link {
     /// Whether anything has happened since the last call.
-    pub fn take_news(&mut self) -> bool {
+    pub fn take_changed(&mut self) -> bool {
         let opened = self.seals.opened();
-        mem::replace(&mut self.opened, opened) != opened || self.connection.is_stirred()
+        mem::replace(&mut self.opened, opened) != opened || self.connection.is_dirty()
     }
 
     /// Fails if the datagram is larger than the path carries; other reasons to drop it are only counted.
@@ -143,7 +143,7 @@ impl Link {
         u16::try_from(datagram.checked_sub(HEADER)?).ok()
     }
 
-    /// The addresses for packets that are sealed beside QUIC.
+    /// The addresses for packets that are sealed outside of QUIC.
     pub fn path(&self) -> Path {
         Path { remote: self.connection.remote_address(), local: self.connection.local_ip() }
     }
@@ -170,7 +170,7 @@ impl Link {
     }
 
     /// Offers a key.
-    pub fn tell(&mut self, offer: &Offer) {
+    pub fn send_offer(&mut self, offer: &Offer) {
         let _ = self.connection.datagrams().send(offer.datagram().into(), true);
     }
 
@@ -182,21 +182,21 @@ impl Link {
     /// Whether to test the path now: from time to time, while large packets are sent without acknowledgement.
     /// QUIC notices if the test packet is lost.
     pub fn try_path(&mut self, now: Instant) -> bool {
-        let due = self.untried && now.duration_since(self.tried) >= TRY_EVERY;
+        let due = self.untried && now.duration_since(self.tried) >= PATH_TEST_INTERVAL;
         if due {
             (self.tried, self.untried) = (now, false);
         }
         due
     }
 
-    /// Sends a packet as large as the path is believed to carry.
+    /// Sends a packet of the size of the assumed path MTU.
     pub fn fill(&mut self) {
         if let Some(length) = self.connection.datagram_max() {
             let _ = self.connection.datagrams().send(Bytes::from(vec![0; length]), true);
         }
     }
 
-    /// The count of genuine frames and packets received, of the kinds that a live peer sends.
+    /// The count of authenticated frames and packets received, of the kinds that a live peer sends.
     pub fn genuine(&self) -> u64 {
         let got = self.connection.stats().frame_rx;
         let frames =
@@ -219,7 +219,7 @@ impl Link {
         }
     }
 
-    /// Sends everything that is due; `true` if more is left than one turn allows.
+    /// Sends everything that is due; `true` if more is left than one iteration allows.
     pub fn transmit(&mut self, socket: &Udp, out: &mut Vec<u8>, now: Instant) -> bool {
         let segments = SEGMENTS.min(DATAGRAM_MAX / usize::from(self.connection.current_mtu()).max(1));
         for _ in 0..TRANSMITS {

@@ -18,9 +18,9 @@ use crate::{
     table::NetworkId,
 };
 
-/// The most packets that wait for a peer without a working connection.
-const WAITING: usize = 256;
-/// The most datagrams in one call: the kernel does not cut more.
+/// The maximum number of packets queued for a peer without a working connection.
+const PENDING_MAX: usize = 256;
+/// The maximum number of datagrams in one call, which is the kernel's GSO limit.
 pub(super) const SEGMENTS: usize = 64;
 
 /// Sealed packets for one address, all of one length but the last, which may be shorter: they leave in one
@@ -36,8 +36,8 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    /// Makes room for a packet of `length` bytes for `to`, and returns the buffer to append it to.
-    fn room(&mut self, to: Path, length: usize, socket: &Udp) -> &mut Vec<u8> {
+    /// Reserves space for a packet of `length` bytes for `to`, and returns the buffer to append it to.
+    fn reserve_packet(&mut self, to: Path, length: usize, socket: &Udp) -> &mut Vec<u8> {
         if self.closed
             || self.to != Some(to)
             || length > self.segment
@@ -64,9 +64,8 @@ impl Batch {
 }
 
 impl Driver {
-    /// Sends one read from a device of `network`, a virtio header and a packet. The packet may have to be cut,
-    /// but goes to one peer. If it is larger than the path to that peer carries, the size that fits is
-    /// returned, in bytes.
+    /// Sends one read from a device of `network`, a virtio header and a packet. The packet may have to be segmented,
+    /// but goes to one peer. If it exceeds the path MTU to that peer, that MTU is returned, in bytes.
     pub(super) fn send(&mut self, network: NetworkId, read: &[u8], now: Instant) -> Option<u16> {
         let packet = read.get(VIRTIO..).unwrap_or_default();
         let peer = match self.routes.outgoing(network, packet) {
@@ -94,7 +93,7 @@ impl Driver {
             }
             if is_sealed && let Some(link) = &mut link {
                 let to = link.path();
-                let out = self.batch.room(to, OVERHEAD + length, &self.socket);
+                let out = self.batch.reserve_packet(to, OVERHEAD + length, &self.socket);
                 if link.seals.seal([&header, head, payload], out) {
                     link.sent(length);
                     sent += 1;
@@ -111,7 +110,7 @@ impl Driver {
                     fits = link.packet_max();
                     is_too_big = true;
                 }
-            } else if peer.waiting.len() < WAITING {
+            } else if peer.waiting.len() < PENDING_MAX {
                 peer.waiting.push_back(datagram);
             } else {
                 self.counters.count(Reason::PeerDown);

@@ -20,15 +20,15 @@ use crate::{
         forward::{Routes, Slot},
         liveness::Change,
     },
-    peer::{Event, PeerStatus, Question, tls},
+    peer::{Event, PeerStatus, PingKind, tls},
     table::NodeId,
 };
 
-/// Refusals are reported at most this often.
-const REFUSALS_EVERY: Duration = Duration::from_secs(1);
+/// The minimum interval between reports of rejected connections.
+const REJECTION_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) const CODE_DONE: u32 = 0;
-const CODE_STRANGER: u32 = 1;
+const CODE_UNKNOWN_PEER: u32 = 1;
 const CODE_REPLACED: u32 = 2;
 
 pub(super) struct Peer {
@@ -37,21 +37,21 @@ pub(super) struct Peer {
     pub state: PeerState<ConnectionHandle>,
     /// Packets that wait for a usable connection.
     pub waiting: VecDeque<Bytes>,
-    /// Callers that wait for a sign of life.
-    pub asking: Vec<oneshot::Sender<()>>,
+    /// Callers that wait for the response to a ping.
+    pub ping_waiters: Vec<oneshot::Sender<()>>,
 }
 
 impl Driver {
     pub(super) fn route(&mut self, routes: Routes, now: Instant) {
-        let mut known: HashMap<NodeId, Peer> =
+        let mut existing: HashMap<NodeId, Peer> =
             mem::take(&mut self.peers).into_iter().map(|peer| (peer.id.clone(), peer)).collect();
         for (slot, (id, underlay)) in routes.peers.iter().enumerate() {
-            self.peers.push(known.remove(id).unwrap_or_else(|| Peer {
+            self.peers.push(existing.remove(id).unwrap_or_else(|| Peer {
                 id: id.clone(),
                 underlay: *underlay,
                 state: PeerState::new(self.config.node < *id, now),
                 waiting: VecDeque::new(),
-                asking: Vec::new(),
+                ping_waiters: Vec::new(),
             }));
             if mem::replace(&mut self.peers[slot].underlay, *underlay) != *underlay {
                 self.feed(slot, Input::Reset, now);
@@ -62,8 +62,8 @@ impl Driver {
                 }
             }
         }
-        for handle in known.values().flat_map(|peer| peer.state.connections()) {
-            self.close(handle, CODE_STRANGER, b"no longer a node", now);
+        for handle in existing.values().flat_map(|peer| peer.state.connections()) {
+            self.close(handle, CODE_UNKNOWN_PEER, b"no longer a node", now);
         }
         self.routes = routes;
     }
@@ -113,15 +113,15 @@ impl Driver {
     pub(super) fn ask(
         &mut self,
         node: &NodeId,
-        question: Question,
+        question: PingKind,
         reply: oneshot::Sender<()>,
         now: Instant,
     ) {
         let Some(peer) = self.slot_of(node).map(|slot| &mut self.peers[slot]) else { return };
         let Some(handle) = peer.state.current() else { return };
-        peer.asking.retain(|other| !other.is_closed());
-        peer.asking.push(reply);
-        self.ping(handle, question == Question::Path, now);
+        peer.ping_waiters.retain(|other| !other.is_closed());
+        peer.ping_waiters.push(reply);
+        self.ping(handle, question == PingKind::Path, now);
     }
 
     pub(super) fn status(&mut self, now: Instant) -> Vec<PeerStatus> {
@@ -148,8 +148,8 @@ impl Driver {
     }
 
     pub(super) fn refuse(&mut self, from: SocketAddr, why: String, now: Instant) {
-        tracing::debug!(%from, why, "overlay connection refused");
-        if self.refusals_from.is_none_or(|last| now.duration_since(last) >= REFUSALS_EVERY) {
+        tracing::debug!(%from, why, "overlay connection rejected");
+        if self.refusals_from.is_none_or(|last| now.duration_since(last) >= REJECTION_REPORT_INTERVAL) {
             self.refusals_from = Some(now);
             let _ = self.events.send(Event::Refused { from, why });
         }
@@ -192,12 +192,12 @@ impl Driver {
     /// Tells the peer that has this connection that it has ended; `false` if no peer has it.
     pub(super) fn report_closed(&mut self, handle: ConnectionHandle, fault: Fault, now: Instant) -> bool {
         let Some(slot) = self.owner_of(handle) else { return false };
-        tracing::debug!(peer = %self.peers[slot].id, %fault, "overlay connection ended");
+        tracing::debug!(peer = %self.peers[slot].id, %fault, "overlay connection closed");
         self.feed(slot, Input::Closed(handle, fault), now);
         true
     }
 
-    /// Notes that the peer behind `handle` is alive, if a genuine packet has come.
+    /// Records that the peer behind `handle` is alive, if an authenticated packet has arrived.
     pub(super) fn hear(&mut self, handle: ConnectionHandle, now: Instant) {
         let Some(link) = self.links.get_mut(&handle) else { return };
         let heard = link.genuine();
@@ -210,8 +210,8 @@ impl Driver {
         self.feed(slot, Input::Received { on: handle, acknowledges }, now);
         let peer = &mut self.peers[slot];
         if acknowledges {
-            for asked in peer.asking.drain(..) {
-                // A caller that has given up waiting needs no answer.
+            for asked in peer.ping_waiters.drain(..) {
+                // The caller may have stopped waiting.
                 let _ = asked.send(());
             }
         }
@@ -240,9 +240,9 @@ impl Driver {
         let node = tls::node_of(&*self.config.identity, link.connection.crypto_session().peer_identity());
         let slot = node.as_ref().and_then(|node| self.slot_of(node));
         let why = match (node, slot, self.owner_of(handle)) {
-            (None, ..) => "its certificate names no node".to_owned(),
+            (None, ..) => "its certificate does not identify a node".to_owned(),
             (Some(node), None, _) => {
-                format!("its certificate names {node}, which is no node of this cluster")
+                format!("its certificate names {node}, which is not a node of this cluster")
             }
             (Some(node), Some(slot), Some(dialed)) if slot != dialed => {
                 format!("its certificate names {node}, but {} was expected there", self.peers[dialed].id)
@@ -251,12 +251,12 @@ impl Driver {
                 return self.feed(slot, Input::Connected(handle), now);
             }
             (Some(node), ..) if node > self.config.node => {
-                format!("{node} has dialled, but the node with the lower id dials")
+                format!("{node} initiated the connection, but only the node with the lower ID may do that")
             }
             (Some(_), Some(slot), _) => return self.feed(slot, Input::Accepted(handle), now),
         };
         self.report_closed(handle, Fault::Certificate(why.clone()), now);
-        self.close(handle, CODE_STRANGER, b"not expected here", now);
+        self.close(handle, CODE_UNKNOWN_PEER, b"not expected here", now);
         self.refuse(from, why, now);
     }
 

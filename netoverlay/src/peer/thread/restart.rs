@@ -1,6 +1,6 @@
-//! The restart of the data thread after a failure, such as a panic over bytes of a container or a peer. It
-//! keeps its socket, devices, routes and commands, and makes its connections again. The state of QUIC and of
-//! the seals is given up, because it may be inconsistent.
+//! Restarts the data thread after a failure, such as a panic on input from a container or a peer. It keeps its socket,
+//! devices, routes and commands, and reconnects. The QUIC state and the packet keys are discarded, because they may be
+//! inconsistent.
 
 use std::{
     any::Any,
@@ -13,7 +13,7 @@ use std::{
 use super::{Driver, NICE};
 use crate::{decide::connection::Input, peer::Event, supervisor::RestartDelay};
 
-/// The reason why the thread cannot go on.
+/// Why the thread failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
     #[error("cannot wait for packets: {0}")]
@@ -26,7 +26,7 @@ impl Driver {
     /// Runs the thread until it is told to stop, and restarts it after failures.
     pub fn run(self) {
         if let Err(error) = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICE) {
-            tracing::debug!(%error, "the overlay's data thread runs with no more priority than others");
+            tracing::debug!(%error, "cannot raise the priority of the overlay's data thread");
         }
         let wake = self.wake.clone();
         self.persist();
@@ -34,18 +34,18 @@ impl Driver {
     }
 
     fn persist(mut self) {
-        let mut pace = RestartDelay::default();
+        let mut restart_delay = RestartDelay::default();
         loop {
             let begun = Instant::now();
-            let went = catch_unwind(AssertUnwindSafe(|| self.go()))
-                .unwrap_or_else(|panic| Err(Failure::Panic(words(&*panic))));
-            let Err(failure) = went else { return };
+            let result = catch_unwind(AssertUnwindSafe(|| self.go()))
+                .unwrap_or_else(|panic| Err(Failure::Panic(panic_message(&*panic))));
+            let Err(failure) = result else { return };
             if self.stopping.is_some() {
-                tracing::error!(%failure, "the overlay's data thread has failed while it stopped");
+                tracing::error!(%failure, "the overlay's data thread failed while stopping");
                 return;
             }
-            let pause = pace.after(begun.elapsed());
-            tracing::error!(%failure, ?pause, "the overlay's data thread has failed and restarts");
+            let pause = restart_delay.after(begun.elapsed());
+            tracing::error!(%failure, ?pause, "the overlay's data thread failed; restarting it");
             self.counters.restarts.fetch_add(1, Ordering::Relaxed);
             thread::sleep(pause);
             self = self.anew(pause, Instant::now());
@@ -60,14 +60,14 @@ impl Driver {
         let Self { pending, routes, peers, devices, endpoint, links, .. } = self;
         // Their state may be such that even dropping them panics.
         if catch_unwind(AssertUnwindSafe(|| drop((endpoint, links)))).is_err() {
-            tracing::error!("cannot drop the connections from before the restart; their memory is lost");
+            tracing::error!("cannot drop the connections from before the restart; leaking their memory");
         }
         let mut anew = Self::begin(config, quic, socket, wake, counters, events, accepted);
         (anew.pending, anew.devices) = (pending, devices);
         anew.peers = peers;
         for slot in 0..anew.peers.len() {
             anew.peers[slot].waiting.clear();
-            anew.peers[slot].asking.clear();
+            anew.peers[slot].ping_waiters.clear();
             anew.feed(slot, Input::Reset, now);
             anew.feed(slot, Input::Paused(pause), now);
         }
@@ -78,9 +78,9 @@ impl Driver {
 }
 
 /// The message of a panic.
-fn words(panic: &(dyn Any + Send)) -> String {
+fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "without words".to_owned())
+    text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "no message".to_owned())
 }
 
 /// Packets with these endings make the thread panic in tests: from a container, and from a peer.

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Senders are told at most this often that a key is not known.
-const UNKNOWN_EVERY: Duration = Duration::from_millis(10);
+const UNKNOWN_KEY_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Driver {
     /// Opens a datagram that is not QUIC's in place. Returns its peer, and the length of the content behind
@@ -34,7 +34,7 @@ impl Driver {
         match seal::read(datagram) {
             Outer::Sealed { index, packet } => {
                 let Some(handle) = self.keys.get(&index).copied() else {
-                    self.tell_unknown(index, from, now);
+                    self.send_unknown_key(index, from, now);
                     return None;
                 };
                 let link = self.links.get_mut(&handle)?;
@@ -61,9 +61,9 @@ impl Driver {
     }
 
     /// Tells a sender that its key is not known: it may be one from before a restart.
-    fn tell_unknown(&mut self, index: u32, from: Path, now: Instant) {
+    fn send_unknown_key(&mut self, index: u32, from: Path, now: Instant) {
         self.counters.count(Reason::Forged);
-        if self.unknown_at.is_none_or(|last| now.duration_since(last) >= UNKNOWN_EVERY) {
+        if self.unknown_at.is_none_or(|last| now.duration_since(last) >= UNKNOWN_KEY_INTERVAL) {
             self.unknown_at = Some(now);
             self.socket.send(from, &seal::unknown(index), seal::unknown(index).len());
         }
@@ -85,10 +85,10 @@ impl Driver {
             self.keys.remove(&dropped);
         }
         self.keys.insert(offer.index, handle);
-        link.tell(&offer);
+        link.send_offer(&offer);
     }
 
-    /// Offers the key that is due, and forgets keys whose time is over.
+    /// Offers the key that is due, and removes expired keys.
     pub(super) fn renew_keys(&mut self, handle: ConnectionHandle, now: Instant) {
         let Some(link) = self.links.get_mut(&handle) else { return };
         if let Some(over) = link.seals.retire(now) {
@@ -96,7 +96,7 @@ impl Driver {
         }
         link.update_if_due(now);
         match link.seals.due(now) {
-            Some(Due::Again(offer)) => link.tell(&offer),
+            Some(Due::Again(offer)) => link.send_offer(&offer),
             Some(Due::Another) => self.offer(handle, now),
             None => {}
         }

@@ -122,7 +122,7 @@ impl Node {
         let due = mem::take(&mut self.driver.busy) || self.driver.alarm().is_some_and(|at| at <= now);
         self.driver.sleep(Some(Instant::now())).unwrap();
         let ready = &self.driver.ready;
-        let does = due || ready.socket || ready.bell || !ready.devices.is_empty();
+        let does = due || ready.socket || ready.eventfd || !ready.devices.is_empty();
         if does {
             assert!(self.driver.turn(now));
         }

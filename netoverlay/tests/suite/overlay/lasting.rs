@@ -119,7 +119,7 @@ fn an_ended_container_does_not_answer_for_the_next_task_at_its_address() {
         machines[0].overlay.retire("c0", vec![(net(), task(0))]).await.unwrap();
         assert_eq!(machines[0].overlay.pinned().unwrap(), ["c0"], "what it has said last may be under way");
         attach(0, "b0", task(0)).await;
-        machines[0].overlay.mend().await.unwrap();
+        machines[0].overlay.repair().await.unwrap();
         assert!(who(&containers[1]).starts_with("b0"));
 
         // Then the address goes to a task on another node. Tasks that stay on this node reach that one.
@@ -216,7 +216,7 @@ struct Traces {
     /// The addresses of the loopback.
     addresses: usize,
     routes: usize,
-    filter: Holds,
+    filter: FilterSize,
 }
 
 async fn traces(inside: &Netns) -> Traces {

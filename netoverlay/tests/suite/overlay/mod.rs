@@ -31,7 +31,7 @@ use rswarm_netoverlay::{
         conntrack,
         link::Links,
         netns::Netns,
-        nft::{Family, Holds, Nft},
+        nft::{Family, FilterSize, Nft},
     },
     ingress::PortState,
     peer,
@@ -623,13 +623,13 @@ fn changes_by_other_programs_are_repaired() {
                 links.delete(&link.name).await.unwrap();
             }
         }
-        machines[0].overlay.mend().await.unwrap();
+        machines[0].overlay.repair().await.unwrap();
         assert!(works());
         assert!(nft.tables().unwrap().contains(&(Family::Ip, "rswarm".to_owned())));
 
         links.delete("ov0").await.unwrap();
         eventually("the device is made anew", async || {
-            machines[0].overlay.mend().await.unwrap();
+            machines[0].overlay.repair().await.unwrap();
             links.find("ov0").await.unwrap().is_some()
         })
         .await;
