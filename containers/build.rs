@@ -22,8 +22,8 @@ fn main() {
     cargo.args(["--target", &target, "--target-dir"]).arg(&target_dir);
     // Variables that cargo sets for this build would confuse the inner one, which has its own wrappers and
     // flags.
-    let told = ["CARGO_", "RUSTC", "RUSTDOC", "DEP_"];
-    let kept = [
+    let removed = ["CARGO_", "RUSTC", "RUSTDOC", "DEP_"];
+    let preserved = [
         "CARGO_HOME",
         "CARGO_NET_OFFLINE",
         "CARGO_HTTP_",
@@ -34,7 +34,7 @@ fn main() {
     for (name, _) in env::vars_os() {
         let name = name.to_string_lossy();
         let begins = |list: &[&str]| list.iter().any(|prefix| name.starts_with(prefix));
-        if begins(&told) && !begins(&kept)
+        if begins(&removed) && !begins(&preserved)
             || ["PROFILE", "OPT_LEVEL", "DEBUG", "TARGET", "HOST"].contains(&&*name)
         {
             cargo.env_remove(&*name);

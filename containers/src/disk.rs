@@ -1,4 +1,4 @@
-//! Small files that are replaced as a whole, so that no reader finds a part of one.
+//! Atomic replacement of small files, so that readers never see a partial write.
 
 use anyhow::{Context, Result};
 use std::fs;
@@ -11,12 +11,12 @@ pub fn write_atomically(path: &Path, bytes: &[u8]) -> Result<()> {
     replace(path, bytes, true, |_| ())
 }
 
-/// The same; `reach` is called after each step, for tests that end the process there.
+/// Like [`write_atomically`]; `reach` is called after each step, so that tests can crash the process there.
 pub fn write_by_steps(path: &Path, bytes: &[u8], reach: impl Fn(&str)) -> Result<()> {
     replace(path, bytes, true, reach)
 }
 
-/// Replaces a file without waiting for the disk. A power cut may leave the old file, an empty one or none.
+/// Replaces a file without syncing. A power failure may leave the old file, an empty one or none.
 pub fn write_in_memory(path: &Path, bytes: &[u8]) -> Result<()> {
     replace(path, bytes, false, |_| ())
 }

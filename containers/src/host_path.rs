@@ -18,11 +18,11 @@ pub(crate) use mount_table::MountTable;
 pub use mount_table::shared_mounts;
 use tokio::sync::{Semaphore, oneshot};
 
-/// The most threads that one file system can block.
+/// The maximum number of threads that one file system can block.
 pub const THREADS_MAX: usize = 4;
 /// A file system that takes longer is reported as unresponsive.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// The most symbolic links in a path, as in the kernel.
+/// The maximum number of symbolic links in a path, as in the kernel.
 const LINKS_MAX: usize = 40;
 
 /// The permits for threads, by file system.

@@ -1,5 +1,5 @@
-//! The files of several layers as one read-only tree, for a look into an image or a container that has ended.
-//! The tree is attached nowhere, so other programs do not see it.
+//! Mounts several layers as one read-only tree, to read the files of an image or an exited container. The mount is
+//! detached, so other processes do not see it.
 
 use std::fs;
 use std::io;
@@ -18,24 +18,24 @@ use crate::files;
 
 /// Opens the root of the tree. The first layer is the topmost. `tmp` is for an empty directory.
 pub fn open(layers: &[PathBuf], tmp: &Path) -> io::Result<OwnedFd> {
-    const WAYS: [Way; 2] = [one_by_one, in_one_string];
+    const METHODS: [MountMethod; 2] = [mount_per_layer, mount_legacy];
     let first = usize::from(!overlay_takes_single_layers());
-    open_in(layers, tmp, &WAYS[first..])
+    open_in(layers, tmp, &METHODS[first..])
 }
 
-/// A way to mount layers. The second path is a directory that the mount may cover.
-type Way = fn(&[&Path], &Path) -> io::Result<OwnedFd>;
+/// A method of mounting layers. The second path is a directory that the mount may cover.
+type MountMethod = fn(&[&Path], &Path) -> io::Result<OwnedFd>;
 
-/// Opens the tree in the first way that works.
-fn open_in(layers: &[PathBuf], tmp: &Path, ways: &[Way]) -> io::Result<OwnedFd> {
+/// Opens the tree with the first method that works.
+fn open_in(layers: &[PathBuf], tmp: &Path, methods: &[MountMethod]) -> io::Result<OwnedFd> {
     // Overlayfs needs at least two layers, and respects a whiteout in the lowest only if there is another one
     // below.
     let lowest = tmp.join("nothing");
     fs::create_dir_all(&lowest)?;
     let layers: Vec<&Path> = layers.iter().chain([&lowest]).map(PathBuf::as_path).collect();
     let mut tree = Err(io::ErrorKind::Unsupported.into());
-    for way in ways {
-        tree = way(&layers, &lowest);
+    for method in methods {
+        tree = method(&layers, &lowest);
         if tree.is_ok() {
             break;
         }
@@ -44,7 +44,7 @@ fn open_in(layers: &[PathBuf], tmp: &Path, ways: &[Way]) -> io::Result<OwnedFd> 
 }
 
 /// Names each layer by an option of its own, for which Linux 6.8 is needed.
-fn one_by_one(layers: &[&Path], _: &Path) -> io::Result<OwnedFd> {
+fn mount_per_layer(layers: &[&Path], _: &Path) -> io::Result<OwnedFd> {
     let overlay = fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC)?;
     for layer in layers {
         fsconfig_set_string(overlay.as_fd(), "lowerdir+", *layer)?;
@@ -61,7 +61,7 @@ fn one_by_one(layers: &[&Path], _: &Path) -> io::Result<OwnedFd> {
 
 /// Names all layers in one option. `fsconfig` accepts only 255 bytes, `mount` a whole page, but `mount` also
 /// attaches the tree. So this happens in a mount namespace that ends with its thread, and nothing can be left.
-fn in_one_string(layers: &[&Path], place: &Path) -> io::Result<OwnedFd> {
+fn mount_legacy(layers: &[&Path], mount_point: &Path) -> io::Result<OwnedFd> {
     let attached = || -> io::Result<OwnedFd> {
         let none = None::<&str>;
         unshare(CloneFlags::CLONE_NEWNS)?;
@@ -75,9 +75,9 @@ fn in_one_string(layers: &[&Path], place: &Path) -> io::Result<OwnedFd> {
         let marks = if in_user_namespace() { ",userxattr" } else { "" };
         let options = format!("lowerdir={}{marks}", names.join(":"));
         let flags = MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-        mount(Some("overlay"), place, Some("overlay"), flags, Some(options.as_str()))?;
+        mount(Some("overlay"), mount_point, Some("overlay"), flags, Some(options.as_str()))?;
         let clone = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
-        Ok(open_tree(rustix::fs::CWD, place, clone)?)
+        Ok(open_tree(rustix::fs::CWD, mount_point, clone)?)
     };
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name("layer-tree".into()).spawn_scoped(scope, attached)?;
@@ -116,8 +116,8 @@ mod tests {
         mknodat(rustix::fs::CWD, layers[3].join("srv/5"), FileType::CharacterDevice, Mode::empty(), 0)
             .unwrap();
         let tmp = directory.path().join("tmp");
-        for way in [one_by_one as Way, in_one_string] {
-            let tree = open_in(&layers, &tmp, &[way]).unwrap();
+        for method in [mount_per_layer as MountMethod, mount_legacy] {
+            let tree = open_in(&layers, &tmp, &[method]).unwrap();
             assert_eq!(read(&tree, "srv/all").as_deref(), Some("0"), "the topmost layer wins");
             assert_eq!(read(&tree, "srv/126").as_deref(), Some(""));
             assert_eq!(read(&tree, "srv/5"), None, "a layer above has removed it");
@@ -136,9 +136,9 @@ mod tests {
         let layer = directory.path().join("layer");
         fs::create_dir(&layer).unwrap();
         fs::write(layer.join("file"), "text").unwrap();
-        let refuses: Way = |_, _| Err(io::Error::from_raw_os_error(nix::libc::EINVAL));
+        let refuses: MountMethod = |_, _| Err(io::Error::from_raw_os_error(nix::libc::EINVAL));
         let tmp = directory.path().join("tmp");
-        let tree = open_in(&[layer], &tmp, &[refuses, in_one_string]).unwrap();
+        let tree = open_in(&[layer], &tmp, &[refuses, mount_legacy]).unwrap();
         assert_eq!(read(&tree, "file").as_deref(), Some("text"));
     }
 }

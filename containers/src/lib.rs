@@ -5,8 +5,8 @@
 //! cluster, and connections to other nodes: the daemon in `node/` passes in what depends on them, such as its
 //! [`Neighbours`](image::Neighbours).
 //!
-//! Beside them stands what else concerns one machine: its small files, its clock, times as text, and how it looks
-//! up host names.
+//! The crate also has other machine-local helpers: atomic file writes, the clock, timestamp formatting, and hostname
+//! resolution.
 
 pub mod cdi;
 pub mod disk;

@@ -19,7 +19,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub struct MemoryDirectory {
     path: PathBuf,
     /// Held while files are written or removed, because the first mounts the file system, and the last unmounts it.
-    turn: Mutex<()>,
+    guard: Mutex<()>,
 }
 
 /// The owner and the permissions of a file.
@@ -41,7 +41,7 @@ impl Access {
 impl MemoryDirectory {
     /// The directory at `path`, which need not exist. Nothing else may use it.
     pub fn new(path: impl Into<PathBuf>) -> Self {
-        Self { path: path.into(), turn: Mutex::default() }
+        Self { path: path.into(), guard: Mutex::default() }
     }
 
     /// The path of the directory itself.
@@ -66,8 +66,8 @@ impl MemoryDirectory {
 
     /// Writes a new file, in place of one with this name. The name may have directories, which are made.
     pub fn write(&self, name: impl AsRef<Path>, bytes: &[u8], access: Access) -> io::Result<()> {
-        let _turn = self.turn();
-        let path = self.make_room(name)?;
+        let _guard = self.guard();
+        let path = self.prepare_path(name)?;
         let mut file = fs::File::options().write(true).create_new(true).mode(0o600).open(&path)?;
         file.write_all(bytes)?;
         fchown(&file, Some(access.uid), Some(access.gid))?;
@@ -76,9 +76,9 @@ impl MemoryDirectory {
 
     /// Listens on a new socket, in place of one with this name. All users who can reach it may connect.
     pub fn listen(&self, directory: impl AsRef<Path>, name: &str) -> io::Result<UnixListener> {
-        let _turn = self.turn();
-        let path = self.make_room(directory.as_ref().join(name))?;
-        // The system takes short addresses only, and the path may be long.
+        let _guard = self.guard();
+        let path = self.prepare_path(directory.as_ref().join(name))?;
+        // Socket addresses are limited in length, and the path may be long.
         let directory = fs::File::open(self.path(directory))?;
         let address = format!("/proc/self/fd/{}/{name}", directory.as_raw_fd());
         let listener = UnixListener::bind(address)?;
@@ -93,7 +93,7 @@ impl MemoryDirectory {
 
     /// Removes a file, or a directory with its files. A missing one is no error.
     pub fn remove(&self, name: impl AsRef<Path>) -> io::Result<()> {
-        let _turn = self.turn();
+        let _guard = self.guard();
         let path = self.path(name);
         let removed = match fs::symlink_metadata(&path) {
             Ok(found) if found.is_dir() => fs::remove_dir_all(&path),
@@ -108,7 +108,7 @@ impl MemoryDirectory {
 
     /// The path for a new file. An old one is removed: its readers, and containers that have it mounted, keep it as it
     /// is.
-    fn make_room(&self, name: impl AsRef<Path>) -> io::Result<PathBuf> {
+    fn prepare_path(&self, name: impl AsRef<Path>) -> io::Result<PathBuf> {
         self.mount()?;
         let path = self.path(name);
         if let Some(parent) = path.parent() {
@@ -120,8 +120,8 @@ impl MemoryDirectory {
         }
     }
 
-    fn turn(&self) -> MutexGuard<'_, ()> {
-        self.turn.lock().unwrap_or_else(PoisonError::into_inner)
+    fn guard(&self) -> MutexGuard<'_, ()> {
+        self.guard.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn is_mounted(&self) -> bool {
@@ -135,7 +135,7 @@ impl MemoryDirectory {
             return Ok(());
         }
         fs::create_dir_all(&self.path)?;
-        // Configs may be programs, so they can be executed.
+        // Configs may be executables, so the mount is not `noexec`.
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
         Ok(mount(Some("rswarm"), &self.path, Some("ramfs"), flags, Some("mode=0700"))?)
     }

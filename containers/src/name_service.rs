@@ -1,9 +1,9 @@
-//! Host names of other machines, looked up by the C library without any modules.
+//! Hostname resolution by the C library, without NSS modules.
 //!
 //! `/etc/nsswitch.conf` names the modules that look up hosts, such as `resolve` or `mdns4_minimal` on Fedora,
-//! Arch and desktops. A module needs exactly the C library that it was built for. A static program contains
-//! another one, and may crash while it loads the module. So only `files` (`/etc/hosts`) and `dns`, which are a
-//! part of the program, are used.
+//! Arch and desktops. A module needs exactly the C library that it was built for. A static binary contains
+//! another one, and may crash while it loads the module. So only `files` (`/etc/hosts`) and `dns`, which are
+//! built in, are used.
 
 /// Keeps this process from loading modules when it looks up a host, whatever `/etc/nsswitch.conf` says. Call it
 /// before the process starts threads.

@@ -45,8 +45,8 @@ fn offset_ms(file: &File) -> Option<i64> {
 
 fn shifted(time: SystemTime, ms: i64) -> SystemTime {
     let by = Duration::from_millis(ms.unsigned_abs());
-    let there = if ms < 0 { time.checked_sub(by) } else { time.checked_add(by) };
-    there.filter(|there| *there >= UNIX_EPOCH).unwrap_or(time)
+    let result = if ms < 0 { time.checked_sub(by) } else { time.checked_add(by) };
+    result.filter(|result| *result >= UNIX_EPOCH).unwrap_or(time)
 }
 
 /// The same clock for the validity of certificates.

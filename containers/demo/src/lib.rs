@@ -31,29 +31,30 @@ use tokio_util::sync::CancellationToken;
 /// Open connections of one kind; further ones wait in the kernel's queue.
 const CONNECTIONS_MAX: usize = 4096;
 /// How long requests may take to end after the signal to stop.
-const DRAIN: Duration = Duration::from_secs(8);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long the first request may take on a connection that was made before the signal to stop.
-const FIRST_REQUEST: Duration = Duration::from_secs(2);
-/// How long the process waits for its answer to be sent before it exits.
-const LAST_WORDS: Duration = Duration::from_millis(50);
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the process waits for its response to be sent before it exits.
+const EXIT_DELAY: Duration = Duration::from_millis(50);
 const BURN_MAX: u64 = 64 << 30;
 const THREADS_MAX: u64 = 100_000;
 
-/// Be a small service that says who it is and misbehaves on demand
+/// Run a small test service that identifies itself and fails on demand
 ///
-/// GET /: who answers (JSON with ?json or Accept: application/json). /healthz: 200, or 503 after /unhealthy.
-/// /env: the environment. /fail?code=N: exit. /hang: stop answering. /burn?mem=64m: take memory.
-/// /cpu?seconds=N: keep a processor busy. /threads?count=N: start threads. /shout?mem=64m: fill the log; /shouted: whether all is said. /unhealthy, /healthy: change what /healthz says. /slow?ms=N: answer late.
-/// With --rows, /append?row=N: store a number on disk; /rows: all of them.
+/// GET /: identify the task (JSON with ?json or Accept: application/json). /healthz: 200, or 503 after /unhealthy.
+/// /env: the environment. /fail?code=N: exit. /hang: stop responding. /burn?mem=64m: allocate memory.
+/// /cpu?seconds=N: keep a CPU busy. /threads?count=N: start threads. /shout?mem=64m: flood the log; /shouted: whether
+/// that has finished. /unhealthy, /healthy: change the /healthz status. /slow?ms=N: delay the response.
+/// With --rows, /append?row=N: store a number on disk; /rows: list them.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Demo {
     /// TCP port for HTTP; 0 for any free one
     #[arg(long, default_value_t = 80)]
     port: u16,
-    /// TCP and UDP port that sends back what it receives; 0 for any free one
+    /// TCP and UDP echo port; 0 for any free one
     #[arg(long, default_value_t = 7)]
     echo_port: u16,
-    /// Do not listen for echo
+    /// Disable the echo server
     #[arg(long)]
     no_echo: bool,
     /// Exit after this time (500ms, 10s, 2m, 1h)
@@ -62,16 +63,16 @@ pub struct Demo {
     /// The exit code of --fail-after and --fail-at-start
     #[arg(long, default_value_t = 1)]
     exit_code: u8,
-    /// Exit at once, before listening
+    /// Exit immediately, before listening
     #[arg(long)]
     fail_at_start: bool,
-    /// Go on after SIGTERM, until killed
+    /// Ignore SIGTERM and keep running until killed
     #[arg(long)]
     ignore_sigterm: bool,
-    /// Answer /healthz with 503 from the start
+    /// Return 503 from /healthz from the start
     #[arg(long)]
     unhealthy: bool,
-    /// Wait before listening, as slow programs do
+    /// Wait before listening, to simulate a slow start
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     start_delay: Option<Duration>,
     /// Print a line at this interval
@@ -98,7 +99,7 @@ impl Demo {
 
 /// State that requests can change.
 #[derive(Default)]
-struct Mood {
+struct State {
     unhealthy: AtomicBool,
     hanging: AtomicBool,
     ballast: Mutex<Vec<Vec<u8>>>,
@@ -111,28 +112,28 @@ async fn serve(options: Demo) -> io::Result<ExitCode> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let failure = ExitCode::from(options.exit_code);
     if options.fail_at_start {
-        say(&format!("failing at the start with exit code {}, as told", options.exit_code));
+        log_line(&format!("failing at the start with exit code {}, as told", options.exit_code));
         return Ok(failure);
     }
-    let mut doom = std::pin::pin!(sleep_or_never(options.fail_after));
+    let mut fail_timer = std::pin::pin!(sleep_or_never(options.fail_after));
     let mut delay = std::pin::pin!(sleep_or_never(Some(options.start_delay.unwrap_or_default())));
     tokio::select! {
         () = &mut delay => {}
-        () = &mut doom => return Ok(fail_after(&options)),
+        () = &mut fail_timer => return Ok(fail_after(&options)),
         _ = term.recv(), if !options.ignore_sigterm => return Ok(ExitCode::SUCCESS),
         _ = interrupt.recv() => return Ok(ExitCode::SUCCESS),
     }
 
-    let mood = Arc::new(Mood { rows: options.rows.clone(), ..Mood::default() });
-    mood.unhealthy.store(options.unhealthy, Ordering::Relaxed);
+    let state = Arc::new(State { rows: options.rows.clone(), ..State::default() });
+    state.unhealthy.store(options.unhealthy, Ordering::Relaxed);
     let stop = CancellationToken::new();
     let web = listen(options.port).await?;
-    say(&format!("HTTP on port {}", web.local_addr()?.port()));
+    log_line(&format!("HTTP on port {}", web.local_addr()?.port()));
     let mut servers = JoinSet::new();
-    servers.spawn(serve_http(web, mood, stop.clone()));
+    servers.spawn(serve_http(web, state, stop.clone()));
     if !options.no_echo {
         let (tcp, udp) = listen_for_echo(options.echo_port).await?;
-        say(&format!(
+        log_line(&format!(
             "echo on TCP port {} and UDP port {}",
             tcp.local_addr()?.port(),
             udp.local_addr()?.port()
@@ -147,25 +148,25 @@ async fn serve(options: Demo) -> io::Result<ExitCode> {
     print.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
     loop {
         tokio::select! {
-            () = &mut doom => return Ok(fail_after(&options)),
+            () = &mut fail_timer => return Ok(fail_after(&options)),
             _ = print.tick(), if options.print_every.is_some() => {
                 lines += 1;
-                say(&format!("line {lines} after {} ms", started.elapsed().as_millis()));
+                log_line(&format!("line {lines} after {} ms", started.elapsed().as_millis()));
             }
             _ = term.recv() => {
                 if !options.ignore_sigterm {
                     break;
                 }
-                say("SIGTERM ignored, as told");
+                log_line("SIGTERM ignored, as told");
             }
             _ = interrupt.recv() => break,
         }
     }
-    say("stopping: no new connections, open requests end");
+    log_line("stopping: no new connections, open requests end");
     stop.cancel();
     let drained = async { while servers.join_next().await.is_some() {} };
-    if tokio::time::timeout(DRAIN, drained).await.is_err() {
-        say("stopping although requests are open");
+    if tokio::time::timeout(DRAIN_TIMEOUT, drained).await.is_err() {
+        log_line("stopping although requests are open");
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -178,7 +179,7 @@ fn append(path: &Path, row: u64) -> io::Result<String> {
 }
 
 fn fail_after(options: &Demo) -> ExitCode {
-    say(&format!(
+    log_line(&format!(
         "failing after {:?} with exit code {}, as told",
         options.fail_after.unwrap_or_default(),
         options.exit_code
@@ -194,7 +195,7 @@ async fn sleep_or_never(time: Option<Duration>) {
 }
 
 /// Prints a line at once. A closed output is no reason to exit.
-fn say(text: &str) {
+fn log_line(text: &str) {
     let mut out = io::stdout().lock();
     let _ = writeln!(out, "{text}").and_then(|()| out.flush());
 }
@@ -251,22 +252,22 @@ where
     while connections.join_next().await.is_some() {}
 }
 
-async fn serve_http(listener: TcpListener, mood: Arc<Mood>, stop: CancellationToken) {
+async fn serve_http(listener: TcpListener, state: Arc<State>, stop: CancellationToken) {
     let connection_stop = stop.clone();
     accept(listener, stop, move |stream, client| {
-        let (mood, stop) = (mood.clone(), connection_stop.clone());
+        let (state, stop) = (state.clone(), connection_stop.clone());
         async move {
             let own = stream.local_addr().ok();
-            let asked = Arc::new(Notify::new());
-            let asks = asked.clone();
-            let answer = service_fn(move |request| {
-                asks.notify_one();
-                let mood = mood.clone();
-                async move { answer(&request, &mood, client, own).await }
+            let first_request = Arc::new(Notify::new());
+            let notifier = first_request.clone();
+            let handle = service_fn(move |request| {
+                notifier.notify_one();
+                let state = state.clone();
+                async move { handle(&request, &state, client, own).await }
             });
             let mut http = hyper::server::conn::http1::Builder::new();
             http.timer(TokioTimer::new()).header_read_timeout(Duration::from_secs(60));
-            let mut connection = std::pin::pin!(http.serve_connection(TokioIo::new(stream), answer));
+            let mut connection = std::pin::pin!(http.serve_connection(TokioIo::new(stream), handle));
             tokio::select! {
                 _ = connection.as_mut() => return,
                 () = stop.cancelled() => {}
@@ -275,7 +276,7 @@ async fn serve_http(listener: TcpListener, mood: Arc<Mood>, stop: CancellationTo
             // already be on the way, since this program was still accepting when the connection was made.
             tokio::select! {
                 _ = connection.as_mut() => return,
-                _ = tokio::time::timeout(FIRST_REQUEST, asked.notified()) => connection.as_mut().graceful_shutdown(),
+                _ = tokio::time::timeout(FIRST_REQUEST_TIMEOUT, first_request.notified()) => connection.as_mut().graceful_shutdown(),
             }
             let _ = connection.await;
         }
@@ -283,13 +284,13 @@ async fn serve_http(listener: TcpListener, mood: Arc<Mood>, stop: CancellationTo
     .await;
 }
 
-async fn answer(
+async fn handle(
     request: &Request<Incoming>,
-    mood: &Arc<Mood>,
+    state: &Arc<State>,
     client: SocketAddr,
     own: Option<SocketAddr>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
-    if mood.hanging.load(Ordering::Relaxed) {
+    if state.hanging.load(Ordering::Relaxed) {
         return std::future::pending().await;
     }
     if !matches!(*request.method(), Method::GET | Method::HEAD | Method::POST) {
@@ -310,18 +311,18 @@ async fn answer(
             let accepts = request.headers().get(header::ACCEPT).and_then(|value| value.to_str().ok());
             let wants_json =
                 query("json").is_some() || accepts.is_some_and(|value| value.contains("application/json"));
-            who(client.ip(), own.map(|own| own.ip()), wants_json)
+            identify(client.ip(), own.map(|own| own.ip()), wants_json)
         }
-        "/healthz" if mood.unhealthy.load(Ordering::Relaxed) => {
+        "/healthz" if state.unhealthy.load(Ordering::Relaxed) => {
             text(StatusCode::SERVICE_UNAVAILABLE, "unhealthy\n")
         }
         "/healthz" => text(StatusCode::OK, "ok\n"),
         "/unhealthy" => {
-            mood.unhealthy.store(true, Ordering::Relaxed);
+            state.unhealthy.store(true, Ordering::Relaxed);
             text(StatusCode::OK, "unhealthy from now on\n")
         }
         "/healthy" => {
-            mood.unhealthy.store(false, Ordering::Relaxed);
+            state.unhealthy.store(false, Ordering::Relaxed);
             text(StatusCode::OK, "healthy from now on\n")
         }
         "/env" => {
@@ -333,9 +334,9 @@ async fn answer(
         }
         "/fail" => match number("code", 1).ok().and_then(|code| u8::try_from(code).ok()) {
             Some(code) => {
-                say(&format!("failing with exit code {code}, as told by {client}"));
+                log_line(&format!("failing with exit code {code}, as told by {client}"));
                 tokio::spawn(async move {
-                    tokio::time::sleep(LAST_WORDS).await;
+                    tokio::time::sleep(EXIT_DELAY).await;
                     std::process::exit(i32::from(code));
                 });
                 text(StatusCode::OK, &format!("exiting with code {code}\n"))
@@ -343,18 +344,18 @@ async fn answer(
             None => bad("code"),
         },
         "/hang" => {
-            mood.hanging.store(true, Ordering::Relaxed);
-            say("answering no more, as told");
+            state.hanging.store(true, Ordering::Relaxed);
+            log_line("answering no more, as told");
             text(StatusCode::OK, "no more answers from now on\n")
         }
         "/burn" => match size(query("mem").unwrap_or("64m")) {
-            Some(bytes) => burn(mood, bytes),
+            Some(bytes) => burn(state, bytes),
             None => bad("mem"),
         },
         "/cpu" => match number("seconds", 1) {
             Ok(seconds) => {
                 let until = Duration::from_secs(seconds.min(24 * 3600));
-                // A thread of its own, so that requests are still answered.
+                // On its own thread, so that requests are still served.
                 std::thread::spawn(move || {
                     let start = Instant::now();
                     while start.elapsed() < until {
@@ -370,12 +371,12 @@ async fn answer(
             Err(_) => bad("count"),
         },
         "/shout" => match size(query("mem").unwrap_or("64m")) {
-            Some(bytes) => shout(mood, bytes),
+            Some(bytes) => shout(state, bytes),
             None => bad("mem"),
         },
-        "/shouted" if mood.shouting.load(Ordering::Relaxed) > 0 => text(StatusCode::OK, "not yet\n"),
+        "/shouted" if state.shouting.load(Ordering::Relaxed) > 0 => text(StatusCode::OK, "not yet\n"),
         "/shouted" => text(StatusCode::OK, "done\n"),
-        path @ ("/append" | "/rows") => match (&mood.rows, number("row", 0)) {
+        path @ ("/append" | "/rows") => match (&state.rows, number("row", 0)) {
             (None, _) => text(StatusCode::NOT_FOUND, "there is no --rows\n"),
             (_, Err(_)) => bad("row"),
             (Some(file), Ok(row)) => {
@@ -401,14 +402,14 @@ async fn answer(
 }
 
 /// Allocates memory and keeps it; all pages are written to, so that they are really in use.
-fn burn(mood: &Mood, bytes: u64) -> Response<Full<Bytes>> {
+fn burn(state: &State, bytes: u64) -> Response<Full<Bytes>> {
     let mut block = Vec::new();
     let wanted = usize::try_from(bytes).unwrap_or(usize::MAX);
     if block.try_reserve_exact(wanted).is_err() {
         return text(StatusCode::INSUFFICIENT_STORAGE, "the system does not give that much\n");
     }
     block.resize(wanted, 1_u8);
-    let mut ballast = mood.ballast.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let mut ballast = state.ballast.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     ballast.push(block);
     let held: usize = ballast.iter().map(Vec::len).sum();
     text(StatusCode::OK, &format!("holding {held} bytes\n"))
@@ -426,15 +427,15 @@ fn start_threads(count: u64) -> Response<Full<Bytes>> {
     text(StatusCode::OK, &format!("threads: {started}\n"))
 }
 
-/// Prints so many bytes as fast as the reader takes them.
-fn shout(mood: &Arc<Mood>, bytes: u64) -> Response<Full<Bytes>> {
+/// Prints `bytes` bytes as fast as the reader consumes them.
+fn shout(state: &Arc<State>, bytes: u64) -> Response<Full<Bytes>> {
     const LINE: [u8; 128] = {
         let mut line = [b'!'; 128];
         line[127] = b'\n';
         line
     };
-    let mood = mood.clone();
-    mood.shouting.fetch_add(1, Ordering::Relaxed);
+    let state = state.clone();
+    state.shouting.fetch_add(1, Ordering::Relaxed);
     std::thread::spawn(move || {
         let chunk = LINE.repeat(512);
         for _ in 0..bytes.div_ceil(chunk.len() as u64) {
@@ -442,13 +443,13 @@ fn shout(mood: &Arc<Mood>, bytes: u64) -> Response<Full<Bytes>> {
                 break;
             }
         }
-        mood.shouting.fetch_sub(1, Ordering::Relaxed);
+        state.shouting.fetch_sub(1, Ordering::Relaxed);
     });
     text(StatusCode::OK, "shouting\n")
 }
 
 /// Identifies this program. Facts that the orchestrator has not provided are left out.
-fn who(client: IpAddr, own: Option<IpAddr>, as_json: bool) -> Response<Full<Bytes>> {
+fn identify(client: IpAddr, own: Option<IpAddr>, as_json: bool) -> Response<Full<Bytes>> {
     let env = |key: &str| std::env::var(key).ok().filter(|value| !value.is_empty());
     let hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let address = env("RSWARM_ADDRESS").or_else(|| own.map(|ip| ip.to_canonical().to_string()));
@@ -570,9 +571,9 @@ mod tests {
         let mut rest = Vec::new();
         known.read_to_end(&mut rest).await.unwrap();
         silent.write_all(get).await.unwrap();
-        let mut answer = String::new();
-        silent.read_to_string(&mut answer).await.unwrap();
-        assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+        let mut handle = String::new();
+        silent.read_to_string(&mut handle).await.unwrap();
+        assert!(handle.starts_with("HTTP/1.1 200"), "{handle}");
         drop(known_too);
         serving.await.unwrap();
     }

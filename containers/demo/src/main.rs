@@ -1,4 +1,4 @@
-//! `/rswarm` in the built-in image: of the commands of rswarm it knows those that make sense there.
+//! `/rswarm` in the built-in image. It supports only the rswarm commands that make sense there.
 
 use clap::{Parser, Subcommand};
 use rswarm_demo::metrics::Metrics;

@@ -1,10 +1,10 @@
-//! `/rswarm metrics`: gives the metrics of this node to a Prometheus in the cluster's networks, at the ports where its
-//! configuration looks for cAdvisor and node_exporter.
+//! `/rswarm metrics`: exposes this node's metrics to a Prometheus in the cluster's networks, on the ports where it
+//! expects cAdvisor and node_exporter.
 //!
-//! The node itself measures, and answers at the Docker socket of this container. It also lists the tasks that give
-//! metrics. Nothing else of that socket can be reached through the ports.
+//! The daemon collects the metrics and serves them on this container's Docker socket. It also lists the tasks that
+//! expose metrics. Nothing else on that socket is reachable through the ports.
 
-use crate::{accept, listen, say};
+use crate::{accept, listen, log_line};
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -18,16 +18,16 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-/// The ports, each with the part of the metrics that is given there; the last one gives all.
+/// The ports, each with the subset of metrics that it serves; the last one serves all.
 const PORTS: [(u16, &str); 3] = [(8080, "containers"), (9100, "node"), (9323, "")];
-/// The time for a request with its answer.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(30);
-/// The largest head of a request, in bytes.
-const HEAD_BYTES_MAX: usize = 16 << 10;
+/// The timeout for a request, including its response.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// The maximum size of the request headers, in bytes.
+const HEADER_BYTES_MAX: usize = 16 << 10;
 
-/// Give this node's metrics to Prometheus
+/// Expose this node's metrics to Prometheus
 ///
-/// GET /metrics gives those of containers at port 8080, those of the machine at port 9100, and all at port 9323. GET
+/// GET /metrics serves container metrics on port 8080, node metrics on port 9100, and both on port 9323. GET
 /// /v1/sd/tasks lists the tasks that have metrics of their own.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Metrics {
@@ -57,9 +57,9 @@ async fn serve(socket: Arc<Path>) -> io::Result<()> {
     let mut servers = JoinSet::new();
     for (port, part) in PORTS {
         let listener = listen(port).await?;
-        say(&format!("metrics on port {port}"));
+        log_line(&format!("metrics on port {port}"));
         let socket = socket.clone();
-        servers.spawn(accept(listener, stop.clone(), move |client, _| answer(client, socket.clone(), part)));
+        servers.spawn(accept(listener, stop.clone(), move |client, _| handle(client, socket.clone(), part)));
     }
     tokio::select! {
         _ = term.recv() => {}
@@ -70,12 +70,12 @@ async fn serve(socket: Arc<Path>) -> io::Result<()> {
     Ok(())
 }
 
-/// Answers the only request of a connection.
-async fn answer(mut client: TcpStream, socket: Arc<Path>, part: &'static str) {
-    match timeout(ANSWERED_WITHIN, exchange(&mut client, &socket, part)).await {
+/// Serves the only request of a connection.
+async fn handle(mut client: TcpStream, socket: Arc<Path>, part: &'static str) {
+    match timeout(REQUEST_TIMEOUT, exchange(&mut client, &socket, part)).await {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => say(&format!("a request for metrics failed: {error}")),
-        Err(_) => say("a request for metrics took too long"),
+        Ok(Err(error)) => log_line(&format!("a request for metrics failed: {error}")),
+        Err(_) => log_line("a request for metrics timed out"),
     }
 }
 
@@ -101,12 +101,12 @@ async fn exchange(client: &mut TcpStream, socket: &Path, part: &str) -> io::Resu
     client.shutdown().await
 }
 
-/// The head of a request; nothing if the client has only looked whether somebody listens.
+/// Reads the request headers; `None` if the client only checked whether the port is open.
 async fn head(client: &mut TcpStream) -> io::Result<Option<String>> {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
-        if head.len() > HEAD_BYTES_MAX {
-            return Err(io::Error::other("its head is too long"));
+        if head.len() > HEADER_BYTES_MAX {
+            return Err(io::Error::other("the request headers are too large"));
         }
         if client.read_buf(&mut head).await? == 0 {
             return Ok(None);
@@ -126,7 +126,7 @@ fn target(head: &str, part: &str, client: IpAddr) -> Option<String> {
     }
 }
 
-/// The forms that the client reads.
+/// The client's `Accept` header.
 fn accepted(head: &str) -> &str {
     let mut headers = head.lines().skip(1).filter_map(|line| line.split_once(':'));
     let accept = headers.find(|(name, _)| name.eq_ignore_ascii_case("accept"));
@@ -153,7 +153,7 @@ mod tests {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (server, _) = listener.accept().await.unwrap();
-        let answered = tokio::spawn(answer(server, socket.into(), "node"));
+        let answered = tokio::spawn(handle(server, socket.into(), "node"));
         client.write_all(request.as_bytes()).await.unwrap();
         let mut text = String::new();
         client.read_to_string(&mut text).await.unwrap();
@@ -171,20 +171,20 @@ mod tests {
         let node = UnixListener::bind(&socket).unwrap();
         let serving = tokio::spawn(async move {
             let mut requests = Vec::new();
-            for answer in ["node_load1 1\n", "[]"] {
+            for handle in ["node_load1 1\n", "[]"] {
                 let (mut stream, _) = node.accept().await.unwrap();
                 let mut request = Vec::new();
                 while !request.ends_with(b"\r\n\r\n") {
                     assert!(stream.read_buf(&mut request).await.unwrap() > 0);
                 }
-                stream.write_all(format!("HTTP/1.1 200 OK\r\n\r\n{answer}").as_bytes()).await.unwrap();
+                stream.write_all(format!("HTTP/1.1 200 OK\r\n\r\n{handle}").as_bytes()).await.unwrap();
                 requests.push(String::from_utf8(request).unwrap());
             }
             requests
         });
         for other in ["GET /services", "POST /metrics", "GET /v1.41/metrics", "GET /v1/sd/tasks/../../info"] {
-            let answer = asked(&socket, &format!("{other} HTTP/1.1\r\n\r\n")).await;
-            assert!(answer.starts_with("HTTP/1.1 404 "), "{other}: {answer}");
+            let handle = asked(&socket, &format!("{other} HTTP/1.1\r\n\r\n")).await;
+            assert!(handle.starts_with("HTTP/1.1 404 "), "{other}: {handle}");
         }
         assert_eq!(asked(&socket, get).await, "HTTP/1.1 200 OK\r\n\r\nnode_load1 1\n");
         let find = "GET /v1/sd/tasks?client=192.0.2.1 HTTP/1.1\r\nHost: a\r\n\r\n";

@@ -1,5 +1,4 @@
-//! The program in the containers that are timed: it writes the time at which it began to a file, and waits to
-//! be stopped.
+//! The process in benchmarked containers: it writes its start time to a file, and waits to be stopped.
 
 use rustix::time::{ClockId, clock_gettime};
 use std::path::Path;
@@ -19,12 +18,12 @@ pub fn now_ns() -> u64 {
 /// Runs the hidden command, if this process was started for it. Must be called first, because everything
 /// before it is measured.
 pub fn dispatch() -> Option<ExitCode> {
-    let mut words = std::env::args_os().skip(1);
-    if words.next()? != COMMAND {
+    let mut args = std::env::args_os().skip(1);
+    if args.next()? != COMMAND {
         return None;
     }
     let began = now_ns();
-    let Some(directory) = words.next() else {
+    let Some(directory) = args.next() else {
         eprintln!("usage: rswarm {COMMAND} DIRECTORY");
         return Some(ExitCode::from(2));
     };
@@ -32,7 +31,7 @@ pub fn dispatch() -> Option<ExitCode> {
         eprintln!("Error: cannot write below {}: {error}", directory.display());
         return Some(ExitCode::FAILURE);
     }
-    // The first process of a container ignores each signal that it does not ask for.
+    // PID 1 of a container ignores every signal for which it has no handler.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let stopped = runtime.and_then(|runtime| {
         runtime.block_on(async {

@@ -8,7 +8,7 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use crate::log::Stream;
 use crate::sys;
 
-/// One client that reads along.
+/// An attached client.
 pub struct Attachment {
     client: RawFd,
     /// For standard output and standard error.
@@ -44,7 +44,7 @@ impl Attachment {
     }
 
     /// Writes the output that is still pending.
-    pub fn go_on(&mut self) {
+    pub fn flush_pending(&mut self) {
         for stream in [Stream::Stdout, Stream::Stderr] {
             let rest = mem::take(&mut self.rest[stream as usize]);
             if !rest.is_empty() {
@@ -54,9 +54,9 @@ impl Attachment {
     }
 
     /// From now on the container does not wait for this client.
-    pub fn hurry(&mut self) {
+    pub fn stop_waiting(&mut self) {
         self.is_waited_for = false;
-        self.go_on();
+        self.flush_pending();
     }
 
     fn write(&mut self, stream: Stream, bytes: &[u8]) {
@@ -79,7 +79,7 @@ impl Attachment {
 }
 
 /// Passes the container's output on to all clients.
-pub fn pass_on(attachments: &mut [Attachment], stream: Stream, bytes: &[u8]) {
+pub fn broadcast(attachments: &mut [Attachment], stream: Stream, bytes: &[u8]) {
     for attachment in attachments {
         attachment.write(stream, bytes);
     }

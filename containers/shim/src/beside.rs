@@ -1,4 +1,4 @@
-//! Another program in a running container. A copy of the shim enters the container and starts it, so a delay
+//! Starts an exec process in a running container. A fork of the shim enters the container and starts it, so a delay
 //! there blocks neither the shim nor other clients.
 
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
@@ -8,27 +8,27 @@ use rswarm_shim::cgroup::Cgroup;
 use crate::process::{self, Program};
 use crate::sys::{self, Child, Failure, Result, Side, check};
 
-/// A program that is being started in the container.
-pub struct Beginning {
+/// An exec process that is being started.
+pub struct PendingExec {
     reports: OwnedFd,
-    /// The process that enters the container; it ends once it has started the program.
+    /// The intermediate process that enters the container; it exits once it has started the exec process.
     middle: OwnedFd,
     child: Option<Child>,
     terminal: Option<OwnedFd>,
     failed: Option<Failure>,
 }
 
-/// A program beside the container's first one, and our end of its terminal if it has one.
-pub struct Beside {
+/// A running exec process, and the master side of its terminal if it has one.
+pub struct ExecProcess {
     pub child: Child,
     pub terminal: Option<OwnedFd>,
 }
 
-impl Beginning {
+impl PendingExec {
     /// Starts a program in the container whose first process is `target`, inside all of `cgroups`.
     pub fn of(target: &OwnedFd, cgroups: &[&Cgroup], program: &Program<'_>) -> Result<Self> {
         let (reports, child_reports) = sys::message_pair()?;
-        sys::set_nonblocking(&reports).map_err(|error| Failure::io("hear without waiting", &error))?;
+        sys::set_nonblocking(&reports).map_err(|error| Failure::io("set non-blocking mode", &error))?;
         let innermost = cgroups.iter().rev().find_map(|cgroup| cgroup.open_unified());
         match sys::clone(0, innermost.as_ref().map(AsFd::as_fd))? {
             Side::Child => {
@@ -37,7 +37,7 @@ impl Beginning {
                 let cloned = innermost.is_some();
                 process::report_and_exit(&child_reports, || {
                     let enter_cgroup = |cgroup: &&Cgroup| cgroup.enter(cloned);
-                    let entered = end_with_the_shim().map(|()| cgroups.iter().try_for_each(enter_cgroup))?;
+                    let entered = exit_with_shim().map(|()| cgroups.iter().try_for_each(enter_cgroup))?;
                     entered.map_err(|error| Failure::setup(error.to_string()))?;
                     enter(target, program, &child_reports)
                 })
@@ -48,13 +48,13 @@ impl Beginning {
         }
     }
 
-    /// The descriptor to poll before calling [`Beginning::hear`].
+    /// The descriptor to poll before calling [`PendingExec::receive`].
     pub fn reports(&self) -> RawFd {
         self.reports.as_raw_fd()
     }
 
     /// Reads the messages that have arrived. None: neither started nor failed yet.
-    pub fn hear(&mut self) -> Option<Result<Beside>> {
+    pub fn receive(&mut self) -> Option<Result<ExecProcess>> {
         let mut buffer = [0_u8; 4096];
         loop {
             match sys::receive_with_fds(self.reports.as_raw_fd(), &mut buffer) {
@@ -67,23 +67,23 @@ impl Beginning {
                 Ok((length, _)) => self.failed = Some(process::failure(&buffer[..length])),
                 Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => return None,
                 Err(error) => {
-                    self.failed = Some(Failure::io("hear from the child", &error));
+                    self.failed = Some(Failure::io("read from the child process", &error));
                     break;
                 }
             }
         }
         Some(match (self.child.take(), self.failed.take()) {
-            (Some(child), None) => Ok(Beside { child, terminal: self.terminal.take() }),
+            (Some(child), None) => Ok(ExecProcess { child, terminal: self.terminal.take() }),
             (child, failed) => {
                 self.child = child;
-                self.give_up();
-                Err(failed.unwrap_or_else(|| Failure::setup("the child ended without a word")))
+                self.abort();
+                Err(failed.unwrap_or_else(|| Failure::setup("the child process exited without reporting a status")))
             }
         })
     }
 
     /// Kills the processes of an unfinished start. They are reaped with all other children.
-    pub fn give_up(&self) {
+    pub fn abort(&self) {
         for pidfd in [&self.middle].into_iter().chain(self.child.as_ref().map(|child| &child.pidfd)) {
             let _ = sys::pidfd_signal(pidfd, libc::SIGKILL);
         }
@@ -101,7 +101,7 @@ fn enter(target: &OwnedFd, program: &Program<'_>, reports: &OwnedFd) -> Result<(
     // A process cannot move into a pid namespace; only its new children are created there.
     match sys::clone(libc::CLONE_PARENT, None)? {
         Side::Child => process::report_and_exit(reports, || {
-            end_with_the_shim()?;
+            exit_with_shim()?;
             // SAFETY: a call on this process only.
             check(unsafe { libc::setsid() }, "setsid")?;
             match program.tty {
@@ -114,14 +114,14 @@ fn enter(target: &OwnedFd, program: &Program<'_>, reports: &OwnedFd) -> Result<(
             message.extend_from_slice(&child.pid.to_le_bytes());
             sys::send_with_fds(reports.as_raw_fd(), &message, &[child.pidfd.as_raw_fd()])
                 .map_err(|error| Failure::io("report the pid", &error))?;
-            // SAFETY: ends this process without running anything of the shim's.
+            // SAFETY: exits without running the shim's exit handlers or destructors.
             unsafe { libc::_exit(0) }
         }
     }
 }
 
 /// A process that hangs here must not outlive the shim, whose lock it holds.
-fn end_with_the_shim() -> Result<()> {
+fn exit_with_shim() -> Result<()> {
     // SAFETY: a call on this process only.
     check(unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) }, "PR_SET_PDEATHSIG").map(drop)
 }

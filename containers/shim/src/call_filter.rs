@@ -1,9 +1,9 @@
-//! Filters of system calls for processes of rswarm itself.
+//! Seccomp filters for rswarm's own processes.
 
 use std::io;
 
-/// Lets a filter judge the system calls of this process from now on, or only those of this thread and of the threads that it
-/// starts. Both must have given up the right to gain privileges.
+/// Installs a seccomp filter for the whole process, or only for this thread and the threads that it starts. In both
+/// cases `no_new_privs` must be set.
 pub fn load(filter: &[libc::sock_filter], all_threads: bool) -> io::Result<()> {
     let len = u16::try_from(filter.len()).map_err(io::Error::other)?;
     let program = libc::sock_fprog { len, filter: filter.as_ptr().cast_mut() };
@@ -13,7 +13,7 @@ pub fn load(filter: &[libc::sock_filter], all_threads: bool) -> io::Result<()> {
         unsafe { libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, flags, &raw const program) };
     match result {
         0 => Ok(()),
-        thread if thread > 0 => Err(io::Error::other(format!("thread {thread} has a filter of its own"))),
+        thread if thread > 0 => Err(io::Error::other(format!("thread {thread} has a different seccomp filter"))),
         _ => Err(io::Error::last_os_error()),
     }
 }

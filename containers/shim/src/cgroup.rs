@@ -1,5 +1,5 @@
-//! Control groups: one never-reused path per container, in the unified hierarchy, in the old separate ones,
-//! or in both at once, as the machine has them.
+//! Cgroups: one never-reused path per container, in the unified hierarchy (v2), in the v1 hierarchies, or in both,
+//! depending on the machine.
 
 mod usage;
 
@@ -17,9 +17,9 @@ use serde::{Deserialize, Serialize};
 use crate::device_filter;
 pub use usage::{Meter, OpenFiles, Pressure, Usage};
 
-/// The old controllers we use, where they exist.
+/// The v1 controllers we use, where they exist.
 const CONTROLLERS: [&str; 7] = ["memory", "cpu", "cpuacct", "pids", "devices", "blkio", "hugetlb"];
-/// The additional old controller that freezes processes where there is no unified hierarchy.
+/// The additional v1 controller that freezes processes where there is no unified hierarchy.
 const FREEZER: &str = "freezer";
 /// The unified controllers we use.
 const UNIFIED_CONTROLLERS: [&str; 4] = ["cpu", "memory", "pids", "io"];
@@ -28,9 +28,9 @@ const CGROUP1_MAGIC: i64 = 0x0027_e0eb;
 /// The period of the CPU quota, in microseconds.
 const PERIOD_US: u64 = 100_000;
 /// How long the kernel may take to freeze all processes.
-const FREEZE_MAX: Duration = Duration::from_secs(2);
+const FREEZE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The kernel's default weight for a cgroup's share of a disk.
-const IO_WEIGHT_USUAL: u16 = 100;
+const IO_WEIGHT_DEFAULT: u16 = 100;
 /// The kernel refuses quotas below this.
 const QUOTA_MIN_US: u64 = 1_000;
 
@@ -41,12 +41,12 @@ pub struct Layout {
     pub unified: Option<PathBuf>,
     /// The unified hierarchy has the controllers.
     pub unified_controls: bool,
-    /// The directories of the old controllers in use, by name.
+    /// The directories of the v1 controllers in use, by name.
     pub controllers: Vec<(String, PathBuf)>,
 }
 
 impl Layout {
-    /// Whether control groups decide which devices their processes can open.
+    /// Whether cgroups restrict which devices their processes can open.
     pub fn restricts_devices(&self) -> bool {
         self.unified_controls || self.controllers.iter().any(|(name, _)| name == "devices")
     }
@@ -111,7 +111,7 @@ pub struct Limits {
     pub huge_pages: BTreeMap<u64, u64>,
 }
 
-/// How fast a container may read from and write to a block device, in bytes a second.
+/// How fast a container may read from and write to a block device, in bytes per second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IoLimit {
     /// The device's major number.
@@ -137,14 +137,14 @@ pub struct DeviceRule {
     pub access: String,
 }
 
-/// A limit that a machine cannot enforce.
+/// A limit that a machine cannot enforce, because it lacks the cgroup controller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lack {
-    /// Of memory.
+    /// The memory limit.
     Memory,
-    /// Of CPU time.
+    /// The CPU limit.
     Cpu,
-    /// Of processes.
+    /// The PID limit.
     Pids,
 }
 
@@ -172,22 +172,22 @@ pub struct Cgroup {
 }
 
 impl Cgroup {
-    /// Makes the cgroup and what is missing above it.
+    /// Creates the cgroup and its missing ancestors.
     pub fn create(&self) -> io::Result<()> {
         for root in self.layout.roots() {
             let directory = root.join(&self.path);
-            // The kernel gives a cgroup its controllers only if each one above it passes them on.
+            // A cgroup gets a controller only if every ancestor enables it in `cgroup.subtree_control`.
             if self.layout.unified_controls {
                 let mut at = root.clone();
                 let names: Vec<_> = Path::new(&self.path).components().collect();
                 for name in &names {
-                    pass_on(&at, &UNIFIED_CONTROLLERS);
+                    enable_controllers(&at, &UNIFIED_CONTROLLERS);
                     at.push(name);
                     make_directory(&at)?;
                 }
             } else {
                 fs::create_dir_all(&directory)
-                    .map_err(|error| named(&directory, "cannot make cgroup", error))?;
+                    .map_err(|error| named(&directory, "cannot create cgroup", error))?;
             }
         }
         Ok(())
@@ -224,7 +224,7 @@ impl Cgroup {
     /// unified hierarchy already.
     ///
     /// When one process moves another, the kernel waits until no process on the machine is starting or
-    /// ending, which takes some milliseconds. A thread that moves itself, which the old hierarchies allow,
+    /// exiting, which takes some milliseconds. A thread that moves itself, which cgroup v1 allows,
     /// does not wait.
     pub fn enter(&self, cloned: bool) -> io::Result<()> {
         let old = self.layout.controllers.iter().map(|(_, root)| (root, "tasks"));
@@ -242,7 +242,7 @@ impl Cgroup {
         fs::write(&file, pid.to_string()).map_err(|error| named(&file, "cannot join", error))
     }
 
-    /// Moves a process into the unified hierarchy if that exists beside the old ones and has no controllers.
+    /// Moves a process into the unified hierarchy on a hybrid host, where it has no controllers.
     pub fn add_uncontrolled(&self, pid: i32) -> io::Result<()> {
         match &self.layout.unified {
             Some(root) if !self.layout.unified_controls => self.join(root, "cgroup.procs", pid),
@@ -315,7 +315,7 @@ impl Cgroup {
     fn limit_io(&self, limits: &Limits) -> io::Result<()> {
         // Weights have an effect only if the disk's scheduler supports them. The default is the same number
         // in all of these files.
-        let weight = limits.io_weight.unwrap_or(IO_WEIGHT_USUAL).to_string();
+        let weight = limits.io_weight.unwrap_or(IO_WEIGHT_DEFAULT).to_string();
         let weights = if self.layout.unified_controls {
             [("", "io.weight"), ("", "io.bfq.weight")]
         } else {
@@ -364,7 +364,7 @@ impl Cgroup {
     pub fn restrict_devices(&self, allowed: &[DeviceRule]) -> io::Result<()> {
         if self.layout.unified_controls {
             let Some(directory) = self.open_unified() else {
-                return Err(io::Error::other(format!("cgroup {} has gone", self.path)));
+                return Err(io::Error::other(format!("cgroup {} no longer exists", self.path)));
             };
             return device_filter::attach(directory.as_fd(), allowed);
         }
@@ -390,10 +390,10 @@ impl Cgroup {
             (Some(_), true) => self.set("", "cgroup.freeze", "1", true)?,
             (None, true) => self.set(FREEZER, "freezer.state", "FROZEN", true)?,
         }
-        let deadline = Instant::now() + FREEZE_MAX;
+        let deadline = Instant::now() + FREEZE_TIMEOUT;
         while self.is_frozen() != frozen {
             if Instant::now() >= deadline {
-                return Err(io::Error::new(io::ErrorKind::TimedOut, "a process hangs in the kernel"));
+                return Err(io::Error::new(io::ErrorKind::TimedOut, "a process is stuck in uninterruptible sleep"));
             }
             thread::sleep(Duration::from_millis(1));
         }
@@ -426,7 +426,7 @@ impl Cgroup {
         self.layout.roots().last().map(|root| processes(&root.join(&self.path))).unwrap_or_default()
     }
 
-    /// Makes a cgroup inside this one for some of its processes, in one hierarchy only: it identifies them
+    /// Creates a child cgroup for some of this one's processes, in one hierarchy only: it identifies them
     /// and can kill them, while the limits of this one still apply. None: there is no hierarchy for it.
     pub fn divide(&self, name: &str) -> io::Result<Option<Self>> {
         let controllers = &self.layout.controllers;
@@ -446,10 +446,10 @@ impl Cgroup {
         Ok(Some(part))
     }
 
-    /// Removes the cgroup, waiting up to `patience` for its dying processes. A missing cgroup counts as
+    /// Removes the cgroup, waiting up to `timeout` for its dying processes. A missing cgroup counts as
     /// removed.
-    pub fn remove(&self, patience: Duration) -> io::Result<()> {
-        let deadline = Instant::now() + patience;
+    pub fn remove(&self, timeout: Duration) -> io::Result<()> {
+        let deadline = Instant::now() + timeout;
         for root in self.layout.roots() {
             let directory = root.join(&self.path);
             loop {
@@ -457,7 +457,7 @@ impl Cgroup {
                     Ok(()) => break,
                     Err(error) if error.kind() == io::ErrorKind::NotFound => break,
                     Err(error) if error.raw_os_error() == Some(libc::EBUSY) => {
-                        let parts_gone = remove_parts(&directory);
+                        let parts_gone = remove_children(&directory);
                         if !parts_gone && Instant::now() >= deadline {
                             return Err(named(&directory, "cannot remove cgroup", error));
                         }
@@ -474,7 +474,7 @@ impl Cgroup {
 
     /// Removes the cgroups of this path in hierarchies that other software may use and the shim does not.
     /// Those in use stay.
-    pub fn remove_beside(&self) {
+    pub fn remove_from_other_hierarchies(&self) {
         let ours: Vec<&PathBuf> = self.layout.roots().collect();
         let Some(mount) =
             ours.first().filter(|_| !self.layout.unified_controls).and_then(|root| root.parent())
@@ -484,7 +484,7 @@ impl Cgroup {
         let hierarchies = fs::read_dir(mount).into_iter().flatten().flatten().map(|entry| entry.path());
         for root in hierarchies.filter(|root| !ours.contains(&root) && magic(root) == Some(CGROUP1_MAGIC)) {
             let directory = root.join(&self.path);
-            remove_parts(&directory);
+            remove_children(&directory);
             let _ = fs::remove_dir(directory);
         }
     }
@@ -523,16 +523,15 @@ impl Cgroup {
     }
 }
 
-/// Passes controllers on to the cgroups inside `directory`, as far as it has them.
-/// Controllers that are passed on already are not written again, because the write would wait for all cgroups
-/// that are being made or removed.
-pub(crate) fn pass_on(directory: &Path, controllers: &[&str]) {
+/// Enables controllers for the children of `directory`, as far as it has them. Controllers that are already enabled
+/// are not written again, because the write would wait for all cgroups that are being created or removed.
+pub(crate) fn enable_controllers(directory: &Path, controllers: &[&str]) {
     let listed = |file: &str| fs::read_to_string(directory.join(file)).unwrap_or_default();
     let (has, passes_on) = (listed("cgroup.controllers"), listed("cgroup.subtree_control"));
     let among = |list: &str, controller: &str| list.split_whitespace().any(|name| name == controller);
     for controller in controllers {
         if among(&has, controller) && !among(&passes_on, controller) {
-            // If a controller cannot be passed on, setting a limit fails later and says so.
+            // If a controller cannot be enabled, setting a limit later fails with an error.
             let _ = fs::write(directory.join("cgroup.subtree_control"), format!("+{controller}"));
         }
     }
@@ -556,11 +555,11 @@ fn parts(directory: &Path) -> Vec<PathBuf> {
 }
 
 /// Removes the cgroups inside a cgroup; says whether there were any and all are gone.
-fn remove_parts(directory: &Path) -> bool {
+fn remove_children(directory: &Path) -> bool {
     let parts = parts(directory);
     let mut gone = !parts.is_empty();
     for part in parts {
-        remove_parts(&part);
+        remove_children(&part);
         gone &= fs::remove_dir(&part).is_ok();
     }
     gone
@@ -569,7 +568,7 @@ fn remove_parts(directory: &Path) -> bool {
 fn make_directory(path: &Path) -> io::Result<()> {
     match fs::create_dir(path) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-            Err(named(path, "cannot make cgroup", error))
+            Err(named(path, "cannot create cgroup", error))
         }
         _ => Ok(()),
     }
@@ -580,7 +579,7 @@ fn in_use(error: io::Error, limits: &Limits) -> io::Error {
     match (error.kind(), limits.memory_bytes) {
         (io::ErrorKind::ResourceBusy, Some(bytes)) => io::Error::new(
             error.kind(),
-            format!("it uses more memory than {} MiB and cannot give it back", bytes.div_ceil(1 << 20)),
+            format!("memory usage exceeds {} MiB and cannot be reclaimed", bytes.div_ceil(1 << 20)),
         ),
         _ => error,
     }

@@ -14,14 +14,14 @@ use crate::sys::{self, Child, Failure, Result, Side, check};
 use crate::users::Users;
 
 /// How long the kernel may take to release a cgroup whose processes are dead.
-const REMOVAL_PATIENCE: Duration = Duration::from_secs(2);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A container whose program has been executed.
+/// A container whose command has been executed.
 pub struct Started {
     pub child: Child,
-    /// Our end of its terminal, if it has one.
+    /// The master side of its terminal, if it has one.
     pub terminal: Option<OwnedFd>,
-    /// Kills the container when the shim ends, if nothing else does.
+    /// Kills the container when the shim exits, if nothing else does.
     pub guard: Option<Guard>,
 }
 
@@ -35,10 +35,10 @@ pub fn start(bundle: &Bundle, users: Option<&Users>, stdio: [RawFd; 3]) -> Resul
     started
 }
 
-/// Removes the cgroup of a container that has ended. If that fails, the daemon removes it later.
+/// Removes the cgroup of an exited container. If that fails, the daemon removes it later.
 pub fn remove(cgroup: &Cgroup) {
     cgroup.kill();
-    if let Err(error) = cgroup.remove(REMOVAL_PATIENCE) {
+    if let Err(error) = cgroup.remove(REMOVAL_TIMEOUT) {
         eprintln!("{error}");
     }
 }

@@ -29,7 +29,7 @@ pub(crate) fn attach(cgroup: BorrowedFd<'_>, allowed: &[DeviceRule]) -> io::Resu
         kind: u32,
         count: u32,
         instructions: u64,
-        licence: u64,
+        license: u64,
         log_level: u32,
         log_size: u32,
         log: u64,
@@ -40,7 +40,7 @@ pub(crate) fn attach(cgroup: BorrowedFd<'_>, allowed: &[DeviceRule]) -> io::Resu
         kind: BPF_PROG_TYPE_CGROUP_DEVICE,
         count: program.len() as u32,
         instructions: program.as_ptr() as u64,
-        licence: c"Apache-2.0".as_ptr() as u64,
+        license: c"Apache-2.0".as_ptr() as u64,
         ..Load::default()
     };
     // SAFETY: `load` is a prefix of union bpf_attr, and what it points at outlives the call.

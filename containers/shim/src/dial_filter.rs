@@ -1,5 +1,5 @@
-//! The filter of packets that keeps sockets from being turned around: a process may end a connection that it has accepted,
-//! and use its socket to connect to anything that this machine reaches.
+//! A socket filter that prevents outbound connections. Without it, a process could disconnect an accepted socket and
+//! reuse it to connect to anything that this machine can reach.
 
 use std::io;
 use std::mem;
@@ -14,13 +14,13 @@ const AND: u16 = 0x54;
 const JUMP_UNLESS_EQUAL: u16 = 0x15;
 const RETURN: u16 = 0x06;
 
-/// The place of the flags in a TCP header.
+/// The offset of the flags in a TCP header.
 const FLAGS: u32 = 13;
-/// The flags of an answer to an attempt to connect.
+/// The flags of the response to a connection attempt.
 const SYN_ACK: u32 = 0x12;
 
-/// Drops answers to attempts to connect. The result is the number of bytes that are kept of a packet.
-static NO_ANSWERS: [libc::sock_filter; 5] = [
+/// Drops SYN-ACK packets. The filter returns the number of bytes of a packet to keep.
+static DROP_SYN_ACK: [libc::sock_filter; 5] = [
     instruction(LOAD_BYTE, 0, FLAGS),
     instruction(AND, 0, SYN_ACK),
     instruction(JUMP_UNLESS_EQUAL, 1, SYN_ACK),
@@ -36,7 +36,7 @@ const fn instruction(code: u16, skip: u8, k: u32) -> libc::sock_filter {
 /// Keeps a TCP socket that listens or is connected, and those that it accepts, from ever being connected to anything else.
 /// Nothing can undo this, and a second call fails.
 pub fn never_dial(socket: BorrowedFd<'_>) -> io::Result<()> {
-    let program = libc::sock_fprog { len: NO_ANSWERS.len() as u16, filter: NO_ANSWERS.as_ptr().cast_mut() };
+    let program = libc::sock_fprog { len: DROP_SYN_ACK.len() as u16, filter: DROP_SYN_ACK.as_ptr().cast_mut() };
     set(socket, SO_ATTACH_FILTER, &program)?;
     set(socket, SO_LOCK_FILTER, &1_i32)
 }

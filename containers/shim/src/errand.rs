@@ -1,5 +1,5 @@
-//! Slow changes to the container's cgroup: freezing, and setting limits, which can reclaim memory. Copies of
-//! the shim carry them out one after the other, so that the shim itself keeps serving.
+//! A queue of slow cgroup operations: freezing, and setting limits, which can reclaim memory. Forks of the shim run
+//! them one at a time, so that the shim itself keeps serving.
 
 use std::collections::VecDeque;
 use std::io;
@@ -9,17 +9,17 @@ use rswarm_shim::cgroup::{Cgroup, Limits};
 
 use crate::sys::{self, Side};
 
-/// The longest queue; a further task is refused.
+/// The maximum queue length; further operations are rejected.
 const WAITING_MAX: usize = 32;
 
 /// A change to the container's cgroup.
-pub enum Task {
+pub enum Operation {
     Freeze(bool),
     Limit(Limits),
 }
 
-impl Task {
-    fn carry_out(&self, cgroup: &Cgroup) -> io::Result<()> {
+impl Operation {
+    fn apply(&self, cgroup: &Cgroup) -> io::Result<()> {
         match self {
             Self::Freeze(frozen) => cgroup.freeze(*frozen),
             Self::Limit(limits) => {
@@ -31,40 +31,39 @@ impl Task {
     }
 }
 
-/// The task that is being carried out, and the client that asked for it; none once that client has
-/// disconnected.
+/// The running operation, and the client that requested it; none once that client has disconnected.
 struct Current {
     client: Option<RawFd>,
     report: OwnedFd,
 }
 
 #[derive(Default)]
-pub struct Errands {
+pub struct CgroupQueue {
     current: Option<Current>,
-    waiting: VecDeque<(RawFd, Task)>,
+    waiting: VecDeque<(RawFd, Operation)>,
 }
 
-impl Errands {
-    pub fn add(&mut self, client: RawFd, task: Task) -> io::Result<()> {
+impl CgroupQueue {
+    pub fn add(&mut self, client: RawFd, task: Operation) -> io::Result<()> {
         if self.waiting.len() >= WAITING_MAX {
-            return Err(io::Error::other("too much is to be done to it already"));
+            return Err(io::Error::other("too many pending cgroup operations"));
         }
         self.waiting.push_back((client, task));
         Ok(())
     }
 
-    /// The descriptor to poll for the end of the current task.
+    /// The descriptor to poll for the completion of the current operation.
     pub fn report(&self) -> Option<RawFd> {
         self.current.as_ref().map(|current| current.report.as_raw_fd())
     }
 
-    /// The result of the current task, which has just ended, and the client to tell.
+    /// The result of the operation that has just completed, and the client to reply to.
     pub fn ended(&mut self) -> Option<(Option<RawFd>, io::Result<()>)> {
         let Current { client, report } = self.current.take()?;
         let mut buffer = [0_u8; 4096];
         let outcome = match sys::receive_with_fds(report.as_raw_fd(), &mut buffer) {
             Ok((1, _)) if buffer[0] == b'K' => Ok(()),
-            Ok((0, _)) => Err(io::Error::other("the process that was to do it was killed")),
+            Ok((0, _)) => Err(io::Error::other("the process that ran the cgroup operation was killed")),
             Ok((length, _)) => {
                 Err(io::Error::other(String::from_utf8_lossy(&buffer[1..length]).into_owned()))
             }
@@ -73,7 +72,7 @@ impl Errands {
         Some((client, outcome))
     }
 
-    /// Begins the next task. If that fails, returns its client and the error.
+    /// Starts the next operation. If that fails, returns its client and the error.
     pub fn begin(&mut self, cgroup: &Cgroup) -> Option<(RawFd, io::Error)> {
         if self.current.is_some() {
             return None;
@@ -86,7 +85,7 @@ impl Errands {
         None
     }
 
-    /// Forgets a client that has disconnected. Its queued tasks are dropped.
+    /// Forgets a client that has disconnected. Its queued operations are dropped.
     pub fn forget(&mut self, client: RawFd) {
         self.waiting.retain(|(other, _)| *other != client);
         if let Some(current) = &mut self.current {
@@ -95,18 +94,18 @@ impl Errands {
     }
 }
 
-fn begin(task: &Task, cgroup: &Cgroup) -> io::Result<OwnedFd> {
+fn begin(task: &Operation, cgroup: &Cgroup) -> io::Result<OwnedFd> {
     let failed = |failure: sys::Failure| io::Error::other(failure.message);
     let (report, child_report) = sys::message_pair().map_err(failed)?;
     match sys::clone(0, None).map_err(failed)? {
         Side::Child => {
             sys::keep_only(&[child_report.as_raw_fd()]);
-            let message = match task.carry_out(cgroup) {
+            let message = match task.apply(cgroup) {
                 Ok(()) => b"K".to_vec(),
                 Err(error) => [b"E", error.to_string().as_bytes()].concat(),
             };
             let _ = sys::send_with_fds(child_report.as_raw_fd(), &message, &[]);
-            // SAFETY: ends this process without running anything of the shim's.
+            // SAFETY: exits without running the shim's exit handlers or destructors.
             unsafe { libc::_exit(0) }
         }
         // The copy is reaped with all other children.

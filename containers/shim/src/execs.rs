@@ -1,5 +1,5 @@
-//! Programs that run beside the container's first one, from the request until their cgroups are removed.
-//! Nothing here blocks: answers to clients are returned.
+//! Tracks exec processes from the request until their cgroups are removed. Nothing here blocks: replies to clients
+//! are returned to the caller.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use rswarm_shim::cgroup::Cgroup;
 use rswarm_shim::protocol::{Exec, Reply};
 
-use crate::beside::{Beginning, Beside};
+use crate::beside::{PendingExec, ExecProcess};
 use crate::bundle::Bundle;
 use crate::process::{Program, exit_code};
 use crate::reaper::REAP_TIMEOUT;
@@ -17,11 +17,11 @@ use crate::sys::{self, Child, Failure};
 use crate::users::Users;
 
 /// How often removal of a cgroup is tried again while its killed processes are dying, and for how long.
-const SWEEP: Duration = Duration::from_millis(5);
-const SWEEP_MAX: Duration = Duration::from_secs(2);
+const SWEEP_INTERVAL: Duration = Duration::from_millis(5);
+const SWEEP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A message to a client, with a descriptor to be passed along.
-pub struct Answer {
+pub struct Response {
     pub client: RawFd,
     pub reply: Reply,
     pub descriptor: Option<OwnedFd>,
@@ -29,19 +29,18 @@ pub struct Answer {
 
 #[derive(Default)]
 pub struct Execs {
-    beginnings: Vec<(Beginning, Execution)>,
-    /// Exit statuses of children that are not known yet: a program may end before its start has been
-    /// reported.
-    strays: BTreeMap<i32, i32>,
+    starting: Vec<(PendingExec, Execution)>,
+    /// Exit statuses of unknown children: a process may exit before its start has been reported.
+    early_exits: BTreeMap<i32, i32>,
     running: BTreeMap<i32, Execution>,
     begun: u64,
-    /// Cgroups of programs that have ended, until they are removed.
+    /// Cgroups of exited processes, until they are removed.
     leftovers: Vec<Leftover>,
 }
 
 struct Execution {
     client: Option<RawFd>,
-    /// Set once the program runs.
+    /// Set once the process is running.
     pidfd: Option<OwnedFd>,
     deadline: Option<Instant>,
     timed_out: bool,
@@ -50,7 +49,7 @@ struct Execution {
 }
 
 impl Execution {
-    /// Ends the program: through its reaper if it has one, and by force if that does not exit in time.
+    /// Terminates the process: through its reaper if it has one, and by force if that does not exit in time.
     fn terminate(&mut self, pid: i32) {
         if !self.contained || self.timed_out {
             (self.timed_out, self.deadline) = (true, None);
@@ -65,7 +64,7 @@ impl Execution {
         let _ = self.signal(libc::SIGTERM);
     }
 
-    /// Kills the program and its descendants, as far as they can be identified.
+    /// Kills the process and its descendants, as far as they can be identified.
     fn kill(&self, pid: i32) {
         let _ = self.signal(libc::SIGKILL);
         match &self.cgroup {
@@ -82,13 +81,13 @@ impl Execution {
         self.pidfd.as_ref().map_or(Ok(()), |pidfd| sys::pidfd_signal(pidfd, signal))
     }
 
-    fn answer(&self, reply: Reply, descriptor: Option<OwnedFd>) -> Option<Answer> {
-        self.client.map(|client| Answer { client, reply, descriptor })
+    fn respond(&self, reply: Reply, descriptor: Option<OwnedFd>) -> Option<Response> {
+        self.client.map(|client| Response { client, reply, descriptor })
     }
 
-    /// The cgroup to remove once the program has ended.
+    /// The cgroup to remove once the process has exited.
     fn leftover(self) -> Option<Leftover> {
-        let killing_until = (self.contained || self.timed_out).then(|| Instant::now() + SWEEP_MAX);
+        let killing_until = (self.contained || self.timed_out).then(|| Instant::now() + SWEEP_TIMEOUT);
         self.cgroup.map(|cgroup| Leftover { cgroup, killing_until })
     }
 }
@@ -100,21 +99,21 @@ struct Leftover {
 }
 
 impl Execs {
-    /// The descriptors to poll before calling [`Execs::hear`].
+    /// The descriptors to poll before calling [`Execs::receive`].
     pub fn reports(&self) -> impl Iterator<Item = RawFd> {
-        self.beginnings.iter().map(|(beginning, _)| beginning.reports())
+        self.starting.iter().map(|(pending_exec, _)| pending_exec.reports())
     }
 
     /// The time of the next timeout or sweep.
     pub fn deadline(&self) -> Option<Instant> {
-        let all = self.running.values().chain(self.beginnings.iter().map(|(_, exec)| exec));
+        let all = self.running.values().chain(self.starting.iter().map(|(_, exec)| exec));
         let timeouts = all.filter_map(|exec| exec.deadline);
         let sweeping = self.leftovers.iter().any(|left| left.killing_until.is_some());
-        timeouts.chain(sweeping.then(|| Instant::now() + SWEEP)).min()
+        timeouts.chain(sweeping.then(|| Instant::now() + SWEEP_INTERVAL)).min()
     }
 
-    /// Starts a program in the container whose first process is `target`. The answer follows once the program
-    /// runs or has failed.
+    /// Starts an exec process in the container whose main process is `target`. The reply follows once the process
+    /// is running or has failed.
     pub fn begin(
         &mut self,
         (bundle, users): (&Bundle, Option<&Users>),
@@ -155,12 +154,12 @@ impl Execs {
         let part = container.map(|cgroup| cgroup.divide(&format!("exec-{}", self.begun))).transpose();
         let cgroup = part.map_err(|error| Failure::setup(error.to_string()))?.flatten();
         let cgroups: Vec<&Cgroup> = container.into_iter().chain(&cgroup).collect();
-        let begun = Beginning::of(target, &cgroups, &program);
+        let begun = PendingExec::of(target, &cgroups, &program);
         let deadline = exec.timeout_ms.map(|timeout| Instant::now() + Duration::from_millis(timeout));
         let (client, contained) = (Some(client), exec.contained);
         let execution = Execution { client, pidfd: None, deadline, timed_out: false, contained, cgroup };
         match begun {
-            Ok(beginning) => self.beginnings.push((beginning, execution)),
+            Ok(pending_exec) => self.starting.push((pending_exec, execution)),
             Err(failure) => {
                 self.leftovers.extend(execution.leftover());
                 return Err(failure);
@@ -169,95 +168,95 @@ impl Execs {
         Ok(())
     }
 
-    /// Signals a running program. It is no error if the program has ended meanwhile.
+    /// Signals an exec process. Succeeds if it has exited meanwhile.
     pub fn signal(&self, pid: i32, signal: i32) -> io::Result<()> {
         self.running.get(&pid).map_or(Ok(()), |exec| exec.signal(signal))
     }
 
-    /// Handles the progress of programs that are being started. Call it after [`Execs::ended`] for all
-    /// children that have ended.
-    pub fn hear(&mut self, ready: &[RawFd]) -> Vec<Answer> {
-        let mut answers = Vec::new();
+    /// Handles the progress of processes that are being started. Call it after [`Execs::ended`] for all children
+    /// that have exited.
+    pub fn receive(&mut self, ready: &[RawFd]) -> Vec<Response> {
+        let mut responses = Vec::new();
         let mut at = 0;
-        while at < self.beginnings.len() {
-            let (beginning, _) = &mut self.beginnings[at];
-            let heard = if ready.contains(&beginning.reports()) { beginning.hear() } else { None };
-            let Some(decided) = heard else {
+        while at < self.starting.len() {
+            let (pending_exec, _) = &mut self.starting[at];
+            let received = if ready.contains(&pending_exec.reports()) { pending_exec.receive() } else { None };
+            let Some(decided) = received else {
                 at += 1;
                 continue;
             };
-            let (_, exec) = self.beginnings.swap_remove(at);
-            self.decided(exec, decided, &mut answers);
+            let (_, exec) = self.starting.swap_remove(at);
+            self.decided(exec, decided, &mut responses);
         }
-        if self.beginnings.is_empty() {
-            self.strays.clear();
+        if self.starting.is_empty() {
+            self.early_exits.clear();
         }
-        answers
+        responses
     }
 
-    fn decided(&mut self, mut exec: Execution, decided: Result<Beside, Failure>, answers: &mut Vec<Answer>) {
+    fn decided(&mut self, mut exec: Execution, decided: Result<ExecProcess, Failure>, responses: &mut Vec<Response>) {
         match decided {
-            Ok(Beside { child: Child { pid, pidfd }, terminal }) => {
+            Ok(ExecProcess { child: Child { pid, pidfd }, terminal }) => {
                 exec.pidfd = Some(pidfd);
-                answers.extend(exec.answer(Reply::Spawned { pid }, terminal));
+                responses.extend(exec.respond(Reply::Spawned { pid }, terminal));
                 self.running.insert(pid, exec);
-                if let Some(status) = self.strays.remove(&pid) {
-                    answers.extend(self.ended(pid, status));
+                if let Some(status) = self.early_exits.remove(&pid) {
+                    responses.extend(self.ended(pid, status));
                 }
             }
             Err(Failure { code, message }) => {
-                answers.extend(exec.answer(Reply::Failed { code, message }, None));
+                responses.extend(exec.respond(Reply::Failed { code, message }, None));
                 self.leftovers.extend(exec.leftover());
             }
         }
     }
 
-    /// Notes that a child of the shim has ended, whichever it was.
-    pub fn ended(&mut self, pid: i32, status: i32) -> Option<Answer> {
+    /// Records that any child of the shim has exited.
+    pub fn ended(&mut self, pid: i32, status: i32) -> Option<Response> {
         let Some(exec) = self.running.remove(&pid) else {
-            if !self.beginnings.is_empty() {
-                self.strays.insert(pid, status);
+            if !self.starting.is_empty() {
+                self.early_exits.insert(pid, status);
             }
             return None;
         };
         let reply = Reply::ExecExited { code: exit_code(status).0, timed_out: exec.timed_out };
-        let answer = exec.answer(reply, None);
+        let response = exec.respond(reply, None);
         self.leftovers.extend(exec.leftover());
-        answer
+        response
     }
 
-    /// Kills programs that have exceeded their timeout.
-    pub fn enforce_timeouts(&mut self) -> Vec<Answer> {
+    /// Kills processes that have exceeded their timeout.
+    pub fn enforce_timeouts(&mut self) -> Vec<Response> {
         let now = Instant::now();
         let over = |exec: &Execution| exec.deadline.is_some_and(|deadline| deadline <= now);
         for (pid, exec) in self.running.iter_mut().filter(|(_, exec)| over(exec)) {
             exec.terminate(*pid);
         }
-        let mut answers = Vec::new();
-        for exec in self.give_up(over) {
-            let message = "it did not come to run in time".into();
-            answers.extend(exec.answer(Reply::Failed { code: 125, message }, None));
+        let mut responses = Vec::new();
+        for exec in self.abort(over) {
+            let message = "timed out starting the process".into();
+            responses.extend(exec.respond(Reply::Failed { code: 125, message }, None));
             self.leftovers.extend(exec.leftover());
         }
-        answers
+        responses
     }
 
-    /// Gives up the starts that `which` selects.
-    fn give_up(&mut self, which: impl Fn(&Execution) -> bool) -> Vec<Execution> {
+    /// Aborts the pending starts that `which` selects.
+    fn abort(&mut self, which: impl Fn(&Execution) -> bool) -> Vec<Execution> {
         let (gone, kept) =
-            std::mem::take(&mut self.beginnings).into_iter().partition(|(_, exec)| which(exec));
-        self.beginnings = kept;
-        let gone: Vec<(Beginning, Execution)> = gone;
-        let given_up = |(beginning, mut exec): (Beginning, Execution)| {
-            beginning.give_up();
+            std::mem::take(&mut self.starting).into_iter().partition(|(_, exec)| which(exec));
+        self.starting = kept;
+        let gone: Vec<(PendingExec, Execution)> = gone;
+        let given_up = |(pending_exec, mut exec): (PendingExec, Execution)| {
+            pending_exec.abort();
             exec.timed_out = true;
             exec
         };
         gone.into_iter().map(given_up).collect()
     }
 
-    /// Removes the cgroups of ended programs. Descendants of a program that was not `contained` may go on
-    /// running in them.
+    /// Removes the cgroups of exited processes. Descendants of a process that was not `contained` may keep running
+    /// in them.
     pub fn sweep(&mut self) {
         let now = Instant::now();
         self.leftovers.retain_mut(|left| {
@@ -269,10 +268,10 @@ impl Execs {
         });
     }
 
-    /// Forgets a client that has disconnected. Programs that were still being started for it are killed, and
+    /// Forgets a client that has disconnected. Processes that were still being started for it are killed, and
     /// so are its `contained` ones.
     pub fn forget(&mut self, client: RawFd) {
-        for exec in self.give_up(|exec| exec.client == Some(client)) {
+        for exec in self.abort(|exec| exec.client == Some(client)) {
             self.leftovers.extend(exec.leftover());
         }
         for (pid, exec) in self.running.iter_mut().filter(|(_, exec)| exec.client == Some(client)) {

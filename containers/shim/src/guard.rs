@@ -1,4 +1,4 @@
-//! A process that kills a container of another runtime when the shim ends. Only a parent can have the kernel
+//! A process that kills an external runtime's container when the shim exits. Only a parent can have the kernel
 //! do that, and the shim is not the container's parent.
 
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -8,7 +8,7 @@ use rswarm_shim::cgroup::Cgroup;
 use crate::process::kill_and_reap;
 use crate::sys::{self, Child, Result, Side};
 
-/// Kills the container when the shim ends, unless it is dropped before.
+/// Kills the container when the shim exits, unless it is dropped before.
 pub struct Guard {
     child: Child,
     /// Closed when the shim ends, however that happens.
@@ -24,7 +24,7 @@ impl Guard {
             Side::Child => {
                 sys::close_all_but(&[0, held.as_raw_fd(), container.pidfd.as_raw_fd()]);
                 let mut byte = [0_u8; 1];
-                // SAFETY: a name that outlives the call; room for the byte asked for, which never comes.
+                // SAFETY: the name outlives the call; the buffer holds the one requested byte, which is never sent.
                 unsafe {
                     libc::prctl(libc::PR_SET_NAME, c"rswarm-guard".as_ptr());
                     while libc::read(held.as_raw_fd(), byte.as_mut_ptr().cast(), 1) < 0 {}
@@ -33,7 +33,7 @@ impl Guard {
                 if let Some(cgroup) = cgroup {
                     cgroup.kill();
                 }
-                // SAFETY: ends this process without running anything of the shim's.
+                // SAFETY: exits without running the shim's exit handlers or destructors.
                 unsafe { libc::_exit(0) }
             }
             Side::Parent(child) => Ok(Self { child, _hold: hold }),

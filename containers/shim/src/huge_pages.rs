@@ -1,11 +1,11 @@
-//! Limits of memory in huge pages, by the size of a page, in the hierarchy that has the controller. Beside
-//! old hierarchies, that may be the unified one.
+//! Huge page limits, by page size, in the hierarchy that has the hugetlb controller. On a hybrid host, that may be the
+//! unified one.
 
 use std::fs;
 use std::io;
 use std::path::Path;
 
-use crate::cgroup::{Cgroup, Layout, Limits, pass_on};
+use crate::cgroup::{Cgroup, Layout, Limits, enable_controllers};
 
 const CONTROLLER: &str = "hugetlb";
 /// The kernel's directory of supported sizes.
@@ -62,21 +62,21 @@ impl Layout {
     /// Explains why the use of huge pages of a size cannot be limited here. None: it can be.
     pub fn lacks_huge_pages(&self, size: u64) -> Option<String> {
         let of = name(size);
-        if self.of_huge_pages().is_none() {
+        if self.hugetlb_hierarchy().is_none() {
             return Some(format!(
-                "huge pages of {of} cannot be limited on this node: its control groups have no controller {CONTROLLER}"
+                "huge pages of {of} cannot be limited on this node: the {CONTROLLER} cgroup controller is unavailable"
             ));
         }
-        let there = sizes();
-        (!there.contains(&size)).then(|| {
-            let there = there.into_iter().map(name).collect::<Vec<_>>().join(", ");
-            let there = if there.is_empty() { "none" } else { &there };
-            format!("this node has no huge pages of {of}: its kernel has {there}")
+        let available = sizes();
+        (!available.contains(&size)).then(|| {
+            let available = available.into_iter().map(name).collect::<Vec<_>>().join(", ");
+            let available = if available.is_empty() { "none" } else { &available };
+            format!("this node has no huge pages of {of}: its kernel has {available}")
         })
     }
 
-    /// The hierarchy with the controller: an old one of its own, or the unified one, which has an empty name.
-    fn of_huge_pages(&self) -> Option<&'static str> {
+    /// The hierarchy with the controller: a v1 hierarchy, or the unified one, which has an empty name.
+    fn hugetlb_hierarchy(&self) -> Option<&'static str> {
         if self.controllers.iter().any(|(name, _)| name == CONTROLLER) {
             return Some(CONTROLLER);
         }
@@ -91,18 +91,18 @@ impl Cgroup {
         if limits.huge_pages.is_empty() {
             return Ok(());
         }
-        let controller = self.layout.of_huge_pages().unwrap_or(CONTROLLER);
+        let controller = self.layout.hugetlb_hierarchy().unwrap_or(CONTROLLER);
         if let (true, Some(root)) = (controller.is_empty(), &self.layout.unified) {
-            // Passed on only where it is needed, because it adds a dozen files to each cgroup.
+            // Enabled only where it is needed, because it adds a dozen files to each cgroup.
             let mut at = root.clone();
             for part in Path::new(&self.path) {
-                pass_on(&at, &[CONTROLLER]);
+                enable_controllers(&at, &[CONTROLLER]);
                 at.push(part);
             }
         }
         for (size, bytes) in &limits.huge_pages {
-            let (most, promised) = files(controller, &name(*size));
-            self.set(controller, &most, &bytes.to_string(), true).map_err(|error| match error.kind() {
+            let (max, reserved) = files(controller, &name(*size));
+            self.set(controller, &max, &bytes.to_string(), true).map_err(|error| match error.kind() {
                 io::ErrorKind::ResourceBusy => io::Error::new(
                     error.kind(),
                     format!("it uses more than {} MiB in huge pages of {}", bytes >> 20, name(*size)),
@@ -111,18 +111,18 @@ impl Cgroup {
             })?;
             // With this limit, a process that reserves too much gets an error at once, and is not killed when
             // it uses the memory. Older kernels only limit use; reservations made before remain.
-            let _ = self.set(controller, &promised, &bytes.to_string(), false);
+            let _ = self.set(controller, &reserved, &bytes.to_string(), false);
         }
         Ok(())
     }
 
     /// Lifts the limits of sizes that no longer have one.
     pub fn lift_huge_pages(&self, limits: &Limits) {
-        let Some(controller) = self.layout.of_huge_pages() else { return };
+        let Some(controller) = self.layout.hugetlb_hierarchy() else { return };
         for size in sizes().into_iter().filter(|size| !limits.huge_pages.contains_key(size)) {
             let none = if controller.is_empty() { "max" } else { "-1" };
-            let (most, promised) = files(controller, &name(size));
-            for file in [most, promised] {
+            let (max, reserved) = files(controller, &name(size));
+            for file in [max, reserved] {
                 let _ = self.set(controller, &file, none, false);
             }
         }
@@ -131,8 +131,8 @@ impl Cgroup {
 
 /// The control files that limit use and reservation.
 fn files(controller: &str, size: &str) -> (String, String) {
-    let most = if controller.is_empty() { "max" } else { "limit_in_bytes" };
-    (format!("{CONTROLLER}.{size}.{most}"), format!("{CONTROLLER}.{size}.rsvd.{most}"))
+    let max = if controller.is_empty() { "max" } else { "limit_in_bytes" };
+    (format!("{CONTROLLER}.{size}.{max}"), format!("{CONTROLLER}.{size}.rsvd.{max}"))
 }
 
 #[cfg(test)]

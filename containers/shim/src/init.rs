@@ -1,6 +1,5 @@
-//! A small init: process 1 of containers that ask for one. It passes signals on to the program, which is its
-//! child, reaps orphaned processes, and exits as the program does. It runs with the program's user,
-//! capabilities and filters.
+//! A small init, PID 1 of containers with `--init`. It forwards signals to the main process, which is its child, reaps
+//! orphans, and exits with the main process's status. It runs with the same user, capabilities and seccomp filters.
 
 use std::mem;
 use std::ptr;
@@ -31,7 +30,7 @@ pub fn split() -> Result<()> {
     }
 }
 
-/// Passes on signals and reaps children until the program has ended.
+/// Forwards signals and reaps children until the main process has exited.
 fn guard(program: i32, signals: &libc::sigset_t) -> ! {
     // SAFETY: calls on this process and its children only; the status is valid for writing.
     unsafe {
@@ -80,7 +79,7 @@ fn reap(program: i32) {
                 true => 128 + libc::WTERMSIG(status),
                 false => libc::WEXITSTATUS(status),
             };
-            // SAFETY: ends this process without running anything of the shim's.
+            // SAFETY: exits without running the shim's exit handlers or destructors.
             unsafe { libc::_exit(code) }
         }
     }

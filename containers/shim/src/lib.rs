@@ -1,8 +1,7 @@
 //! Code that a container's shim shares with the daemon: the protocol between them, and cgroups.
 //!
-//! The shim itself is the program beside this library: one small single-threaded process per container that
-//! starts it, reaps it, keeps its log and its exit record, and answers on a socket, whether or not a daemon
-//! runs.
+//! The shim itself is the binary in this package: one small single-threaded process per container that starts it,
+//! reaps it, writes its log and its exit record, and serves a socket, whether or not a daemon is running.
 
 pub mod call_filter;
 pub mod cgroup;
@@ -18,12 +17,12 @@ use std::os::unix::fs::FileExt as _;
 
 /// Reads an open file of the kernel again, from its beginning.
 pub fn reread(file: &File, text: &mut Vec<u8>) -> io::Result<()> {
-    let mut piece = [0; 4096];
+    let mut chunk = [0; 4096];
     text.clear();
     loop {
-        match file.read_at(&mut piece, text.len() as u64)? {
+        match file.read_at(&mut chunk, text.len() as u64)? {
             0 => return Ok(()),
-            count => text.extend_from_slice(&piece[..count]),
+            count => text.extend_from_slice(&chunk[..count]),
         }
     }
 }

@@ -84,7 +84,7 @@ impl Log {
         }
     }
 
-    /// Takes note of an ended child that was neither the container's program nor one beside it.
+    /// Handles an exited child that was neither the container's main process nor an exec process.
     pub fn reaped(&mut self, pid: i32, status: i32) {
         if let Sink::File(file) = &mut self.sink {
             file.reaped(pid, status);

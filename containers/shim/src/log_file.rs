@@ -119,11 +119,11 @@ impl LogFile {
         let mut from = File::open(numbered(&self.path, 1))?;
         let to = OpenOptions::new().create(true).write(true).truncate(true).open(self.unfinished())?;
         // A reader that follows the log identifies files by their inodes. The comment names the original's,
-        // so that the reader recognises the compressed file; the times distinguish it from a later file with
+        // so that the reader recognizes the compressed file; the times distinguish it from a later file with
         // the same inode.
         let data = from.metadata()?;
         let made_of = format!("{} {} {}", data.ino(), data.mtime(), data.mtime_nsec());
-        // SAFETY: the shim has one thread, so its copy may go on using the allocator; the calls are on itself
+        // SAFETY: the shim has one thread, so its fork may keep using the allocator; the calls are on itself
         // only.
         match unsafe { libc::fork() } {
             -1 => Err(io::Error::last_os_error()),
@@ -138,7 +138,7 @@ impl LogFile {
                     Ok(())
                 };
                 let failed = compress().is_err();
-                // SAFETY: ends this process without running anything of the shim's.
+                // SAFETY: exits without running the shim's exit handlers or destructors.
                 unsafe { libc::_exit(i32::from(failed)) }
             }
             pid => Ok(Compressor { pid, index: 1 }),

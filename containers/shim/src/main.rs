@@ -1,5 +1,5 @@
 //! The process between rswarm and one container: it starts the container, reaps it, keeps its log and its
-//! exit record, and answers on a socket. It has one thread and outlives the daemon.
+//! exit record, and serves a socket. It has one thread and outlives the daemon.
 //!
 //! `rswarm-shim CONTAINER_DIR RUN_DIR`: standard input is the run directory's lock; standard output is a pipe
 //! for one line, a `Ready`.
@@ -65,8 +65,8 @@ fn main() -> ExitCode {
     let cloned = match copied {
         None => return ExitCode::FAILURE,
         Some((Side::Child, cloned)) => cloned,
-        // This copy ends at once, so that init inherits the shim.
-        // SAFETY: ends this process without running anything of its own.
+        // The parent exits immediately, so that init inherits the shim.
+        // SAFETY: exits without running exit handlers or destructors.
         Some((Side::Parent(_), _)) => unsafe { libc::_exit(0) },
     };
     if let Some(Err(error)) = shims.map(|shims| shims.enter(cloned)) {
@@ -81,7 +81,7 @@ fn main() -> ExitCode {
         // The daemon has huge pages disabled. Containers must not inherit that.
         libc::prctl(libc::PR_SET_THP_DISABLE, 0, 0, 0, 0);
         libc::signal(libc::SIGPIPE, libc::SIG_IGN);
-        heed_internal_signals();
+        reset_internal_signals();
         libc::umask(0o022);
         // The shim must not keep the daemon's working directory in use.
         libc::chdir(c"/".as_ptr());
@@ -98,7 +98,7 @@ fn main() -> ExitCode {
                 ..Exit::default()
             };
             let written = serve::write_record(&directory, &exit);
-            tell(&Ready::Failed(exit));
+            report_ready(&Ready::Failed(exit));
             let _ = written.map(|file| file.sync_all());
             ExitCode::FAILURE
         }
@@ -108,7 +108,7 @@ fn main() -> ExitCode {
 /// Resets two signals that belong to the C library. It ignores them in processes that it starts without
 /// copying the parent, as the daemon starts the shim, and its functions refuse to change that. Containers
 /// would inherit it.
-fn heed_internal_signals() {
+fn reset_internal_signals() {
     // The default action, no flags and an empty mask, in the kernel's layout on any architecture.
     let default = [0_u64; 4];
     for signal in [32, 33] {
@@ -154,7 +154,7 @@ fn run(bundle: &Bundle, run_directory: &Path) -> Result<()> {
     }
     // After the container has started, because it must not inherit the shim's protection.
     let _ = fs::write("/proc/self/oom_score_adj", "-999");
-    tell(&Ready::Running(running.clone()));
+    report_ready(&Ready::Running(running.clone()));
     let log = Log::open(bundle.directory.join(LOG_FILE), bundle.launch.log, &bundle.launch.journal);
     let mut outputs = vec![(Stream::Stdout, stdout), (Stream::Stderr, stderr)];
     if let Some(terminal) = &terminal {
@@ -165,7 +165,7 @@ fn run(bundle: &Bundle, run_directory: &Path) -> Result<()> {
     for (_, output) in &outputs {
         // A read may block although poll reported data: a terminal may have been flushed, or the container
         // may have read from /dev/stdout itself.
-        sys::set_nonblocking(output).map_err(|error| Failure::io("read without waiting", &error))?;
+        sys::set_nonblocking(output).map_err(|error| Failure::io("set non-blocking mode", &error))?;
     }
     let streams = Streams { outputs, input: terminal.or(stdin), null };
     let outside = (runtime.as_ref(), users.as_ref());
@@ -176,7 +176,7 @@ fn run(bundle: &Bundle, run_directory: &Path) -> Result<()> {
 }
 
 /// Writes the one line to standard output, and replaces that by the null device.
-fn tell(ready: &Ready) {
+fn report_ready(ready: &Ready) {
     let mut line = serde_json::to_vec(ready).unwrap_or_default();
     line.push(b'\n');
     let _ = io::stdout().write_all(&line).and_then(|()| io::stdout().flush());
@@ -188,7 +188,7 @@ fn tell(ready: &Ready) {
 
 /// Blocks SIGCHLD and SIGTERM, and returns a descriptor from which the poll loop reads them.
 fn block_signals() -> Result<OwnedFd> {
-    // SAFETY: the set is initialised before it is used, and a descriptor just returned is ours.
+    // SAFETY: the set is initialized before it is used, and a descriptor just returned is ours.
     unsafe {
         let mut set: libc::sigset_t = mem::zeroed();
         libc::sigemptyset(&raw mut set);

@@ -68,10 +68,10 @@ fn adapt_process(process: &mut Value, facts: &Facts<'_>) {
 
 /// Lowers a limit to the highest value allowed.
 fn lower(limit: &mut Map<String, Value>, ceiling: &dyn Fn(&str) -> Option<u64>) {
-    let Some(most) = limit.get("type").and_then(Value::as_str).and_then(ceiling) else { return };
+    let Some(max) = limit.get("type").and_then(Value::as_str).and_then(ceiling) else { return };
     for side in ["soft", "hard"] {
-        if limit.get(side).and_then(Value::as_u64).is_some_and(|wanted| wanted > most) {
-            limit.insert(side.into(), json!(most));
+        if limit.get(side).and_then(Value::as_u64).is_some_and(|wanted| wanted > max) {
+            limit.insert(side.into(), json!(max));
         }
     }
 }

@@ -8,24 +8,24 @@ use crate::bundle::{Bundle, Mount};
 use crate::places::make;
 use crate::sys::{
     self, Failure, FileSystem, RESOLVE_IN_ROOT, RESOLVE_NO_MAGICLINKS, Result, c_path, c_string, check,
-    mount_old_way,
+    mount_legacy,
 };
 
-pub fn mount(bundle: &Bundle, place: &Path) -> Result<()> {
-    mount_layers(bundle, place)?;
-    replace_links(bundle, place)
+pub fn mount(bundle: &Bundle, mount_point: &Path) -> Result<()> {
+    mount_layers(bundle, mount_point)?;
+    replace_links(bundle, mount_point)
 }
 
-fn mount_layers(bundle: &Bundle, place: &Path) -> Result<()> {
+fn mount_layers(bundle: &Bundle, mount_point: &Path) -> Result<()> {
     let launch = &bundle.launch;
-    let target = sys::open(place, libc::O_PATH | libc::O_DIRECTORY)?;
+    let target = sys::open(mount_point, libc::O_PATH | libc::O_DIRECTORY)?;
     if launch.lower.is_empty() {
         let path = bundle.directory.join(&bundle.spec.root.path);
         let tree = sys::open_tree(libc::AT_FDCWD, &path.to_string_lossy(), true)?;
         return sys::move_mount(&tree, &target);
     }
     if !rswarm_shim::overlay_takes_single_layers() {
-        return mount_overlay_in_one(bundle, place);
+        return mount_overlay_in_one(bundle, mount_point);
     }
     let overlay = FileSystem::open("overlay")?;
     let set = |key: &str, path: &Path| {
@@ -46,7 +46,7 @@ fn mount_layers(bundle: &Bundle, place: &Path) -> Result<()> {
 
 /// Mounts with all layers in one option string. It holds at most a page, so each layer is named by its
 /// descriptor.
-fn mount_overlay_in_one(bundle: &Bundle, place: &Path) -> Result<()> {
+fn mount_overlay_in_one(bundle: &Bundle, mount_point: &Path) -> Result<()> {
     let launch = &bundle.launch;
     let directories = launch.lower.iter().chain([&launch.upper, &launch.work]);
     let opened: Vec<OwnedFd> =
@@ -58,14 +58,14 @@ fn mount_overlay_in_one(bundle: &Bundle, place: &Path) -> Result<()> {
     let data = format!("lowerdir={},upperdir={upper},workdir={work},volatile{marks}", names.join(":"));
     let data = c_string(data)?;
     let overlay = Some(c"overlay");
-    mount_old_way(overlay, &c_path(place)?, overlay, 0, Some(&data), "mount overlay")
+    mount_legacy(overlay, &c_path(mount_point)?, overlay, 0, Some(&data), "mount overlay")
 }
 
 /// Puts files in the place of links at the targets of our own files, such as `/etc/resolv.conf`. In images of
 /// whole systems they lead to the files of a service that does not run, or into a directory that a later mount
 /// covers.
-fn replace_links(bundle: &Bundle, place: &Path) -> Result<()> {
-    let root = sys::open(place, libc::O_PATH | libc::O_DIRECTORY)?;
+fn replace_links(bundle: &Bundle, mount_point: &Path) -> Result<()> {
+    let root = sys::open(mount_point, libc::O_PATH | libc::O_DIRECTORY)?;
     let is_ours = |mount: &&Mount| {
         mount.kind.as_deref() == Some("bind")
             && mount.source.as_ref().is_some_and(|source| source.starts_with(&bundle.directory))

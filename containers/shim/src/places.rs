@@ -1,20 +1,20 @@
-//! Paths beneath the container's root. None of them leads out, whatever links the image has.
+//! Resolves paths beneath the container's root. No symlink in the image can make them escape it.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 
 use crate::sys::{self, Failure, RESOLVE_IN_ROOT, RESOLVE_NO_MAGICLINKS, RESOLVE_NO_SYMLINKS, Result};
 
-/// Opens the place at `path` beneath the root, making it, and the directories above it, if missing. Links are
-/// followed also to places that do not exist yet.
-pub fn make_place(root: &OwnedFd, path: &str, directory: bool) -> io::Result<OwnedFd> {
-    make_place_via(root, path, directory, LINKS_MAX)
+/// Opens `path` beneath the root, creating it and its parent directories if missing. Dangling symlinks are followed
+/// too.
+pub fn create_path(root: &OwnedFd, path: &str, directory: bool) -> io::Result<OwnedFd> {
+    create_path_with_links(root, path, directory, LINKS_MAX)
 }
 
 /// As many links as the kernel follows in one path.
 const LINKS_MAX: usize = 40;
 
-fn make_place_via(root: &OwnedFd, path: &str, directory: bool, links: usize) -> io::Result<OwnedFd> {
+fn create_path_with_links(root: &OwnedFd, path: &str, directory: bool, links: usize) -> io::Result<OwnedFd> {
     let resolve = RESOLVE_IN_ROOT | RESOLVE_NO_MAGICLINKS;
     let open = |path: &str| sys::open_beneath(root.as_fd(), path, libc::O_PATH, resolve);
     let names: Vec<&str> = path.split('/').filter(|name| !name.is_empty() && *name != ".").collect();
@@ -32,7 +32,7 @@ fn make_place_via(root: &OwnedFd, path: &str, directory: bool, links: usize) -> 
                     Some(_) if links == 0 => return Err(io::Error::from_raw_os_error(libc::ELOOP)),
                     Some(target) => {
                         let target = beneath(&so_far, &target);
-                        make_place_via(root, &target, directory || !is_last, links - 1)?
+                        create_path_with_links(root, &target, directory || !is_last, links - 1)?
                     }
                     None => {
                         make(&parent, name, directory || !is_last)?;

@@ -16,7 +16,7 @@ use rswarm_shim::protocol::WindowSize;
 use crate::bundle::{Process, Rlimit};
 use crate::init;
 use crate::rootfs;
-use crate::sys::{self, Child, Failure, RESOLVE_IN_ROOT, Result, c_string, check, words};
+use crate::sys::{self, Child, Failure, RESOLVE_IN_ROOT, Result, c_string, check, error_message};
 use crate::terminal;
 use crate::users::Users;
 
@@ -48,7 +48,7 @@ pub fn report_and_exit(report: &OwnedFd, work: impl FnOnce() -> Result<()>) -> !
         message.extend_from_slice(failure.message.as_bytes());
         let _ = sys::send_with_fds(report.as_raw_fd(), &message, &[]);
     }
-    // SAFETY: ends this process without running anything of the shim's.
+    // SAFETY: exits without running the shim's exit handlers or destructors.
     unsafe { libc::_exit(125) }
 }
 
@@ -61,7 +61,7 @@ pub fn reported(socket: &OwnedFd) -> Result<Option<OwnedFd>> {
             Ok((0, _)) => return Ok(terminal),
             Ok((1, mut fds)) if buffer[0] == b'T' => terminal = fds.pop(),
             Ok((length, _)) => return Err(failure(&buffer[..length])),
-            Err(error) => return Err(Failure::io("hear from the child", &error)),
+            Err(error) => return Err(Failure::io("read from the child process", &error)),
         }
     }
 }
@@ -72,7 +72,7 @@ pub fn failure(message: &[u8]) -> Failure {
         Some((code, text)) => {
             Failure { code: i32::from_le_bytes(*code), message: String::from_utf8_lossy(text).into() }
         }
-        None => Failure::setup("the child failed without a word"),
+        None => Failure::setup("the child process failed without an error message"),
     }
 }
 
@@ -125,7 +125,7 @@ pub fn become_program(program: &Program<'_>) -> Result<()> {
     let command = Command::new(&process.args, &env)?;
     process.apparmor_profile.as_deref().map_or(Ok(()), confine_on_exec)?;
     become_user(&user, program.users, capability_mask(&process.capabilities.bounding)?)?;
-    // SAFETY: calls on this process only; the signal set is initialised before it is used.
+    // SAFETY: calls on this process only; the signal set is initialized before it is used.
     unsafe {
         if process.no_new_privileges {
             check(libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), "PR_SET_NO_NEW_PRIVS")?;
@@ -166,7 +166,7 @@ fn confine_on_exec(profile: &str) -> Result<()> {
         };
         // Otherwise an image could escape its profile with a file of that name (CVE-2019-16884).
         if !is_proc {
-            return Err(io::Error::other("/proc is not the kernel's"));
+            return Err(io::Error::other("/proc is not a procfs mount"));
         }
         file.write_all(format!("exec {profile}").as_bytes())
     };
@@ -174,8 +174,8 @@ fn confine_on_exec(profile: &str) -> Result<()> {
 }
 
 fn take_stdio(program: &Program<'_>, user: &User) -> Result<()> {
-    let here = |id: u32| program.users.map_or(Ok(id), |users| users.here(id));
-    let (uid, gid) = (here(user.uid)?, here(user.gid)?);
+    let to_host = |id: u32| program.users.map_or(Ok(id), |users| users.host_id(id));
+    let (uid, gid) = (to_host(user.uid)?, to_host(user.gid)?);
     place_stdio(program.stdio)?;
     // SAFETY: descriptors of this process; the stat buffer is valid when zero.
     unsafe {
@@ -202,10 +202,10 @@ pub fn place_stdio(stdio: [RawFd; 3]) -> Result<()> {
     unsafe {
         for (copy, fd) in copies.iter_mut().zip(stdio) {
             *copy =
-                check(libc::fcntl(fd, libc::F_DUPFD_CLOEXEC, 10), "take over a standard stream")? as RawFd;
+                check(libc::fcntl(fd, libc::F_DUPFD_CLOEXEC, 10), "duplicate a standard stream")? as RawFd;
         }
         for (number, copy) in copies.iter().enumerate() {
-            check(libc::dup2(*copy, number as RawFd), "place a standard stream")?;
+            check(libc::dup2(*copy, number as RawFd), "redirect a standard stream")?;
         }
     }
     Ok(())
@@ -310,7 +310,7 @@ fn capability_mask(names: &[String]) -> Result<u64> {
         let number = ALL_CAPABILITIES.iter().position(|known| *known == bare);
         number
             .map(|number| mask | 1 << number)
-            .ok_or_else(|| Failure::setup(format!("capability {name} is not known")))
+            .ok_or_else(|| Failure::setup(format!("unknown capability {name}")))
     })
 }
 
@@ -362,11 +362,11 @@ impl Command {
                 Some(libc::ENOENT | libc::ENOTDIR) => {}
                 // A later directory of the path may hold a file that can be executed.
                 Some(libc::EACCES) => refused = Some(error),
-                _ => return self.failure(126, &words(&error)),
+                _ => return self.failure(126, &error_message(&error)),
             }
         }
         match refused {
-            Some(error) => self.failure(126, &words(&error)),
+            Some(error) => self.failure(126, &error_message(&error)),
             None if self.name.contains('/') => self.failure(127, "no such file or directory"),
             None => self.failure(127, "executable file not found in $PATH"),
         }

@@ -25,7 +25,7 @@ pub const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
 pub const SHIM_LOG_FILE: &str = "shim.log";
 /// The mount point of the container's root, in the container's own mount namespace only.
 pub const ROOT_DIR: &str = "rootfs";
-/// The option of a bind mount whose files belong to the container's users already, by the machine's ids.
+/// Marks a bind mount whose files are already owned by the container's mapped host IDs.
 pub const OWNED: &str = "x-rswarm.owned";
 /// The directory for another OCI runtime's files, in the run directory.
 pub const RUNTIME_DIR: &str = "runtime";
@@ -127,12 +127,12 @@ pub struct LogOptions {
     /// Complete files are compressed.
     #[serde(default)]
     pub compress: bool,
-    /// The place of the log.
+    /// The log driver.
     #[serde(default)]
     pub driver: LogDriver,
 }
 
-/// The place of a container's log.
+/// Where a container's log is written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LogDriver {
     /// Files in the container's directory.
@@ -170,13 +170,13 @@ pub fn start_ticks(pid: i32) -> Option<u64> {
     stat.rsplit(')').next()?.split_whitespace().nth(19)?.parse().ok()
 }
 
-/// The end of a container.
+/// How a container exited.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exit {
-    /// The exit code; 128 + signal for a signal; 125 to 127 if the container never started; 255 if its end
-    /// was not seen.
+    /// The exit code; 128 + signal for a signal; 125 to 127 if the container never started; 255 if its exit
+    /// was not observed.
     pub code: i32,
-    /// The signal that ended the container.
+    /// The signal that killed the container.
     pub signal: Option<i32>,
     /// The kernel killed one of the container's processes for lack of memory, and the container did not exit
     /// successfully.
@@ -184,11 +184,11 @@ pub struct Exit {
     /// The container's PID limit, if it has hit that and then failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pid_limit_hit: Option<u64>,
-    /// The reason why the container never started, or why its end was not seen.
+    /// The reason why the container never started, or why its exit was not observed.
     pub error: Option<String>,
     /// The time of the start, in nanoseconds since the epoch; none if the container never started.
     pub started_unix_ns: Option<u64>,
-    /// The time of the end, in nanoseconds since the epoch.
+    /// The time of the exit, in nanoseconds since the epoch.
     pub finished_unix_ns: u64,
     /// Log bytes that did not fit on the disk.
     pub log_dropped_bytes: u64,
@@ -233,18 +233,18 @@ pub enum Request {
     /// Closes the shim's end of the container's standard input, which ends once all other copies are closed.
     /// Answered by [`Reply::Done`].
     CloseStdin,
-    /// Signals a program started by `Exec`. Answered by [`Reply::Done`].
+    /// Signals a process started by `Exec`. Answered by [`Reply::Done`].
     KillExec {
         /// As in [`Reply::Spawned`].
         pid: i32,
         signal: i32,
     },
-    /// Runs another program in the container, with the three descriptors sent along as its standard input,
+    /// Runs an exec process in the container, with the three descriptors sent along as its standard input,
     /// output and error. Answered by [`Reply::Spawned`], and later by [`Reply::ExecExited`].
     Exec(Exec),
 }
 
-/// Another program to run in a container.
+/// A command to run in a running container.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Exec {
     /// The program and its arguments.
@@ -276,7 +276,7 @@ pub struct WindowSize {
     pub columns: u16,
 }
 
-/// An answer from a shim, in one line.
+/// A reply from a shim, in one line.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the names and types say it")]
 pub enum Reply {
@@ -285,7 +285,7 @@ pub enum Reply {
         /// The container, as started.
         running: Running,
     },
-    /// The container's end.
+    /// The container has exited.
     Exited(Exit),
     /// Resources in use.
     Usage(Usage),
@@ -298,13 +298,13 @@ pub enum Reply {
         message: String,
     },
     /// The container's output is passed on from now on. If it has a standard input or a terminal, our end
-    /// comes with this answer.
+    /// comes with this reply.
     Attached,
     /// Output is no longer passed on: the client read too slowly, and the container does not wait for it.
     Lagging,
-    /// The other program runs.
+    /// The exec process is running.
     Spawned { pid: i32 },
-    /// The other program ended.
+    /// The exec process has exited.
     ExecExited {
         /// As in [`Exit::code`].
         code: i32,

@@ -1,4 +1,4 @@
-//! The record of a container's end, in the container's directory: written once, by its shim, or by the daemon
+//! A container's exit record, in the container's directory: written once, by its shim, or by the daemon
 //! if the shim is lost.
 
 use std::fs::{self, File, OpenOptions};
@@ -9,33 +9,33 @@ use crate::protocol::Exit;
 
 /// The file with the [`Exit`].
 pub const FILE: &str = "exit.json";
-/// The file in which the record is written before it is renamed. It is made together with the container, so
-/// that there is room for the record when logs have filled the disk.
-const ROOM: &str = ".exit.json.tmp";
+/// The file in which the record is written before it is renamed. It is created together with the container, so
+/// that there is space for the record when logs have filled the disk.
+const TEMPORARY_FILE: &str = ".exit.json.tmp";
 /// The longest record, in bytes.
 const BYTES: usize = 8192;
 
-/// Reserves room on the disk. The file is written and not only allocated, because file systems with delayed
+/// Reserves disk space. The file is written and not only allocated, because file systems with delayed
 /// allocation then need not choose blocks for a short-lived container at all.
-pub fn set_room_aside(directory: &Path) -> io::Result<()> {
-    fs::write(directory.join(ROOM), [b' '; BYTES])
+pub fn preallocate(directory: &Path) -> io::Result<()> {
+    fs::write(directory.join(TEMPORARY_FILE), [b' '; BYTES])
 }
 
 /// Writes the record atomically. The caller still has to sync the file to make it survive a power cut, which
 /// can take longer than a short-lived container ran. On file systems with a journal, syncing the file also
 /// makes its new name durable.
 pub fn write(directory: &Path, exit: &Exit) -> io::Result<File> {
-    let room = directory.join(ROOM);
-    let mut file = OpenOptions::new().create(true).write(true).truncate(false).open(&room)?;
+    let temporary = directory.join(TEMPORARY_FILE);
+    let mut file = OpenOptions::new().create(true).write(true).truncate(false).open(&temporary)?;
     let mut bytes = serde_json::to_vec(exit)?;
     // Spaces after the JSON value are ignored, so the file keeps its length.
     bytes.resize(bytes.len().max(BYTES), b' ');
     file.write_all(&bytes)?;
-    fs::rename(room, directory.join(FILE))?;
+    fs::rename(temporary, directory.join(FILE))?;
     Ok(file)
 }
 
-/// Reads the record. A record that a power cut has damaged counts as missing.
+/// Reads the record. A record that a power failure has corrupted is treated as missing.
 pub fn read(directory: &Path) -> Option<Exit> {
     serde_json::from_slice(&fs::read(directory.join(FILE)).ok()?).ok()
 }

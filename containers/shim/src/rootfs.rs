@@ -13,10 +13,10 @@ use rswarm_shim::protocol::{OWNED, ROOT_DIR};
 
 use crate::bundle::{Bundle, DeviceNode, Mount};
 use crate::overlay;
-use crate::places::{existing, make_place};
+use crate::places::{existing, create_path};
 use crate::sys::{
     self, Failure, FileSystem, MOUNT_NODEV, MOUNT_NOEXEC, MOUNT_NOSUID, MOUNT_RDONLY, RESOLVE_IN_ROOT,
-    RESOLVE_NO_SYMLINKS, Result, c_path, c_string, check, mount_old_way, words,
+    RESOLVE_NO_SYMLINKS, Result, c_path, c_string, check, mount_legacy, error_message,
 };
 use crate::users::Users;
 
@@ -26,16 +26,16 @@ pub fn build(bundle: &Bundle, users: Option<&Users>) -> Result<()> {
     // file.
     // SAFETY: a call on this process only, which sets its mask again before it executes a program.
     unsafe { libc::umask(0) };
-    let mut spreading = spreading(bundle)?;
-    mount_old_way(None, c"/", None, libc::MS_PRIVATE | libc::MS_REC, None, "make mounts private")?;
+    let mut propagating = propagating(bundle)?;
+    mount_legacy(None, c"/", None, libc::MS_PRIVATE | libc::MS_REC, None, "make mounts private")?;
     if let Some(users) = users {
         users.make_as_root()?;
         // The container sees the files of its own directory through this mapped view.
         users.cover(&bundle.directory)?;
         bundle.launch.lower.iter().try_for_each(|layer| users.cover(layer))?;
     }
-    let place = bundle.directory.join(ROOT_DIR);
-    overlay::mount(bundle, &place)?;
+    let mount_point = bundle.directory.join(ROOT_DIR);
+    overlay::mount(bundle, &mount_point)?;
     // The kernel refuses new proc and sysfs mounts in a mount namespace that has no fully visible instance,
     // so all file systems are made before the old root is detached.
     let mut mounts = Vec::new();
@@ -45,14 +45,14 @@ pub fn build(bundle: &Bundle, users: Option<&Users>) -> Result<()> {
         if mount.kind.as_deref() == Some("cgroup") {
             mounts.extend(cgroup_views(mount, bundle).map_err(failed)?);
         } else {
-            let source = spreading.remove(&mount.destination);
+            let source = propagating.remove(&mount.destination);
             mounts.push((mount.destination.clone(), detached(mount, bundle, users, source).map_err(failed)?));
         }
         if mount.destination == "/dev" && sys::in_user_namespace() {
             mounts.extend(host_devices()?);
         }
     }
-    pivot(&place)?;
+    pivot(&mount_point)?;
 
     let root = sys::open(Path::new("/"), libc::O_PATH | libc::O_DIRECTORY)?;
     for (destination, source) in &mounts {
@@ -60,7 +60,7 @@ pub fn build(bundle: &Bundle, users: Option<&Users>) -> Result<()> {
     }
     bundle.spec.linux.devices.iter().try_for_each(|device| make_device(&root, device))?;
     if !bundle.spec.process.cwd.is_empty() {
-        make_place(&root, &bundle.spec.process.cwd, true)
+        create_path(&root, &bundle.spec.process.cwd, true)
             .map_err(|error| Failure::io(format_args!("make workdir {}", bundle.spec.process.cwd), &error))?;
     }
     set_sysctls(bundle, &root)?;
@@ -84,31 +84,31 @@ pub fn build(bundle: &Bundle, users: Option<&Users>) -> Result<()> {
 }
 
 /// Mounts the root, without the mounts inside it, where only this process and its children see it.
-pub fn build_for_another(bundle: &Bundle, place: &Path) -> Result<()> {
+pub fn build_for_external_runtime(bundle: &Bundle, mount_point: &Path) -> Result<()> {
     // SAFETY: a call on this process only, which has one thread.
     check(unsafe { libc::unshare(libc::CLONE_NEWNS) }, "unshare mount namespace")?;
-    mount_old_way(None, c"/", None, libc::MS_PRIVATE | libc::MS_REC, None, "make mounts private")?;
-    overlay::mount(bundle, place)
+    mount_legacy(None, c"/", None, libc::MS_PRIVATE | libc::MS_REC, None, "make mounts private")?;
+    overlay::mount(bundle, mount_point)
 }
 
-fn pivot(place: &Path) -> Result<()> {
-    let name = c_path(place)?;
+fn pivot(mount_point: &Path) -> Result<()> {
+    let name = c_path(mount_point)?;
     // SAFETY: C strings that outlive the calls, on a process of one thread.
     unsafe {
         check(libc::chdir(name.as_ptr()), "enter the root")?;
-        let here = c".".as_ptr();
-        let pivoted = libc::syscall(libc::SYS_pivot_root, here, here);
+        let dot = c".".as_ptr();
+        let pivoted = libc::syscall(libc::SYS_pivot_root, dot, dot);
         check(pivoted, "pivot_root (a root on the initial ramdisk cannot be left: use switch_root first)")?;
         // The old root is now stacked on the new one at the same place.
-        check(libc::umount2(here, libc::MNT_DETACH), "detach the old root")?;
+        check(libc::umount2(dot, libc::MNT_DETACH), "detach the old root")?;
         check(libc::chdir(c"/".as_ptr()), "chdir /")?;
     }
     Ok(())
 }
 
-/// Copies of the bind mounts that exchange later mounts with the machine, by destination. They are made
-/// before this process's own mounts are cut off from it.
-fn spreading(bundle: &Bundle) -> Result<BTreeMap<String, OwnedFd>> {
+/// Clones the bind mounts with `rshared` or `rslave` propagation, by destination. This must happen before this
+/// process's own mounts become private.
+fn propagating(bundle: &Bundle) -> Result<BTreeMap<String, OwnedFd>> {
     let mut found = BTreeMap::new();
     for mount in &bundle.spec.mounts {
         let has = |name: &str| mount.options.iter().any(|option| option == name);
@@ -149,7 +149,7 @@ fn detached(
             if let Some(users) = users.filter(|_| !is_owned && !source.starts_with(&bundle.directory)) {
                 users.map(&tree, recursive).map_err(|failure| {
                     Failure::setup(format!(
-                        "{} is on a file system that cannot be mounted for a container with users of its own: {}",
+                        "{} is on a file system without ID-mapped mounts, which a user namespace requires: {}",
                         source.display(),
                         failure.message
                     ))
@@ -170,7 +170,7 @@ fn detached(
                 let refused = |error| Failure::io(format_args!("option {key}"), &error);
                 let group =
                     value.and_then(|value| value.parse().ok()).filter(|_| matches!(key, "uid" | "gid"));
-                let group = group.and_then(|gid| Some(users?.here(gid))).transpose()?;
+                let group = group.and_then(|gid| Some(users?.host_id(gid))).transpose()?;
                 let value = group.map(|gid| gid.to_string()).or(value.map(str::to_owned));
                 file_system.set(key, value.as_deref().map(str::as_bytes)).map_err(refused)?;
             }
@@ -205,9 +205,9 @@ fn split(options: &[String]) -> (u64, Vec<(&str, Option<&str>)>) {
     (attributes, rest)
 }
 
-/// The container's own cgroup, read-only unless it is privileged, for programs that size themselves by their limits: one mount, or a
-/// directory with a mount for each of the old hierarchies. Those are bind mounts, because a new mount of a
-/// hierarchy takes the kernel milliseconds.
+/// The container's own cgroup, read-only unless it is privileged, for applications that size themselves by their
+/// limits: one mount, or a directory with a mount for each v1 hierarchy. Those are bind mounts, because a new mount of
+/// a hierarchy takes the kernel milliseconds.
 fn cgroup_views(mount: &Mount, bundle: &Bundle) -> Result<Vec<(String, OwnedFd)>> {
     let Some(cgroup) = &bundle.launch.cgroup else {
         return Ok(Vec::new());
@@ -225,7 +225,7 @@ fn cgroup_views(mount: &Mount, bundle: &Bundle) -> Result<Vec<(String, OwnedFd)>
         // SAFETY: `name` is a C string that outlives the call; `directory` is an open directory.
         check(
             unsafe { libc::mkdirat(directory.as_raw_fd(), name.as_ptr(), 0o755) },
-            "make a cgroup directory",
+            "create a cgroup directory",
         )?;
         let own = hierarchy.join(&cgroup.path);
         let tree = sys::open_tree(libc::AT_FDCWD, &own.to_string_lossy(), false)?;
@@ -267,7 +267,7 @@ fn populate_dev(dev: &OwnedFd) -> Result<()> {
         let (at, device) = (dev.as_raw_fd(), libc::makedev(major, minor));
         // SAFETY: `name` is a C string that outlives the call; `at` is an open directory.
         let made = unsafe { libc::mknodat(at, name.as_ptr(), libc::S_IFCHR | 0o666, device) };
-        check(made, "make device node")?;
+        check(made, "create device node")?;
     }
     for (target, name) in LINKS {
         let (target, name) = (c_string(target)?, c_string(name)?);
@@ -283,7 +283,7 @@ fn make_device(root: &OwnedFd, device: &DeviceNode) -> Result<()> {
     let DeviceNode { path, kind, major, minor } = device;
     let failed = |error: &io::Error| Failure::io(format_args!("device {path}"), error);
     let (directory, name) = path.rsplit_once('/').unwrap_or(("", path));
-    let parent = make_place(root, directory, true).map_err(|error| failed(&error))?;
+    let parent = create_path(root, directory, true).map_err(|error| failed(&error))?;
     let name = c_string(name)?;
     let format = if kind == "b" { libc::S_IFBLK } else { libc::S_IFCHR };
     let number = libc::makedev(*major, *minor);
@@ -304,13 +304,13 @@ fn make_device(root: &OwnedFd, device: &DeviceNode) -> Result<()> {
 }
 
 fn attach(root: &OwnedFd, source: &OwnedFd, destination: &str) -> Result<()> {
-    let target = make_place(root, destination, is_directory(source)?)
-        .map_err(|error| Failure::setup(format!("mount {destination}: {}", words(&error))))?;
+    let target = create_path(root, destination, is_directory(source)?)
+        .map_err(|error| Failure::setup(format!("mount {destination}: {}", error_message(&error))))?;
     sys::move_mount(source, &target)
         .map_err(|failure| Failure::setup(format!("mount {destination}: {}", failure.message)))
 }
 
-/// Shows the container's terminal as `/dev/console`, for programs that write their messages there.
+/// Mounts the container's terminal at `/dev/console`, for processes that write their messages there.
 pub fn place_console(terminal: &OwnedFd) -> Result<()> {
     let root = sys::open(Path::new("/"), libc::O_PATH | libc::O_DIRECTORY)?;
     attach(&root, &sys::open_tree(terminal.as_raw_fd(), "", false)?, "/dev/console")
@@ -335,15 +335,15 @@ fn mask(root: &OwnedFd, target: &OwnedFd) -> Result<()> {
     sys::move_mount(&sys::open_tree(null.as_raw_fd(), "", false)?, target)
 }
 
-fn is_directory(place: &OwnedFd) -> Result<bool> {
-    Ok(status(place)?.st_mode & libc::S_IFMT == libc::S_IFDIR)
+fn is_directory(mount_point: &OwnedFd) -> Result<bool> {
+    Ok(status(mount_point)?.st_mode & libc::S_IFMT == libc::S_IFDIR)
 }
 
-fn status(place: &OwnedFd) -> Result<libc::stat> {
+fn status(mount_point: &OwnedFd) -> Result<libc::stat> {
     // SAFETY: an all-zero stat is a valid buffer; the descriptor is open.
     unsafe {
         let mut status: libc::stat = std::mem::zeroed();
-        check(libc::fstat(place.as_raw_fd(), &raw mut status), "fstat")?;
+        check(libc::fstat(mount_point.as_raw_fd(), &raw mut status), "fstat")?;
         Ok(status)
     }
 }
@@ -355,7 +355,7 @@ pub const DEFAULT_SYSCTLS: [&str; 2] = ["net.ipv4.ip_unprivileged_port_start", "
 fn set_sysctls(bundle: &Bundle, root: &OwnedFd) -> Result<()> {
     const PROC_MAGIC: i64 = 0x9fa0;
     for (name, value) in &bundle.spec.linux.sysctl {
-        // Points separate the parts of a name; beside them, a slash stands for a point within a part.
+        // Dots separate the parts of a name; in a dotted name, a slash stands for a dot within a part.
         let swapped = |c: char| match c {
             '.' => '/',
             '/' if !name.starts_with('/') && name.contains('.') => '.',

@@ -24,15 +24,15 @@ use crate::rootfs;
 use crate::sys::{self, Child, Failure, Result, Side, c_path, c_string, check};
 
 /// How long a runtime may take for one command.
-const COMMAND_MAX: Duration = Duration::from_secs(25);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(25);
 /// The specification, the runtime's log and the number of the container's first process, in [`RUNTIME_DIR`].
 const LOG_FILE: &str = "log.json";
 const PID_FILE: &str = "pid";
 const CONSOLE_SOCKET: &str = "console";
 /// The directory for the runtime's state of the container.
 const STATE_DIR: &str = "state";
-/// The most that is read of a runtime's log, in bytes.
-const WORDS_MAX: u64 = 64 * 1024;
+/// The maximum number of bytes read from a runtime's log.
+const LOG_BYTES_MAX: u64 = 64 * 1024;
 
 /// A runtime that creates one container.
 pub struct Runtime<'a> {
@@ -70,7 +70,7 @@ impl<'a> Runtime<'a> {
         }
         if let Some(cgroup) = cgroup {
             container::remove(cgroup);
-            cgroup.remove_beside();
+            cgroup.remove_from_other_hierarchies();
         }
     }
 
@@ -82,7 +82,7 @@ impl<'a> Runtime<'a> {
             cgroup.limit(&self.bundle.spec.linux.resources.limits()).map_err(failed)?;
         }
         fs::create_dir_all(self.home.join(STATE_DIR))
-            .map_err(|error| Failure::io(format_args!("make {}", self.home.display()), &error))?;
+            .map_err(|error| Failure::io(format_args!("create {}", self.home.display()), &error))?;
         let console = self.bundle.launch.tty.map(|size| self.listen().map(|at| (at, size))).transpose()?;
         self.create(stdio, console.is_some())?;
         let child = self.first_process()?;
@@ -118,12 +118,12 @@ impl<'a> Runtime<'a> {
         let home = sys::open(&self.home, libc::O_PATH | libc::O_DIRECTORY)?;
         let bundle = self.home.display().to_string();
         let pid_file = self.home.join(PID_FILE).display().to_string();
-        let mut words = vec!["create", "--bundle", &bundle, "--pid-file", &pid_file];
+        let mut arguments = vec!["create", "--bundle", &bundle, "--pid-file", &pid_file];
         let socket = format!("/proc/{}/fd/{}/{CONSOLE_SOCKET}", std::process::id(), home.as_raw_fd());
         if terminal {
-            words.extend(["--console-socket", &socket]);
+            arguments.extend(["--console-socket", &socket]);
         }
-        words.push(&self.bundle.launch.id);
+        arguments.push(&self.bundle.launch.id);
         let prepare = || {
             // This hierarchy has no controllers. The container sees it as its own cgroup, because the runtime
             // gives it a cgroup namespace, but moves it only in hierarchies that it knows.
@@ -133,25 +133,25 @@ impl<'a> Runtime<'a> {
                     .map_err(|error| Failure::setup(error.to_string()))?;
             }
             let root = self.bundle.directory.join(ROOT_DIR);
-            rootfs::build_for_another(self.bundle, &root)?;
+            rootfs::build_for_external_runtime(self.bundle, &root)?;
             self.write_spec(&root)
         };
-        self.command(&words, stdio, prepare)
+        self.command(&arguments, stdio, prepare)
     }
 
     /// Runs a command of the runtime that prints nothing on success.
-    fn run(&self, words: &[&str]) -> Result<()> {
+    fn run(&self, arguments: &[&str]) -> Result<()> {
         let null = sys::open(Path::new("/dev/null"), libc::O_RDWR)?;
-        self.command(words, [null.as_raw_fd(); 3], || Ok(()))
+        self.command(arguments, [null.as_raw_fd(); 3], || Ok(()))
     }
 
-    fn command(&self, words: &[&str], stdio: [RawFd; 3], prepare: impl FnOnce() -> Result<()>) -> Result<()> {
+    fn command(&self, arguments: &[&str], stdio: [RawFd; 3], prepare: impl FnOnce() -> Result<()>) -> Result<()> {
         let log = self.home.join(LOG_FILE);
         let _ = fs::remove_file(&log);
         let (state, log_name) = (self.home.join(STATE_DIR).display().to_string(), log.display().to_string());
         let own = ["--root", &state, "--log", &log_name, "--log-format", "json"];
         let program = c_path(self.path)?;
-        let args = own.iter().chain(words).map(c_string).collect::<Result<Vec<_>>>()?;
+        let args = own.iter().chain(arguments).map(c_string).collect::<Result<Vec<_>>>()?;
         let (reports, child_reports) = sys::message_pair()?;
         let child = match sys::clone(0, None)? {
             Side::Child => {
@@ -169,25 +169,25 @@ impl<'a> Runtime<'a> {
             return Err(failure);
         }
         let name = self.path.display();
-        match wait(&child, Instant::now() + COMMAND_MAX) {
+        match wait(&child, Instant::now() + COMMAND_TIMEOUT) {
             Some(0) => Ok(()),
-            Some(status) => Err(self.refusal(words[0], status, &log)),
+            Some(status) => Err(self.command_failure(arguments[0], status, &log)),
             None => {
                 process::kill_and_reap(&child);
-                Err(Failure::setup(format!("{name} {} has not ended within {COMMAND_MAX:?}", words[0])))
+                Err(Failure::setup(format!("{name} {} timed out after {COMMAND_TIMEOUT:?}", arguments[0])))
             }
         }
     }
 
     /// The reason why a command failed, from the runtime's log, with the exit code that Docker would use.
-    fn refusal(&self, command: &str, status: i32, log: &Path) -> Failure {
+    fn command_failure(&self, command: &str, status: i32, log: &Path) -> Failure {
         let mut text = Vec::new();
         if let Ok(file) = fs::File::open(log) {
-            let _ = file.take(WORDS_MAX).read_to_end(&mut text);
+            let _ = file.take(LOG_BYTES_MAX).read_to_end(&mut text);
         }
         let text = String::from_utf8_lossy(&text);
-        let said = said(&text).unwrap_or_else(|| format!("exit code {}", exit_code(status).0));
-        Failure { code: code(&said), message: format!("{} {command}: {said}", self.path.display()) }
+        let last_error = last_error(&text).unwrap_or_else(|| format!("exit code {}", exit_code(status).0));
+        Failure { code: code(&last_error), message: format!("{} {command}: {last_error}", self.path.display()) }
     }
 
     /// The container's first process, which is now a child of the shim.
@@ -195,7 +195,7 @@ impl<'a> Runtime<'a> {
         let path = self.home.join(PID_FILE);
         let text = fs::read_to_string(&path)
             .map_err(|error| Failure::io(format_args!("read {}", path.display()), &error))?;
-        let unusable = || Failure::setup(format!("{} names no process: {text:?}", path.display()));
+        let unusable = || Failure::setup(format!("{} does not contain a valid PID: {text:?}", path.display()));
         let pid: i32 = text.trim().parse().ok().filter(|pid| *pid > 1).ok_or_else(unusable)?;
         // SAFETY: plain integers; a null pointer that the call allows; a descriptor just returned is ours.
         unsafe {
@@ -206,7 +206,7 @@ impl<'a> Runtime<'a> {
             match ours {
                 0 => Ok(Child { pid, pidfd }),
                 _ => Err(Failure::setup(format!(
-                    "{}: process {pid} has ended at once, or is not left to the shim",
+                    "{}: process {pid} exited immediately, or is not a child of the shim",
                     self.path.display()
                 ))),
             }
@@ -248,10 +248,10 @@ fn may_raise() -> bool {
 fn become_runtime(program: &CString, args: &[CString], stdio: [RawFd; 3]) -> Result<()> {
     let path = c_string("PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")?;
     let env = [path.as_ptr(), ptr::null()];
-    let words: Vec<*const libc::c_char> =
+    let argv: Vec<*const libc::c_char> =
         [program].into_iter().chain(args).map(|text| text.as_ptr()).chain([ptr::null()]).collect();
     // SAFETY: calls on this process only; null-terminated arrays of C strings that outlive the call; the
-    // signal set is initialised before it is used.
+    // signal set is initialized before it is used.
     unsafe {
         check(libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL), "PR_SET_PDEATHSIG")?;
         process::place_stdio(stdio)?;
@@ -261,12 +261,12 @@ fn become_runtime(program: &CString, args: &[CString], stdio: [RawFd; 3]) -> Res
         libc::sigprocmask(libc::SIG_SETMASK, &raw const none, ptr::null_mut());
         let closed = libc::syscall(libc::SYS_close_range, 3_u32, u32::MAX, libc::CLOSE_RANGE_CLOEXEC);
         check(closed, "close_range")?;
-        libc::execve(program.as_ptr(), words.as_ptr(), env.as_ptr());
+        libc::execve(program.as_ptr(), argv.as_ptr(), env.as_ptr());
     }
     Err(Failure::errno(format_args!("run the runtime {}", program.to_string_lossy())))
 }
 
-/// Waits until a child has ended. None: it has not ended by `deadline`.
+/// Waits for a child to exit. Returns `None` if it is still running at `deadline`.
 fn wait(child: &Child, deadline: Instant) -> Option<i32> {
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
@@ -298,26 +298,26 @@ fn receive_terminal(listener: &UnixListener, size: WindowSize) -> Result<OwnedFd
     // SAFETY: an open descriptor and a size that outlives the call.
     check(
         unsafe { libc::ioctl(terminal.as_raw_fd(), libc::TIOCSWINSZ, &raw const window) },
-        "size the terminal",
+        "resize the terminal",
     )?;
     Ok(terminal)
 }
 
 /// The last error in a runtime's log. All runtimes write JSON, each in its own form.
-fn said(log: &str) -> Option<String> {
+fn last_error(log: &str) -> Option<String> {
     let message = |line: &str| {
         let Ok(entry) = serde_json::from_str::<Value>(line) else { return Some(line.trim().to_owned()) };
         let level = entry["level"].as_str().unwrap_or_default().to_ascii_lowercase();
-        let words = entry["msg"].as_str().or_else(|| entry["fields"]["message"].as_str())?;
-        matches!(level.as_str(), "error" | "fatal").then(|| words.trim().to_owned())
+        let text = entry["msg"].as_str().or_else(|| entry["fields"]["message"].as_str())?;
+        matches!(level.as_str(), "error" | "fatal").then(|| text.trim().to_owned())
     };
     log.lines().rev().filter(|line| !line.trim().is_empty()).find_map(message)
 }
 
-/// The exit code for a refusal; Docker derives it from the same words.
-fn code(said: &str) -> i32 {
-    let said = said.to_ascii_lowercase();
-    let any = |words: &[&str]| words.iter().any(|word| said.contains(word));
+/// The exit code for a runtime error; Docker derives it from the same phrases.
+fn code(message: &str) -> i32 {
+    let message = message.to_ascii_lowercase();
+    let any = |phrases: &[&str]| phrases.iter().any(|phrase| message.contains(phrase));
     if !any(&["exec", "executable"]) {
         125
     } else if any(&["executable file not found", "no such file or directory", "not found in $path"]) {
@@ -337,12 +337,12 @@ mod tests {
     fn a_runtimes_words_are_found_in_its_log() {
         let runc = "{\"level\":\"warning\",\"msg\":\"old\"}\n{\"level\":\"error\",\"msg\":\"runc create failed: \
                     exec: \\\"x\\\": executable file not found in $PATH\",\"time\":\"now\"}\n";
-        assert_eq!(code(&said(runc).unwrap()), 127);
+        assert_eq!(code(&last_error(runc).unwrap()), 127);
         let youki = "{\"level\":\"ERROR\",\"fields\":{\"message\":\"failed: permission denied (exec)\"}}\n";
-        assert_eq!(said(youki).unwrap(), "failed: permission denied (exec)");
-        assert_eq!(code(&said(youki).unwrap()), 126);
-        assert_eq!(said("not JSON\n\n").unwrap(), "not JSON");
-        assert_eq!(said(""), None);
+        assert_eq!(last_error(youki).unwrap(), "failed: permission denied (exec)");
+        assert_eq!(code(&last_error(youki).unwrap()), 126);
+        assert_eq!(last_error("not JSON\n\n").unwrap(), "not JSON");
+        assert_eq!(last_error(""), None);
         assert_eq!(code("cannot mount proc: no such file or directory"), 125);
     }
 }

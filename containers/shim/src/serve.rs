@@ -1,4 +1,4 @@
-//! The shim's poll loop after the container's start: it keeps the log, reaps, answers requests, and ends with
+//! The shim's poll loop after the container's start: it writes the log, reaps, serves requests, and exits with
 //! the exit record on disk.
 
 use std::collections::BTreeMap;
@@ -16,23 +16,23 @@ use rswarm_shim::record;
 use crate::attach::{self, Attachment};
 use crate::bundle::Bundle;
 use crate::container;
-use crate::errand::{Errands, Task};
-use crate::execs::{Answer, Execs};
+use crate::errand::{CgroupQueue, Operation};
+use crate::execs::{Response, Execs};
 use crate::log::{Log, Stream, unix_ns};
 use crate::process::exit_code;
 use crate::runtime::Runtime;
 use crate::sys::{self, Child, Failure};
 use crate::users::Users;
 
-/// How long the shim reads output after the container has ended. A process outside the container may keep the
+/// How long the shim reads output after the container has exited. A process outside the container may keep the
 /// pipes open.
-const DRAIN: Duration = Duration::from_millis(500);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a container with [`awaits_listener`](rswarm_shim::protocol::Launch::awaits_listener) waits for
 /// it.
-const LISTENER: Duration = Duration::from_secs(10);
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 const CLIENTS_MAX: usize = 64;
 /// Connections reserved for the daemon, which waits, signals and renews leases; other clients may stay long.
-const CLIENTS_KEPT: usize = 16;
+const CLIENTS_RESERVED: usize = 16;
 
 /// Our ends of the container's standard streams.
 pub struct Streams {
@@ -61,7 +61,7 @@ pub struct Shim<'a> {
     /// The wait status, and the time until which output is still read.
     ended: Option<(i32, Instant)>,
     clients: BTreeMap<RawFd, Client>,
-    errands: Errands,
+    cgroup_queue: CgroupQueue,
     execs: Execs,
     null: File,
     /// The end of the container's lease, by [`boot_ms`].
@@ -108,10 +108,10 @@ impl<'a> Shim<'a> {
             outputs,
             input,
             attachments: Vec::new(),
-            awaited: bundle.launch.awaits_listener.then(|| Instant::now() + LISTENER),
+            awaited: bundle.launch.awaits_listener.then(|| Instant::now() + ATTACH_TIMEOUT),
             ended: None,
             clients: BTreeMap::new(),
-            errands: Errands::default(),
+            cgroup_queue: CgroupQueue::default(),
             execs: Execs::default(),
             null,
             lease,
@@ -122,68 +122,68 @@ impl<'a> Shim<'a> {
         }
     }
 
-    /// Serves until the container has ended and its end is recorded.
+    /// Serves until the container has exited and its exit is recorded.
     pub fn run(mut self, listener: &UnixListener, signals: &OwnedFd) {
         loop {
             let fixed = [listener.as_raw_fd(), signals.as_raw_fd()];
             let full: Vec<RawFd> = self.attachments.iter().flat_map(Attachment::full).collect();
-            let is_read = !self.is_held_up();
+            let is_read = !self.is_output_paused();
             let outputs = self.outputs.iter().filter(|_| is_read).map(|(_, fd)| fd.as_raw_fd());
-            let own = self.execs.reports().chain(self.errands.report());
+            let own = self.execs.reports().chain(self.cgroup_queue.report());
             let watched: Vec<RawFd> =
                 fixed.into_iter().chain(outputs).chain(own).chain(self.clients.keys().copied()).collect();
             let ready = poll(&watched, &full, self.deadline());
             if ready.iter().any(|fd| full.contains(fd)) {
-                self.attachments.iter_mut().for_each(Attachment::go_on);
+                self.attachments.iter_mut().for_each(Attachment::flush_pending);
             }
             self.read_outputs(&ready);
             if ready.contains(&signals.as_raw_fd()) {
                 self.reap(signals);
             }
-            let heard = self.execs.hear(&ready);
-            self.answer_all(heard);
-            self.run_errands(&ready);
+            let received = self.execs.receive(&ready);
+            self.respond_all(received);
+            self.run_cgroup_queue(&ready);
             let over = self.execs.enforce_timeouts();
-            self.answer_all(over);
+            self.respond_all(over);
             self.enforce_lease();
             if self.kill_at.take_if(|at| *at <= Instant::now()).is_some() {
                 self.kill_all();
             }
             self.execs.sweep();
             if !is_read && let Some((_, until)) = &mut self.ended {
-                *until = Instant::now() + DRAIN;
+                *until = Instant::now() + DRAIN_TIMEOUT;
             }
             if let Some((status, until)) = self.ended
-                && !self.is_held_up()
+                && !self.is_output_paused()
                 && (self.outputs.is_empty() || Instant::now() >= until)
             {
                 return self.conclude(status);
             }
-            let called = ready.contains(&listener.as_raw_fd());
+            let can_accept = ready.contains(&listener.as_raw_fd());
             for fd in ready {
                 if self.clients.contains_key(&fd) {
-                    self.hear(fd);
+                    self.receive(fd);
                 }
             }
-            self.run_errands(&[]);
+            self.run_cgroup_queue(&[]);
             // Accepting comes last: a new client may get the descriptor number of one that has just
-            // disconnected, and `ready` speaks of the old one.
-            if called {
+            // disconnected, and `ready` refers to the old one.
+            if can_accept {
                 self.accept(listener);
             }
         }
     }
 
     /// Whether the container's output is not read for now, because a client is expected or has yet to read.
-    fn is_held_up(&self) -> bool {
+    fn is_output_paused(&self) -> bool {
         self.awaited.is_some_and(|until| Instant::now() < until)
             || self.attachments.iter().any(|attachment| attachment.full().next().is_some())
     }
 
     /// Stops waiting for any client.
-    fn hurry(&mut self) {
+    fn stop_waiting(&mut self) {
         self.awaited = None;
-        self.attachments.iter_mut().for_each(Attachment::hurry);
+        self.attachments.iter_mut().for_each(Attachment::stop_waiting);
     }
 
     fn deadline(&self) -> Option<Instant> {
@@ -207,7 +207,7 @@ impl<'a> Shim<'a> {
             match usize::try_from(count) {
                 Ok(0) => false,
                 Ok(count) => {
-                    attach::pass_on(attachments, *stream, &buffer[..count]);
+                    attach::broadcast(attachments, *stream, &buffer[..count]);
                     log.push(*stream, &buffer[..count]);
                     true
                 }
@@ -222,7 +222,7 @@ impl<'a> Shim<'a> {
             if let Some(client) = self.clients.get_mut(&client) {
                 client.waits = false;
             }
-            self.answer(client, &Reply::Lagging);
+            self.respond(client, &Reply::Lagging);
         }
     }
 
@@ -243,11 +243,11 @@ impl<'a> Shim<'a> {
                 return;
             }
             if pid == self.child.pid {
-                self.ended = Some((status, Instant::now() + DRAIN));
+                self.ended = Some((status, Instant::now() + DRAIN_TIMEOUT));
             } else {
                 self.log.reaped(pid, status);
-                let answer = self.execs.ended(pid, status);
-                self.answer_all(answer);
+                let response = self.execs.ended(pid, status);
+                self.respond_all(response);
             }
         }
     }
@@ -266,17 +266,17 @@ impl<'a> Shim<'a> {
         }
     }
 
-    /// Reports the end of the current cgroup task, and begins the next.
-    fn run_errands(&mut self, ready: &[RawFd]) {
-        let ended = self.errands.report().is_some_and(|report| ready.contains(&report));
-        let ended = if ended { self.errands.ended() } else { None };
+    /// Reports the result of the current cgroup operation, and starts the next.
+    fn run_cgroup_queue(&mut self, ready: &[RawFd]) {
+        let ended = self.cgroup_queue.report().is_some_and(|report| ready.contains(&report));
+        let ended = if ended { self.cgroup_queue.ended() } else { None };
         if let Some((Some(client), outcome)) = ended {
-            self.answer(client, &outcome_of(outcome));
+            self.respond(client, &outcome_of(outcome));
         }
         let bundle = self.bundle;
         let Some(cgroup) = &bundle.launch.cgroup else { return };
-        while let Some((client, error)) = self.errands.begin(cgroup) {
-            self.answer(client, &outcome_of(Err(error)));
+        while let Some((client, error)) = self.cgroup_queue.begin(cgroup) {
+            self.respond(client, &outcome_of(Err(error)));
         }
     }
 
@@ -290,7 +290,7 @@ impl<'a> Shim<'a> {
     }
 
     fn kill_all(&mut self) {
-        self.hurry();
+        self.stop_waiting();
         let _ = self.signal(libc::SIGKILL);
         if let Some(cgroup) = self.bundle.launch.cgroup.as_ref() {
             cgroup.kill();
@@ -325,7 +325,7 @@ impl<'a> Shim<'a> {
         let waiting: Vec<RawFd> =
             self.clients.iter().filter(|(_, client)| client.waits).map(|(fd, _)| *fd).collect();
         for fd in waiting {
-            self.answer(fd, &Reply::Exited(exit.clone()));
+            self.respond(fd, &Reply::Exited(exit.clone()));
         }
         // Waiting clients are answered before the sync, which may be slow.
         let _ = written.map(|file| file.sync_all());
@@ -339,14 +339,14 @@ impl<'a> Shim<'a> {
         }
     }
 
-    /// Reads from a client, and answers each complete line.
-    fn hear(&mut self, fd: RawFd) {
+    /// Reads from a client, and handles each complete line.
+    fn receive(&mut self, fd: RawFd) {
         let mut buffer = [0_u8; 4096];
-        let heard = sys::receive_with_fds(fd, &mut buffer).unwrap_or_default();
+        let received = sys::receive_with_fds(fd, &mut buffer).unwrap_or_default();
         let Some(client) = self.clients.get_mut(&fd) else {
             return;
         };
-        let (count, fds) = heard;
+        let (count, fds) = received;
         client.inbox.bytes.extend_from_slice(&buffer[..count]);
         client.inbox.fds.extend(fds);
         let bytes = &mut client.inbox.bytes;
@@ -362,10 +362,10 @@ impl<'a> Shim<'a> {
         for line in lines.iter().filter(|line| !line.is_empty()) {
             let reply = match serde_json::from_slice(line) {
                 Ok(request) => self.serve(fd, request),
-                Err(error) => Some(Reply::Failed { code: 125, message: format!("not a request: {error}") }),
+                Err(error) => Some(Reply::Failed { code: 125, message: format!("invalid request: {error}") }),
             };
             if let Some(reply) = reply {
-                self.answer(fd, &reply);
+                self.respond(fd, &reply);
             }
         }
     }
@@ -374,8 +374,8 @@ impl<'a> Shim<'a> {
         let cgroup = self.bundle.launch.cgroup.as_ref();
         let outcome = outcome_of;
         Some(match request {
-            Request::Attach | Request::Exec(_) if self.clients.len() > CLIENTS_MAX - CLIENTS_KEPT => {
-                let message = "too many are attached to it or run programs in it: end some of them".into();
+            Request::Attach | Request::Exec(_) if self.clients.len() > CLIENTS_MAX - CLIENTS_RESERVED => {
+                let message = "too many attach and exec sessions: close some of them".into();
                 Reply::Failed { code: 125, message }
             }
             Request::State => Reply::State { running: self.running.clone() },
@@ -390,13 +390,13 @@ impl<'a> Shim<'a> {
                 })
             }
             Request::Freeze { frozen } if cgroup.is_some() => {
-                match self.errands.add(fd, Task::Freeze(frozen)) {
+                match self.cgroup_queue.add(fd, Operation::Freeze(frozen)) {
                     Ok(()) => return None,
                     Err(error) => outcome(Err(error)),
                 }
             }
             Request::Freeze { .. } => {
-                outcome(Err(io::Error::other("no cgroup can be written on this machine to pause it with")))
+                outcome(Err(io::Error::other("cannot pause on this machine: no writable cgroup")))
             }
             Request::KillExec { pid, signal } => outcome(self.execs.signal(pid, signal)),
             Request::KillAll => {
@@ -412,7 +412,7 @@ impl<'a> Shim<'a> {
                 return None;
             }
             Request::Usage => Reply::Usage(cgroup.map(|cgroup| cgroup.usage()).unwrap_or_default()),
-            Request::Update(limits) if cgroup.is_some() => match self.errands.add(fd, Task::Limit(limits)) {
+            Request::Update(limits) if cgroup.is_some() => match self.cgroup_queue.add(fd, Operation::Limit(limits)) {
                 Ok(()) => return None,
                 Err(error) => outcome(Err(error)),
             },
@@ -428,7 +428,7 @@ impl<'a> Shim<'a> {
                     Err(error) => return Some(outcome(Err(error))),
                 }
                 let input = self.input.as_ref().and_then(|input| input.try_clone().ok());
-                self.answer_with(fd, &Reply::Attached, input);
+                self.respond_with(fd, &Reply::Attached, input);
                 return None;
             }
             Request::CloseStdin => {
@@ -463,18 +463,18 @@ impl<'a> Shim<'a> {
         self.execs.begin((self.bundle, self.users), &self.child.pidfd, (fd, stdio), exec)
     }
 
-    fn answer_all(&mut self, answers: impl IntoIterator<Item = Answer>) {
-        for Answer { client, reply, descriptor } in answers {
-            self.answer_with(client, &reply, descriptor);
+    fn respond_all(&mut self, responses: impl IntoIterator<Item = Response>) {
+        for Response { client, reply, descriptor } in responses {
+            self.respond_with(client, &reply, descriptor);
         }
     }
 
-    fn answer(&mut self, fd: RawFd, reply: &Reply) {
-        self.answer_with(fd, reply, None);
+    fn respond(&mut self, fd: RawFd, reply: &Reply) {
+        self.respond_with(fd, reply, None);
     }
 
-    /// Sends an answer together with a descriptor.
-    fn answer_with(&mut self, fd: RawFd, reply: &Reply, descriptor: Option<OwnedFd>) {
+    /// Sends a reply together with a descriptor.
+    fn respond_with(&mut self, fd: RawFd, reply: &Reply, descriptor: Option<OwnedFd>) {
         let Some(client) = self.clients.get_mut(&fd) else {
             return;
         };
@@ -493,7 +493,7 @@ impl<'a> Shim<'a> {
 
     fn forget(&mut self, fd: RawFd) {
         self.clients.remove(&fd);
-        self.errands.forget(fd);
+        self.cgroup_queue.forget(fd);
         self.attachments.retain(|attachment| attachment.client() != fd);
         self.execs.forget(fd);
     }

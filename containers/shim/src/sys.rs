@@ -31,14 +31,14 @@ impl Failure {
     }
 
     pub fn io(what: impl fmt::Display, error: &io::Error) -> Self {
-        Self::setup(format!("{what}: {}", words(error)))
+        Self::setup(format!("{what}: {}", error_message(error)))
     }
 }
 
 pub type Result<T> = std::result::Result<T, Failure>;
 
 /// The system's text for an error, in lower case and without the number that `io::Error` adds.
-pub fn words(error: &io::Error) -> String {
+pub fn error_message(error: &io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or_default();
     let mut chars = text.chars();
@@ -55,7 +55,7 @@ pub fn check(result: impl Into<c_long>, what: impl fmt::Display) -> Result<c_lon
 
 pub fn c_string(text: impl AsRef<[u8]>) -> Result<CString> {
     CString::new(text.as_ref())
-        .map_err(|_| Failure::setup(format!("{:?} holds a NUL byte", String::from_utf8_lossy(text.as_ref()))))
+        .map_err(|_| Failure::setup(format!("{:?} contains a NUL byte", String::from_utf8_lossy(text.as_ref()))))
 }
 
 pub fn c_path(path: &Path) -> Result<CString> {
@@ -133,7 +133,7 @@ pub struct Child {
 /// Copies this process, as fork does, with `flags` and, if given, inside the cgroup whose directory is
 /// `cgroup`.
 ///
-/// Sound only in a process of one thread, which the shim is: the child may then go on using the allocator.
+/// Sound only in a single-threaded process, which the shim is: the child may then keep using the allocator.
 pub fn clone(flags: c_int, cgroup: Option<BorrowedFd<'_>>) -> Result<Side> {
     let mut pidfd: RawFd = -1;
     let mut args = CloneArgs {
@@ -231,9 +231,9 @@ pub fn set_attributes(mount: &OwnedFd, set: u64, recursive: bool) -> Result<()> 
     change_mount(mount, [set, 0, 0, 0], recursive, "mount_setattr")
 }
 
-/// Makes all mounts of a tree receive the mounts of those that they are copies of, and send them none.
+/// Sets slave propagation on a mount tree: it receives mount events from its source, and sends none back.
 pub fn make_slave(mount: &OwnedFd) -> Result<()> {
-    change_mount(mount, [0, 0, libc::MS_SLAVE, 0], true, "make a mount receive others")
+    change_mount(mount, [0, 0, libc::MS_SLAVE, 0], true, "set rslave propagation")
 }
 
 /// Maps the ids of a detached mount as a user namespace does; with `recursive` also those of all mounts
@@ -255,7 +255,7 @@ fn change_mount(mount: &OwnedFd, attributes: [u64; 4], recursive: bool, what: &s
 }
 
 /// `mount(2)`, for operations that the new mount API lacks.
-pub fn mount_old_way(
+pub fn mount_legacy(
     source: Option<&CStr>,
     target: &CStr,
     kind: Option<&CStr>,

@@ -26,7 +26,7 @@ pub fn open(size: WindowSize) -> Result<(OwnedFd, OwnedFd)> {
         check(libc::fstat(master.as_raw_fd(), &raw mut status), "fstat")?;
         check(libc::fstatfs(master.as_raw_fd(), &raw mut system), "fstatfs")?;
         if status.st_rdev != libc::makedev(5, 2) || system.f_type != DEVPTS_MAGIC {
-            return Err(Failure::setup(format!("{PATH} makes no terminals")));
+            return Err(Failure::setup(format!("{PATH} is not a devpts multiplexer")));
         }
         let locked: libc::c_int = 0;
         check(libc::ioctl(master.as_raw_fd(), libc::TIOCSPTLCK, &raw const locked), "unlock the terminal")?;
@@ -34,8 +34,8 @@ pub fn open(size: WindowSize) -> Result<(OwnedFd, OwnedFd)> {
         let slave = libc::ioctl(master.as_raw_fd(), libc::TIOCGPTPEER, flags | libc::O_CLOEXEC);
         let slave = OwnedFd::from_raw_fd(check(slave, "open the terminal")? as i32);
         let window = libc::winsize { ws_row: size.rows, ws_col: size.columns, ws_xpixel: 0, ws_ypixel: 0 };
-        check(libc::ioctl(master.as_raw_fd(), libc::TIOCSWINSZ, &raw const window), "size the terminal")?;
-        check(libc::ioctl(slave.as_raw_fd(), libc::TIOCSCTTY, 0), "take the terminal")?;
+        check(libc::ioctl(master.as_raw_fd(), libc::TIOCSWINSZ, &raw const window), "resize the terminal")?;
+        check(libc::ioctl(slave.as_raw_fd(), libc::TIOCSCTTY, 0), "set the controlling terminal")?;
         Ok((master, slave))
     }
 }

@@ -1,5 +1,5 @@
-//! A container's own user ids: a user namespace maps them to a range of the machine's ids. Files on the disk
-//! keep the container's ids; the mount maps them.
+//! A container's user namespace, which maps its IDs to a range of host IDs. Files on disk keep the container's IDs;
+//! an ID-mapped mount translates them.
 //!
 //! The container's other namespaces and its mounts belong to the machine's user namespace, so that the
 //! capabilities of the container's root have no effect on them. Processes enter the user namespace last.
@@ -26,16 +26,16 @@ impl Users {
             return Ok(None);
         }
         let ([users], [groups]) = (&linux.uid_mappings[..], &linux.gid_mappings[..]) else {
-            return Err(Failure::setup("users of a container's own are one range"));
+            return Err(Failure::setup("a user namespace needs exactly one UID mapping and one GID mapping"));
         };
         if users != groups || users.container_id != 0 || users.size == 0 {
             return Err(Failure::setup(
-                "users and groups of a container's own are the same range, from 0 on",
+                "the UID and GID mappings must be identical and start at container ID 0",
             ));
         }
         if sys::in_user_namespace() {
             return Err(Failure::setup(
-                "a container cannot have users of its own here: this node runs in a user namespace itself",
+                "cannot create a user namespace: this node already runs in one",
             ));
         }
         Self::make(users).map(Some)
@@ -47,8 +47,8 @@ impl Users {
             Side::Child => {
                 drop(hold);
                 let mut byte = [0_u8; 1];
-                // SAFETY: room for the byte asked for, which never comes; then this process ends without
-                // running anything of the shim's.
+                // SAFETY: the buffer holds the one requested byte, which is never sent; then this process exits without
+                // running the shim's exit handlers or destructors.
                 unsafe {
                     libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
                     libc::read(held.as_raw_fd(), byte.as_mut_ptr().cast(), 1);
@@ -71,13 +71,13 @@ impl Users {
         Ok(Self { namespace: namespace?, first, count })
     }
 
-    /// The machine's id for one of the container's ids.
-    pub fn here(&self, id: u32) -> Result<u32> {
+    /// Maps a container ID to a host ID.
+    pub fn host_id(&self, id: u32) -> Result<u32> {
         if id < self.count {
             return Ok(self.first + id);
         }
         Err(Failure::setup(format!(
-            "the container has no user or group {id}: its ids end at {}",
+            "user or group {id} is not mapped in the container (the highest ID is {})",
             self.count - 1
         )))
     }
@@ -111,7 +111,7 @@ impl Users {
         let tree = sys::open_tree(libc::AT_FDCWD, &path.to_string_lossy(), false)?;
         let failed = |failure: Failure| {
             Failure::setup(format!(
-                "{}: its file system cannot be mounted for a container with users of its own ({}); this needs Linux \
+                "{}: cannot create an ID-mapped mount for the user namespace ({}); this needs Linux \
                  5.19 and for example ext4, xfs or btrfs",
                 path.display(),
                 failure.message

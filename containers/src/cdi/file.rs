@@ -23,7 +23,7 @@ pub struct File {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Form {
+pub enum Format {
     Json,
     Yaml,
 }
@@ -31,12 +31,12 @@ pub enum Form {
 impl File {
     /// # Errors
     /// If the text is not in this format, or is no valid CDI file.
-    pub fn read(text: &[u8], form: Form) -> Result<Self> {
+    pub fn read(text: &[u8], form: Format) -> Result<Self> {
         match form {
-            Form::Json => Ok(serde_json::from_slice(text)?),
+            Format::Json => Ok(serde_json::from_slice(text)?),
             // The parser limits nesting and repeated references. Its error is reduced to one line, without
             // the excerpt of the file.
-            Form::Yaml => {
+            Format::Yaml => {
                 serde_saphyr::from_slice(text).map_err(|error| anyhow!("{}", error.without_snippet()))
             }
         }
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     fn yaml(text: &str) -> Result<File, String> {
-        File::read(text.as_bytes(), Form::Yaml).map_err(|error| error.to_string())
+        File::read(text.as_bytes(), Format::Yaml).map_err(|error| error.to_string())
     }
 
     /// A file as vendors' tools write it, including empty fields.

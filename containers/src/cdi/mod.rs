@@ -16,13 +16,13 @@ use rswarm_control::model::{ContainerSpec, Device, Stock, Stocks, cdi_name};
 
 use crate::executor::{ContainerRequest, Mount};
 use crate::host_path;
-use file::{Edits, File, Form};
+use file::{Edits, File, Format};
 
 /// The default directories of CDI files. A device in a later directory overrides one of the same name in an
 /// earlier one.
 pub const DIRECTORIES: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
 
-/// The most files in a directory, the longest file in bytes, and the most devices altogether.
+/// The maximum number of files in a directory, size of a file in bytes, and total number of devices.
 const FILES_MAX: usize = 1_000;
 const BYTES_MAX: u64 = 4 << 20;
 const DEVICES_MAX: usize = 1_000;
@@ -30,18 +30,18 @@ const DEVICES_MAX: usize = 1_000;
 /// The devices in this machine's CDI files, by `KIND=NAME`, and errors in those files.
 #[derive(Clone, Default)]
 pub struct Devices {
-    known: BTreeMap<String, Known>,
+    known: BTreeMap<String, Definition>,
     /// Messages about unusable files, each with the file's path.
     pub complaints: Vec<String>,
 }
 
 #[derive(Clone)]
-struct Known {
+struct Definition {
     path: PathBuf,
     /// The index of the file's directory.
-    place: usize,
+    directory_index: usize,
     /// Another file in the same directory that defines the same device.
-    again: Option<PathBuf>,
+    duplicate: Option<PathBuf>,
     edits: Edits,
 }
 
@@ -52,7 +52,7 @@ impl Devices {
         host_path::run("CDI", move || Self::read(&directories)).await
     }
 
-    /// Reads all CDI files. If that takes too long, returns the previous result with a complaint.
+    /// Reads all CDI files. If that times out, returns the previous result with a warning.
     pub async fn latest(directories: &[PathBuf]) -> Self {
         static PREVIOUS: Mutex<Option<Devices>> = Mutex::new(None);
         let previous = || PREVIOUS.lock().unwrap_or_else(PoisonError::into_inner);
@@ -62,19 +62,19 @@ impl Devices {
             return previous().insert(devices).clone();
         }
         let mut devices = previous().get_or_insert_default().clone();
-        devices.complaints.push(format!("the CDI files in {directories:?} cannot be read in time"));
+        devices.complaints.push(format!("timed out reading the CDI files in {directories:?}"));
         devices
     }
 
-    /// Reads all CDI files. A file that cannot be used is reported in `complaints` and skipped.
+    /// Reads all CDI files. A file that cannot be used is skipped with a warning.
     pub fn read(directories: &[PathBuf]) -> Self {
         let mut devices = Self::default();
-        for (place, directory) in directories.iter().enumerate() {
+        for (directory_index, directory) in directories.iter().enumerate() {
             let listed = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
             let mut paths: Vec<PathBuf> = listed.take(FILES_MAX).collect();
             paths.sort();
             for path in paths {
-                if let Err(error) = devices.add(&path, place) {
+                if let Err(error) = devices.add(&path, directory_index) {
                     devices.complaints.push(format!("{}: {error:#}", path.display()));
                 }
             }
@@ -82,26 +82,26 @@ impl Devices {
         devices
     }
 
-    fn add(&mut self, path: &Path, place: usize) -> Result<()> {
+    fn add(&mut self, path: &Path, directory_index: usize) -> Result<()> {
         let form = match path.extension().and_then(|extension| extension.to_str()) {
-            Some("json") => Form::Json,
-            Some("yaml") => Form::Yaml,
+            Some("json") => Format::Json,
+            Some("yaml") => Format::Yaml,
             _ => return Ok(()),
         };
         let mut text = Vec::new();
         fs::File::open(path)?.take(BYTES_MAX + 1).read_to_end(&mut text)?;
-        ensure!(text.len() as u64 <= BYTES_MAX, "it is longer than {BYTES_MAX} bytes");
+        ensure!(text.len() as u64 <= BYTES_MAX, "the file is larger than {BYTES_MAX} bytes");
         let File { kind, edits, devices } = File::read(&text, form)?;
         for device in devices {
             let name = format!("{kind}={}", device.name);
-            ensure!(cdi_name(&name).is_some(), "`{}` is no name of a device", name.escape_debug());
-            ensure!(self.known.len() < DEVICES_MAX, "more than {DEVICES_MAX} devices are not possible");
+            ensure!(cdi_name(&name).is_some(), "invalid device name `{}`", name.escape_debug());
+            ensure!(self.known.len() < DEVICES_MAX, "too many devices (maximum {DEVICES_MAX})");
             let known =
-                Known { path: path.into(), place, again: None, edits: edits.clone().with(device.edits) };
+                Definition { path: path.into(), directory_index, duplicate: None, edits: edits.clone().with(device.edits) };
             match self.known.entry(name) {
                 Entry::Vacant(free) => drop(free.insert(known)),
-                Entry::Occupied(mut taken) if taken.get().place == place => {
-                    taken.get_mut().again = Some(path.into());
+                Entry::Occupied(mut taken) if taken.get().directory_index == directory_index => {
+                    taken.get_mut().duplicate = Some(path.into());
                 }
                 Entry::Occupied(mut taken) => drop(taken.insert(known)),
             }
@@ -114,15 +114,15 @@ impl Devices {
         self.known.keys().cloned().collect()
     }
 
-    /// The devices that can be given to one task at a time, by kind. Files may also define names for several
-    /// devices at once, or several names for one device. A name counts only if it shares no device node with
-    /// one that counts already.
+    /// The devices that can be allocated exclusively to a task, by kind. Files may also define names for several
+    /// devices at once, or several names for one device. A name is included only if it shares no device node with
+    /// one that is already included.
     pub fn stocks(&self) -> Stocks {
         let mut stocks: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         let mut taken: BTreeSet<(&str, &Path)> = BTreeSet::new();
         // Names with the fewest nodes come first: `0` before `all`.
-        let own_nodes = |known: &Known| known.edits.own_nodes.len();
-        let mut names: Vec<(&String, &Known)> = self.known.iter().collect();
+        let own_nodes = |known: &Definition| known.edits.own_nodes.len();
+        let mut names: Vec<(&String, &Definition)> = self.known.iter().collect();
         names.sort_by_key(|(name, known)| (own_nodes(known), name.len(), name.as_str()));
         for (full, known) in names {
             let Some((kind, name)) = cdi_name(full) else { continue };
@@ -159,24 +159,24 @@ impl Devices {
         let given = given.filter(|name| self.known.contains_key(name));
         let wanted: BTreeSet<String> = named.chain(given).collect();
         for name in wanted {
-            self.give_one(&name, hooks_run, request)
-                .with_context(|| format!("cannot give it device {name}"))?;
+            self.add_device(&name, hooks_run, request)
+                .with_context(|| format!("cannot add device {name}"))?;
         }
         Ok(())
     }
 
-    fn give_one(&self, name: &str, hooks_run: bool, request: &mut ContainerRequest) -> Result<()> {
+    fn add_device(&self, name: &str, hooks_run: bool, request: &mut ContainerRequest) -> Result<()> {
         let Some(known) = self.known.get(name) else {
             let kind = cdi_name(name).map_or(name, |(kind, _)| kind);
             let others: Vec<&str> =
                 self.known.keys().filter_map(|other| other.strip_prefix(kind)?.strip_prefix('=')).collect();
             match others.is_empty() {
-                true => bail!("no CDI file of this node speaks of {kind}"),
-                false => bail!("this node has no such device; of {kind} it has {}", others.join(", ")),
+                true => bail!("no CDI file on this node defines {kind}"),
+                false => bail!("this node has no such device; available {kind} devices: {}", others.join(", ")),
             }
         };
-        if let Some(again) = &known.again {
-            bail!("both {} and {} speak of it: remove one", known.path.display(), again.display());
+        if let Some(duplicate) = &known.duplicate {
+            bail!("it is defined in both {} and {}: remove one", known.path.display(), duplicate.display());
         }
         apply(&known.edits, hooks_run, request).with_context(|| known.path.display().to_string())
     }
@@ -184,13 +184,13 @@ impl Devices {
 
 fn apply(edits: &Edits, hooks_run: bool, request: &mut ContainerRequest) -> Result<()> {
     if let Some(what) = edits.unknown.first() {
-        bail!("it asks for `{what}`, which rswarm does not know how to do");
+        bail!("the container edit `{what}` is not supported");
     }
     if !edits.hooks.is_empty() {
         ensure!(
             hooks_run,
-            "it asks for hooks, which only another runtime runs: start this node's daemon with `--runtime` and the path \
-             of runc, or have the file written without hooks"
+            "hooks require an external runtime: start this node's daemon with `--runtime` and the path \
+            of runc, or generate the file without hooks"
         );
         // Edits shared by all devices of a file are applied once per container.
         let new = edits.hooks.iter().filter(|hook| !request.hooks.contains(hook)).cloned();
@@ -215,7 +215,7 @@ fn apply(edits: &Edits, hooks_run: bool, request: &mut ContainerRequest) -> Resu
         let kind = mount.kind.as_deref().unwrap_or_default();
         ensure!(
             matches!(kind, "" | "none" | "bind"),
-            "it asks for a mount of type {kind}, and only bind mounts are made"
+            "mounts of type {kind} are not supported, only bind mounts"
         );
         if request.mounts.iter().any(|known| known.target() == mount.container_path) {
             continue;
@@ -268,7 +268,7 @@ mod tests {
     fn give(devices: &Devices, name: &str) -> Result<ContainerRequest, String> {
         let mut request = ContainerRequest::new("c1", vec!["/image".into()], vec!["/run".into()]);
         request.env = vec!["DRIVER=old".into(), "OTHER=1".into()];
-        devices.give_one(name, false, &mut request).map(|()| request).map_err(|error| format!("{error:#}"))
+        devices.add_device(name, false, &mut request).map(|()| request).map_err(|error| format!("{error:#}"))
     }
 
     #[test]
@@ -286,7 +286,7 @@ mod tests {
         );
         // Edits shared by both devices are present once.
         let mut request = request;
-        devices.give_one("example.com/gpu=0", false, &mut request).unwrap();
+        devices.add_device("example.com/gpu=0", false, &mut request).unwrap();
         assert_eq!(request.profile.devices.len(), 2);
         assert!(
             matches!(&request.mounts[..], [Mount::Bind { target, readonly: true, .. }] if target == "/driver")
@@ -329,11 +329,11 @@ mod tests {
         }
         let (_base, devices) = read(&[("etc/gpu.json", gpus())]);
         let error = give(&devices, "example.com/gpu=7").unwrap_err();
-        assert!(error.contains("of example.com/gpu it has 0, 1, GPU-1234, all"), "{error}");
+        assert!(error.contains("available example.com/gpu devices: 0, 1, GPU-1234, all"), "{error}");
         assert!(
             give(&devices, "other.com/x=7")
                 .unwrap_err()
-                .contains("no CDI file of this node speaks of other.com/x")
+                .contains("no CDI file on this node defines other.com/x")
         );
     }
 

@@ -35,14 +35,14 @@ impl AppArmor {
         this
     }
 
-    /// The profile for a container that asks for `wanted`; empty for none. A named profile is never left out.
+    /// The profile for a container that requests `wanted`; empty for none. A named profile is never silently dropped.
     pub(super) fn choose(&self, wanted: &str) -> Result<String, String> {
         match wanted {
             Profile::UNCONFINED => Ok(String::new()),
             "" if self.is_enabled && (is_loaded(DEFAULT) || self.load_default()) => Ok(DEFAULT.into()),
             "" => Ok(String::new()),
             name if !self.is_enabled => {
-                Err(format!("it needs AppArmor profile {name}, and AppArmor is off on this node"))
+                Err(format!("AppArmor profile {name} is required, but AppArmor is disabled on this node"))
             }
             name if is_loaded(name) => Ok(name.into()),
             name => Err(format!(
@@ -94,6 +94,6 @@ mod tests {
     fn without_apparmor_only_a_named_profile_keeps_a_container_from_starting() {
         let off = AppArmor { is_enabled: false, problem: Mutex::default() };
         assert_eq!([off.choose(""), off.choose("unconfined")], [Ok(String::new()), Ok(String::new())]);
-        assert!(off.choose("mine").is_err_and(|reason| reason.contains("AppArmor is off")));
+        assert!(off.choose("mine").is_err_and(|reason| reason.contains("AppArmor is disabled")));
     }
 }

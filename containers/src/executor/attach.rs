@@ -19,7 +19,7 @@ pub struct Attached {
 /// The reason why the output has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AttachEnd {
-    /// The container has ended.
+    /// The container has exited.
     Exited(Exit),
     /// The client read too slowly.
     Lagging,
@@ -44,10 +44,9 @@ impl Executor {
         }
     }
 
-    /// Closes a running container's standard input. The container reads the end once no other process holds
-    /// it open.
+    /// Closes a running container's standard input. The container reads EOF once no other process holds it open.
     pub async fn close_stdin(&self, id: &str) -> Result<()> {
-        self.running(id)?.ask(&Request::CloseStdin).await.map(drop)
+        self.running(id)?.call(&Request::CloseStdin).await.map(drop)
     }
 }
 
@@ -63,7 +62,7 @@ impl Attached {
         match self.client.receive().await {
             Ok(Reply::Exited(exit)) => Ok(AttachEnd::Exited(exit)),
             Ok(Reply::Lagging) => Ok(AttachEnd::Lagging),
-            Ok(other) => Err(failed(format!("unexpected answer {other:?}"))),
+            Ok(other) => Err(failed(format!("unexpected reply {other:?}"))),
             Err(error) => Err(failed(error.to_string())),
         }
     }

@@ -27,8 +27,8 @@ use super::seccomp;
 const TERMINAL: WindowSize = WindowSize { rows: 24, columns: 80 };
 const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// The default capabilities of a container, which are Docker's. The kernel refuses to execute a program whose
-/// file asks for a capability that its container lacks, so fewer would keep `ping` from starting.
+/// The default capabilities of a container, which are Docker's. The kernel does not execute a binary with a file
+/// capability that its container lacks, so fewer would keep `ping` from starting.
 const CAPABILITIES: [&str; 14] = [
     "AUDIT_WRITE",
     "CHOWN",
@@ -46,8 +46,7 @@ const CAPABILITIES: [&str; 14] = [
     "SYS_CHROOT",
 ];
 
-/// The capability to make device nodes. It is a default one only where control groups decide which devices
-/// can be opened.
+/// The capability to create device nodes. It is granted by default only where cgroups restrict device access.
 const MAKE_DEVICES: &str = "MKNOD";
 
 const MASKED_PATHS: [&str; 11] = [
@@ -72,25 +71,25 @@ pub(super) const LAYER: [&str; 2] = ["upper", "work"];
 /// Files that each container gets in `/etc`.
 const ETC_FILES: [&str; 3] = ["hosts", "hostname", "resolv.conf"];
 
-/// Makes the lowest layer of all containers, with the mount points that every container needs, and two files
-/// that programs look for in containers of Docker. If an image lacked a mount point, it would have to be made
-/// in the container's writable layer, together with its parent directories.
-pub(super) fn lay_ground(directory: &Path) -> io::Result<()> {
+/// Creates the bottom layer of all containers, with the mount points that every container needs, and two files that
+/// applications expect in Docker containers. If an image lacked a mount point, it would have to be created in the
+/// container's writable layer, together with its parent directories.
+pub(super) fn create_base_layer(directory: &Path) -> io::Result<()> {
     // Independent of the daemon's umask, because containers see these files.
-    let open_to_all = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode));
+    let set_mode = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode));
     for name in ["", "dev", "etc", "proc", "sys"] {
-        let place = directory.join(name);
-        fs::create_dir_all(&place)?;
-        open_to_all(&place, 0o755)?;
+        let target = directory.join(name);
+        fs::create_dir_all(&target)?;
+        set_mode(&target, 0o755)?;
     }
     for name in ETC_FILES {
-        let place = directory.join("etc").join(name);
-        fs::write(&place, "")?;
-        open_to_all(&place, 0o644)?;
+        let target = directory.join("etc").join(name);
+        fs::write(&target, "")?;
+        set_mode(&target, 0o644)?;
     }
     let mark = directory.join(".dockerenv");
     fs::write(&mark, "")?;
-    open_to_all(&mark, 0o755)?;
+    set_mode(&mark, 0o755)?;
     match std::os::unix::fs::symlink("/proc/mounts", directory.join("etc/mtab")) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
         _ => Ok(()),
@@ -110,14 +109,14 @@ pub(super) fn write(
     for name in [ROOT_DIR].iter().chain(&LAYER) {
         fs::create_dir(directory.join(name))?;
     }
-    record::set_room_aside(directory)?;
+    record::preallocate(directory)?;
     let hostname = hostname(request);
     fs::write(directory.join("hostname"), format!("{hostname}\n"))?;
     let (mut hosts, mut resolv_conf) = (hosts(request, hostname), resolv_conf(request));
     if request.profile.host_network {
         let Profile { hosts: own, dns, .. } = &request.profile;
-        hosts = host_network::hosts(own, &host_network::file_of_node("hosts"));
-        let node = host_network::resolv_conf(dns, &host_network::file_of_node("resolv.conf"));
+        hosts = host_network::hosts(own, &host_network::read_host_file("hosts"));
+        let node = host_network::resolv_conf(dns, &host_network::read_host_file("resolv.conf"));
         resolv_conf.insert_str(0, &node);
     }
     fs::write(directory.join("hosts"), hosts)?;
@@ -161,7 +160,7 @@ fn hostname(request: &ContainerRequest) -> &str {
 
 fn hosts(request: &ContainerRequest, hostname: &str) -> String {
     let mut text = String::from("127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n");
-    // Programs take the first name of an address for the full one.
+    // Resolvers treat the first name of an address as the FQDN.
     let names = match request.profile.domainname.as_str() {
         "" => hostname.to_owned(),
         domain => format!("{hostname}.{domain} {hostname}"),
@@ -180,9 +179,9 @@ fn resolv_conf(request: &ContainerRequest) -> String {
     for server in &dns.servers {
         let _ = writeln!(text, "nameserver {server}");
     }
-    for (key, words) in [("search", &dns.search), ("options", &dns.options)] {
-        if !words.is_empty() {
-            let _ = writeln!(text, "{key} {}", words.join(" "));
+    for (key, values) in [("search", &dns.search), ("options", &dns.options)] {
+        if !values.is_empty() {
+            let _ = writeln!(text, "{key} {}", values.join(" "));
         }
     }
     text
@@ -214,7 +213,7 @@ fn spec(request: &ContainerRequest, home: &Path, meta: &Meta, memory_files: &Mem
         .iter()
         .map(|ids| json!({"containerID": 0, "hostID": ids.first, "size": ids.count}))
         .collect();
-    // As with Docker, programs of any user may listen on port 80.
+    // As with Docker, processes of any user may listen on port 80.
     let mut sysctls = serde_json::Map::new();
     if !shares_our_network(request) {
         sysctls.insert("net.ipv4.ip_unprivileged_port_start".into(), json!("0"));
@@ -256,7 +255,7 @@ fn spec(request: &ContainerRequest, home: &Path, meta: &Meta, memory_files: &Mem
             "namespaces": namespaces,
             "uidMappings": ids,
             "gidMappings": ids,
-            "rootfsPropagation": spreads(request).name(),
+            "rootfsPropagation": rootfs_propagation(request).name(),
             "maskedPaths": if privileged { &[][..] } else { &MASKED_PATHS[..] },
             "readonlyPaths": if privileged { &[][..] } else { &READONLY_PATHS[..] },
             "cgroupsPath": cgroup.map(|cgroup| format!("/{}", cgroup.path)),
@@ -267,8 +266,8 @@ fn spec(request: &ContainerRequest, home: &Path, meta: &Meta, memory_files: &Mem
     })
 }
 
-/// The propagation that the root must have for that of the mounts in it. Only other runtimes need to know.
-fn spreads(request: &ContainerRequest) -> Propagation {
+/// The propagation mode that the rootfs needs for the mounts inside it. Only external runtimes use it.
+fn rootfs_propagation(request: &ContainerRequest) -> Propagation {
     let any = |mode: Propagation| request.propagation.values().any(|one| *one == mode);
     [Propagation::Shared, Propagation::Slave].into_iter().find(|mode| any(*mode)).unwrap_or_default()
 }
@@ -291,7 +290,7 @@ fn rlimits(request: &ContainerRequest) -> Vec<Value> {
     limits.iter().map(json).collect()
 }
 
-/// The node's devices, for a privileged container, except those whose place in the container is taken.
+/// The node's devices, for a privileged container, except those whose path in the container is taken.
 fn host_devices(request: &ContainerRequest) -> Vec<Device> {
     const OWN: [&str; 6] = ["/dev/console", "/dev/fd", "/dev/mqueue", "/dev/ptmx", "/dev/pts", "/dev/shm"];
     let taken = || {
@@ -487,9 +486,9 @@ fn mounts(
         mounts.push(match mount {
             Mount::Bind { source, target, readonly } => {
                 let access = if *readonly { "ro" } else { "rw" };
-                let spread = request.propagation.get(target).copied().unwrap_or_default().name();
+                let propagation = request.propagation.get(target).copied().unwrap_or_default().name();
                 let limits = if privileged { ["suid", "dev"] } else { ["nosuid", "nodev"] };
-                bind(target, source.clone(), &["rbind", limits[0], limits[1], access, spread])
+                bind(target, source.clone(), &["rbind", limits[0], limits[1], access, propagation])
             }
             Mount::Tmpfs { target, size_bytes, mode, exec, owner: (uid, gid) } => {
                 let mode = format!("mode={mode:o}");
@@ -497,8 +496,8 @@ fn mounts(
                 let id = |key: &str, id: u32| (id != 0).then(|| format!("{key}={id}"));
                 let (uid, gid) = (id("uid", *uid), id("gid", *gid));
                 let own = [Some(mode.as_str()), size.as_deref(), uid.as_deref(), gid.as_deref()];
-                let usual = hardened.into_iter().filter(|option| !exec || *option != "noexec");
-                let options: Vec<&str> = usual.chain(own.into_iter().flatten()).collect();
+                let defaults = hardened.into_iter().filter(|option| !exec || *option != "noexec");
+                let options: Vec<&str> = defaults.chain(own.into_iter().flatten()).collect();
                 file_system(target, "tmpfs", &options)
             }
         });

@@ -11,17 +11,17 @@ use tokio::net::{TcpSocket, TcpStream};
 
 use super::blocking;
 
-/// Connects to a program that listens on `port` of the container's loopback device.
+/// Connects to `port` on the container's loopback interface.
 pub(super) async fn connect(running: &Running, port: u16) -> io::Result<TcpStream> {
     let running = running.clone();
-    let (old, new) = blocking(move || sockets_inside(&running)).await?;
+    let (v4_socket, v6_socket) = blocking(move || sockets_inside(&running)).await?;
     let v4 = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port);
-    let refused = match over(old, v4).await {
+    let refused = match over(v4_socket, v4).await {
         Ok(stream) => return Ok(stream),
         Err(error) => error,
     };
-    let Some(socket) = new else { return Err(refused) };
-    // The error of IPv4 is reported, because programs rarely listen on IPv6 alone.
+    let Some(socket) = v6_socket else { return Err(refused) };
+    // The IPv4 error is reported, because servers rarely listen on IPv6 alone.
     over(socket, SocketAddr::new(IpAddr::V6(Ipv6Addr::LOCALHOST), port)).await.map_err(|_| refused)
 }
 
@@ -29,13 +29,13 @@ async fn over(socket: OwnedFd, to: SocketAddr) -> io::Result<TcpStream> {
     TcpSocket::from_std_stream(socket.into()).connect(to).await
 }
 
-/// Makes sockets inside the container's network namespace: one for IPv4, and one for IPv6 if that exists. A
-/// socket belongs to the namespace in which it was made, so only a thread that ends at once enters it.
+/// Creates sockets in the container's network namespace: one for IPv4, and one for IPv6 if available. A socket stays
+/// in the namespace in which it was created, so only a short-lived thread enters it.
 fn sockets_inside(running: &Running) -> io::Result<(OwnedFd, Option<OwnedFd>)> {
     let namespace = fs::File::open(format!("/proc/{}/ns/net", running.pid))?;
     if start_ticks(running.pid) != Some(running.start_ticks) {
         // The container's pid belongs to another process now.
-        return Err(io::Error::new(io::ErrorKind::NotFound, "the container has ended"));
+        return Err(io::Error::new(io::ErrorKind::NotFound, "the container has exited"));
     }
     let visit = thread::Builder::new().name("netns".into()).spawn(move || {
         let kind = Some(rustix::thread::LinkNameSpaceType::Network);

@@ -1,4 +1,4 @@
-//! Restores the mounts of a container that has ended, above all its volumes, so that its files can be read.
+//! Restores the mounts of an exited container, above all its volumes, so that its files can be read.
 
 use nix::mount::MsFlags;
 use nix::sched::{CloneFlags, unshare};
@@ -15,9 +15,9 @@ use std::path::{Path, PathBuf};
 use crate::layer_tree;
 
 /// Directories whose content comes from the kernel.
-const OF_THE_KERNEL: [&str; 3] = ["/dev", "/proc", "/sys"];
+const KERNEL_PATHS: [&str; 3] = ["/dev", "/proc", "/sys"];
 
-/// A directory or file of this machine that is mounted in a container.
+/// A host file or directory that is bind-mounted in a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bound {
     /// The path on this machine.
@@ -26,7 +26,7 @@ pub struct Bound {
     pub target: PathBuf,
 }
 
-/// The files and directories of this machine that a container has mounted, in the order of mounting.
+/// The bind mounts of a container, in mount order.
 pub(super) fn bound(directory: &Path) -> io::Result<Vec<Bound>> {
     let spec: Spec = serde_json::from_slice(&fs::read(directory.join(CONFIG_FILE))?)?;
     let mounts = spec.mounts().iter().flatten().filter(|mount| mount.typ().as_deref() == Some("bind"));
@@ -36,7 +36,7 @@ pub(super) fn bound(directory: &Path) -> io::Result<Vec<Bound>> {
     });
     let by_a_user = |bound: &Bound| {
         !bound.source.starts_with(directory)
-            && !OF_THE_KERNEL.iter().any(|place| bound.target.starts_with(place))
+            && !KERNEL_PATHS.iter().any(|path| bound.target.starts_with(path))
     };
     Ok(all.filter(by_a_user).collect())
 }
@@ -58,7 +58,7 @@ pub(super) fn complete(directory: &Path) -> io::Result<OwnedFd> {
     })
 }
 
-fn assemble(root: &OwnedFd, place: &Path, bound: &[Bound]) -> io::Result<OwnedFd> {
+fn assemble(root: &OwnedFd, path: &Path, bound: &[Bound]) -> io::Result<OwnedFd> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     let none = None::<&str>;
     nix::mount::mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)?;
@@ -68,7 +68,7 @@ fn assemble(root: &OwnedFd, place: &Path, bound: &[Bound]) -> io::Result<OwnedFd
     // Opened before the mount below covers the container's directory.
     let here = rustix::fs::CWD;
     let trees: Vec<_> = bound.iter().map(|bound| open_tree(here, &bound.source, clone)).collect();
-    move_mount(root, "", here, place, onto)?;
+    move_mount(root, "", here, path, onto)?;
     for (bound, tree) in bound.iter().zip(trees) {
         let how = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
         let target = openat2(root, &bound.target, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), how);

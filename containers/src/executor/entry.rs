@@ -20,14 +20,14 @@ use tokio::time::timeout;
 use super::eviction::EVICTED_FILE;
 use super::leftovers::DeletionPath;
 use super::shim::{self, Client};
-use super::usage::Gauges;
-use super::{Config, Container, DEATH_MAX, Error, Result, State};
+use super::usage::StatFiles;
+use super::{Config, Container, KILL_TIMEOUT, Error, Result, State};
 use crate::files::Ids;
 
 /// Appended to the name of a directory that is not complete yet, or is being removed.
 pub(super) const PARTIAL: &str = ".partial";
-/// How long a live shim may take to answer.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+/// How long a live shim may take to reply.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct Entry {
     pub(super) id: String,
@@ -38,10 +38,10 @@ pub(super) struct Entry {
     /// Held during the start and the removal, which exclude each other.
     pub(super) operation: tokio::sync::Mutex<()>,
     /// Held while the container's limits are changed.
-    pub(super) tuning: Arc<tokio::sync::Mutex<()>>,
+    pub(super) update_lock: Arc<tokio::sync::Mutex<()>>,
     /// When this daemon sent the container its stop signal.
     pub(super) stop_signal_sent: OnceLock<Instant>,
-    pub(super) gauges: Gauges,
+    pub(super) stat_files: StatFiles,
     /// Whether the container is stopped because the machine shuts down.
     pub(super) evicted: AtomicBool,
 }
@@ -54,7 +54,7 @@ pub(super) struct Meta {
     pub(super) cgroup: Option<Cgroup>,
     #[serde(default)]
     pub(super) log: LogDriver,
-    /// The machine's ids of the container's users, if it has user ids of its own.
+    /// The host ID range of the container's user namespace, if it has one.
     #[serde(default)]
     pub(super) users: Option<Ids>,
     /// The OCI runtime that creates the container, if not its shim.
@@ -73,9 +73,9 @@ impl Entry {
             meta,
             state: watch::Sender::new(state),
             operation: tokio::sync::Mutex::default(),
-            tuning: Arc::default(),
+            update_lock: Arc::default(),
             stop_signal_sent: OnceLock::new(),
-            gauges: Gauges::default(),
+            stat_files: StatFiles::default(),
         }
     }
 
@@ -97,19 +97,19 @@ impl Entry {
         }
     }
 
-    pub(super) async fn ask(&self, request: &Request) -> Result<Reply> {
+    pub(super) async fn call(&self, request: &Request) -> Result<Reply> {
         let failed = |message: String| Error::Shim { id: self.id.clone(), message };
-        let answer = async { Client::connect(&self.run_directory).await?.ask(request).await };
-        match timeout(ANSWER_MAX, answer).await {
+        let response = async { Client::connect(&self.run_directory).await?.call(request).await };
+        match timeout(REPLY_TIMEOUT, response).await {
             Ok(Ok(Reply::Failed { message, .. })) => Err(failed(message)),
             Ok(Ok(reply)) => Ok(reply),
             Ok(Err(error)) => Err(failed(format!("cannot reach its shim: {error}"))),
-            Err(_) => Err(failed("its shim does not answer".into())),
+            Err(_) => Err(failed("its shim is not responding".into())),
         }
     }
 
     pub(super) fn unexpected(&self, reply: &Reply) -> Error {
-        Error::Shim { id: self.id.clone(), message: format!("unexpected answer {reply:?}") }
+        Error::Shim { id: self.id.clone(), message: format!("unexpected reply {reply:?}") }
     }
 
     pub(super) fn exit_record(&self) -> Option<Exit> {
@@ -131,7 +131,7 @@ impl Entry {
             loop {
                 let state = async {
                     let mut client = Client::connect(&self.run_directory).await?;
-                    let reply = client.ask(&Request::State).await?;
+                    let reply = client.call(&Request::State).await?;
                     Ok::<_, io::Error>((client, reply))
                 };
                 if let Ok((client, Reply::State { running })) = state.await {
@@ -143,7 +143,7 @@ impl Entry {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        timeout(ANSWER_MAX, attempt).await.ok().flatten()
+        timeout(REPLY_TIMEOUT, attempt).await.ok().flatten()
     }
 
     pub(super) async fn await_exit(&self, client: Option<Client>) -> io::Result<Exit> {
@@ -151,24 +151,24 @@ impl Entry {
             Some(client) => client,
             None => Client::connect(&self.run_directory).await?,
         };
-        match client.ask(&Request::Wait).await? {
+        match client.call(&Request::Wait).await? {
             Reply::Exited(exit) => Ok(exit),
-            other => Err(io::Error::other(format!("unexpected answer {other:?}"))),
+            other => Err(io::Error::other(format!("unexpected reply {other:?}"))),
         }
     }
 
     /// Waits until no shim holds the container's lock.
-    pub(super) async fn without_shim(&self) -> Result<()> {
+    pub(super) async fn wait_for_shim_exit(&self) -> Result<()> {
         let free = async {
             while self.run_directory.exists() && matches!(shim::try_lock(&self.run_directory), Ok(None)) {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        timeout(DEATH_MAX, free).await.map_err(|_| Error::Undead(self.id.clone()))
+        timeout(KILL_TIMEOUT, free).await.map_err(|_| Error::Undead(self.id.clone()))
     }
 
     /// Kills the container's processes without its shim.
-    pub(super) fn kill_by_force(&self) {
+    pub(super) fn force_kill(&self) {
         if let Some(cgroup) = &self.meta.cgroup {
             cgroup.kill();
         }
@@ -177,15 +177,15 @@ impl Entry {
             && start_ticks(running.pid) == Some(running.start_ticks)
             && let Some(pid) = rustix::process::Pid::from_raw(running.pid)
         {
-            // The process may have ended meanwhile.
+            // The process may have exited meanwhile.
             let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
         }
     }
 
-    /// Removes cgroups that another runtime may have made for the container.
-    fn clear_beside(&self, cgroup: &Cgroup) {
+    /// Removes cgroups that an external runtime may have created for the container.
+    fn remove_runtime_cgroups(&self, cgroup: &Cgroup) {
         if self.meta.runtime.is_some() {
-            cgroup.remove_beside();
+            cgroup.remove_from_other_hierarchies();
         }
     }
 
@@ -193,22 +193,22 @@ impl Entry {
     pub(super) fn erase(&self, leftovers: &DeletionPath) -> io::Result<()> {
         if let Some(cgroup) = &self.meta.cgroup {
             cgroup.kill();
-            cgroup.remove(DEATH_MAX)?;
-            self.clear_beside(cgroup);
+            cgroup.remove(KILL_TIMEOUT)?;
+            self.remove_runtime_cgroups(cgroup);
         }
         remove_directory(&self.run_directory)?;
         leftovers.take(&self.directory)
     }
 }
 
-/// Kills the rest of a container whose shim is dead, and writes the exit record.
-pub(super) fn clear_away(entry: &Entry, code: i32, reason: &str) -> Exit {
-    entry.kill_by_force();
+/// Kills the remaining processes of a container whose shim is dead, and writes the exit record.
+pub(super) fn record_lost_exit(entry: &Entry, code: i32, reason: &str) -> Exit {
+    entry.force_kill();
     if let Some(cgroup) = &entry.meta.cgroup {
-        if let Err(error) = cgroup.remove(DEATH_MAX) {
+        if let Err(error) = cgroup.remove(KILL_TIMEOUT) {
             tracing::warn!(container = %entry.id, %error, "cannot remove a cgroup");
         }
-        entry.clear_beside(cgroup);
+        entry.remove_runtime_cgroups(cgroup);
     }
     let exit = Exit {
         code,

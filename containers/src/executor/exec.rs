@@ -1,4 +1,4 @@
-//! Runs further programs in a running container.
+//! Runs exec processes in a running container.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -8,16 +8,16 @@ use rswarm_shim::protocol::{Exec, Reply, Request};
 use super::shim::Client;
 use super::{Error, Executor, Result};
 
-/// The end of such a program.
+/// How an exec process exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ExecExit {
     /// The exit code, as for a container.
     pub code: i32,
-    /// The program was killed because its timeout had passed.
+    /// The process was killed because it timed out.
     pub timed_out: bool,
 }
 
-/// A further program that runs in a container. Dropping this leaves it running, unless it is `contained`.
+/// A running exec process. Dropping this leaves it running, unless it is `contained`.
 pub struct Execution {
     client: Client,
     container: String,
@@ -26,13 +26,13 @@ pub struct Execution {
 }
 
 impl Executor {
-    /// Runs a program in a running container, and waits for its end.
+    /// Runs a command in a running container, and waits for it to exit.
     pub async fn exec(&self, id: &str, exec: Exec, stdio: [OwnedFd; 3]) -> Result<ExecExit> {
         self.begin(id, exec, stdio.into()).await?.wait().await
     }
 
-    /// Starts a program in a running container, with `stdio` as its standard input, output and error. Missing
-    /// ones are replaced by the null device; a program with a terminal uses that for all three.
+    /// Starts a command in a running container, with `stdio` as its standard input, output and error. Missing ones
+    /// are replaced by `/dev/null`; a process with a terminal uses that for all three.
     pub async fn begin(&self, id: &str, exec: Exec, stdio: Vec<OwnedFd>) -> Result<Execution> {
         let entry = self.running(id)?;
         let failed = |error: io::Error| Error::Shim { id: id.into(), message: error.to_string() };
@@ -49,29 +49,29 @@ impl Executor {
         }
     }
 
-    /// Signals a program that was started in a container. Succeeds if the program has ended already.
+    /// Signals an exec process. Succeeds if it has already exited.
     pub async fn signal(&self, id: &str, pid: i32, signal: i32) -> Result<()> {
-        self.running(id)?.ask(&Request::KillExec { pid, signal }).await.map(drop)
+        self.running(id)?.call(&Request::KillExec { pid, signal }).await.map(drop)
     }
 }
 
 impl Execution {
-    /// The program's pid on this machine.
+    /// The PID on the host.
     pub fn pid(&self) -> i32 {
         self.pid
     }
 
-    /// Our end of the program's terminal, if it has one; closing it hangs up.
+    /// The master side of the process's terminal, if it has one; closing it hangs up.
     pub fn take_terminal(&mut self) -> Option<OwnedFd> {
         self.terminal.take()
     }
 
-    /// Waits for the program's end.
+    /// Waits for the process to exit.
     pub async fn wait(&mut self) -> Result<ExecExit> {
         let failed = |message: String| Error::Shim { id: self.container.clone(), message };
         match self.client.receive().await {
             Ok(Reply::ExecExited { code, timed_out }) => Ok(ExecExit { code, timed_out }),
-            Ok(other) => Err(failed(format!("unexpected answer {other:?}"))),
+            Ok(other) => Err(failed(format!("unexpected reply {other:?}"))),
             Err(error) => Err(failed(error.to_string())),
         }
     }

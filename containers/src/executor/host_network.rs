@@ -1,5 +1,5 @@
-//! Files in `/etc` of a container on its node's own network. It looks names up as the node does, except where its
-//! own options say otherwise.
+//! Files in `/etc` of a container on the host network. It resolves names as the node does, except where its own
+//! options say otherwise.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -9,12 +9,12 @@ use std::path::Path;
 use rswarm_control::model::DnsConfig;
 
 /// The text of a file in the node's `/etc`. The C library's defaults hold where there is none.
-pub(super) fn file_of_node(name: &str) -> String {
+pub(super) fn read_host_file(name: &str) -> String {
     let bytes = fs::read(Path::new("/etc").join(name)).unwrap_or_default();
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// The container's own lines, which count first, and those of the node.
+/// The container's own entries, which take precedence, followed by the node's.
 pub(super) fn hosts(own: &[(String, IpAddr)], node: &str) -> String {
     let mut text = String::new();
     for (name, address) in own {

@@ -11,26 +11,26 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::entry::{remove_directory, unix_ns};
 
-/// The most directories deleted at the same time. A further removal waits for one of them.
-const AT_ONCE: u32 = 16;
+/// The maximum number of concurrent deletions. Further removals wait for a permit.
+const CONCURRENT_DELETIONS: u32 = 16;
 
 /// The directory that holds removed containers until they are deleted.
 pub(super) struct Leftovers {
     directory: PathBuf,
-    turns: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     taken: AtomicU64,
 }
 
 /// A path to which one directory can be moved for deletion.
 pub(super) struct DeletionPath {
     path: PathBuf,
-    _turn: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl Leftovers {
     pub(super) fn new(root_dir: &Path) -> Self {
-        let turns = Arc::new(Semaphore::new(AT_ONCE as usize));
-        Self { directory: root_dir.join("removed"), turns, taken: AtomicU64::new(0) }
+        let permits = Arc::new(Semaphore::new(CONCURRENT_DELETIONS as usize));
+        Self { directory: root_dir.join("removed"), permits, taken: AtomicU64::new(0) }
     }
 
     pub(super) fn directory(&self) -> &Path {
@@ -41,26 +41,26 @@ impl Leftovers {
     pub(super) async fn open(&self) -> io::Result<()> {
         fs::create_dir_all(&self.directory)?;
         for left in fs::read_dir(&self.directory)? {
-            let left = DeletionPath { path: left?.path(), _turn: self.turn().await };
+            let left = DeletionPath { path: left?.path(), _permit: self.acquire_permit().await };
             tokio::task::spawn_blocking(move || left.clear());
         }
         Ok(())
     }
 
-    pub(super) async fn place(&self) -> DeletionPath {
-        let turn = self.turn().await;
+    pub(super) async fn reserve_path(&self) -> DeletionPath {
+        let acquire_permit = self.acquire_permit().await;
         let number = self.taken.fetch_add(1, Ordering::Relaxed);
         // The time distinguishes the path from those of an earlier daemon.
-        DeletionPath { path: self.directory.join(format!("{:x}-{number}", unix_ns())), _turn: turn }
+        DeletionPath { path: self.directory.join(format!("{:x}-{number}", unix_ns())), _permit: acquire_permit }
     }
 
     /// Waits until everything is deleted.
     pub(super) async fn gone(&self) {
-        let _all = self.turns.acquire_many(AT_ONCE).await.expect("it is never closed");
+        let _all = self.permits.acquire_many(CONCURRENT_DELETIONS).await.expect("the semaphore is never closed");
     }
 
-    async fn turn(&self) -> OwnedSemaphorePermit {
-        self.turns.clone().acquire_owned().await.expect("it is never closed")
+    async fn acquire_permit(&self) -> OwnedSemaphorePermit {
+        self.permits.clone().acquire_owned().await.expect("the semaphore is never closed")
     }
 }
 

@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 /// The longest line, in bytes. Longer ones than a shim writes are damaged, and are cut.
 const LINE_MAX: u64 = 64 * 1024;
 /// Entries read in advance.
-const AHEAD_MAX: usize = 256;
+const READ_AHEAD_MAX: usize = 256;
 /// How soon a thread that follows a log notices that its reader has gone, in seconds.
 const IDLE_MAX_S: i64 = 1;
 
@@ -47,9 +47,9 @@ pub struct LogEntry {
 /// A selection of log entries.
 #[derive(Clone, Debug)]
 pub struct LogQuery {
-    /// Continue with new entries until the container has ended.
+    /// Continue with new entries until the container exits.
     pub follow: bool,
-    /// Only so many of the existing lines, counted from the end.
+    /// Only this many of the existing lines, counted from the end.
     pub tail: Option<usize>,
     /// No entries before this timestamp, as in [`LogEntry::timestamp`].
     pub since: Option<String>,
@@ -83,7 +83,7 @@ impl LogQuery {
 pub struct Logs(mpsc::Receiver<LogEntry>);
 
 impl Logs {
-    /// The next entry. None: the log has ended; with `follow`, the container has ended, too.
+    /// The next entry, or `None` at the end of the log. With `follow`, that means the container has exited.
     pub async fn next(&mut self) -> Option<LogEntry> {
         self.0.recv().await
     }
@@ -92,7 +92,7 @@ impl Logs {
 /// Starts reading in a new thread, which ends with the log or when the reader is dropped.
 pub(super) fn open(directory: &Path, query: LogQuery) -> io::Result<Logs> {
     let watch = if query.follow { Some(watch(directory)?) } else { None };
-    let (sender, receiver) = mpsc::channel(AHEAD_MAX);
+    let (sender, receiver) = mpsc::channel(READ_AHEAD_MAX);
     let reader = Reader { path: directory.join(LOG_FILE), exit: directory.join(record::FILE), query, sender };
     thread::Builder::new().name("log-reader".into()).spawn(move || {
         // An error here is ignored: either the reader was dropped, or the disk is broken and the log ends
@@ -117,11 +117,11 @@ struct Reader {
 }
 
 /// The error when the reader of the log was dropped.
-struct Unheard;
+struct ReceiverClosed;
 
 impl Reader {
     fn run(self, watch: Option<OwnedFd>) -> io::Result<()> {
-        // If the container ended before the files are read, nothing will be added to them.
+        // If the container exited before the files are read, nothing will be added to them.
         let mut ended = self.exit.exists();
         let mut current = None;
         let mut waiting = VecDeque::new();
@@ -170,14 +170,14 @@ impl Reader {
     }
 
     /// Sends the entries written since the last call, across all rotations meanwhile.
-    fn drain(&self, current: &mut Option<Open>) -> io::Result<std::result::Result<(), Unheard>> {
+    fn drain(&self, current: &mut Option<Open>) -> io::Result<std::result::Result<(), ReceiverClosed>> {
         loop {
             let files = files(&self.path);
             let known = current.as_ref().and_then(|known| files.iter().position(|file| file.is(known)));
             if let Some(file) = current {
                 while let Some(entry) = file.next()? {
                     if self.query.wants(&entry) && self.send(entry).is_err() {
-                        return Ok(Err(Unheard));
+                        return Ok(Err(ReceiverClosed));
                     }
                 }
             }
@@ -191,8 +191,8 @@ impl Reader {
         }
     }
 
-    fn send(&self, entry: LogEntry) -> std::result::Result<(), Unheard> {
-        self.sender.blocking_send(entry).map_err(|_| Unheard)
+    fn send(&self, entry: LogEntry) -> std::result::Result<(), ReceiverClosed> {
+        self.sender.blocking_send(entry).map_err(|_| ReceiverClosed)
     }
 
     fn sleep(&self, watch: &OwnedFd) -> io::Result<()> {
@@ -225,18 +225,18 @@ fn files(path: &Path) -> Vec<Open> {
             Err(_) => break,
         }
     }
-    let mut once: Vec<Open> = Vec::with_capacity(files.len());
+    let mut unique: Vec<Open> = Vec::with_capacity(files.len());
     for file in files.into_iter().rev() {
-        if !once.iter().any(|known| known.is(&file)) {
-            once.push(file);
+        if !unique.iter().any(|known| known.is(&file)) {
+            unique.push(file);
         }
     }
-    once
+    unique
 }
 
 struct Open {
     reader: Reading,
-    made_of: Origin,
+    source_file: Origin,
 }
 
 /// Identifies the file to which the shim wrote: an uncompressed one itself, or the original of a compressed
@@ -255,9 +255,9 @@ impl Origin {
 
     /// Parses the comment that the shim wrote into the header.
     fn parse(comment: &[u8]) -> Option<Self> {
-        let mut words = str::from_utf8(comment).ok()?.split(' ');
-        let inode = words.next()?.parse().ok()?;
-        Some(Self { inode, modified: (words.next()?.parse().ok()?, words.next()?.parse().ok()?) })
+        let mut tokens = str::from_utf8(comment).ok()?.split(' ');
+        let inode = tokens.next()?.parse().ok()?;
+        Some(Self { inode, modified: (tokens.next()?.parse().ok()?, tokens.next()?.parse().ok()?) })
     }
 }
 
@@ -269,7 +269,7 @@ enum Reading {
 impl Open {
     fn plain(path: &Path) -> io::Result<Self> {
         let file = File::open(path)?;
-        Ok(Self { made_of: Origin::of(&file.metadata()?), reader: Reading::Plain(BufReader::new(file)) })
+        Ok(Self { source_file: Origin::of(&file.metadata()?), reader: Reading::Plain(BufReader::new(file)) })
     }
 
     fn compressed(path: &Path) -> io::Result<Self> {
@@ -278,9 +278,9 @@ impl Open {
         let mut decoder = GzDecoder::new(BufReader::new(file));
         // The header is parsed with the first read.
         let _ = io::Read::read(&mut decoder, &mut [])?;
-        let made_of = decoder.header().and_then(|header| header.comment()).and_then(Origin::parse);
+        let source_file = decoder.header().and_then(|header| header.comment()).and_then(Origin::parse);
         let reader = Reading::Compressed(Box::new(BufReader::new(decoder)));
-        Ok(Self { made_of: made_of.unwrap_or(own), reader })
+        Ok(Self { source_file: source_file.unwrap_or(own), reader })
     }
 
     /// Whether both have the same original.
@@ -288,7 +288,7 @@ impl Open {
         match (&self.reader, &other.reader) {
             // Both files are open, so their inodes cannot have been reused. Modification times may differ,
             // since one may still be written to.
-            (Reading::Plain(_), Reading::Plain(_)) => self.made_of.inode == other.made_of.inode,
+            (Reading::Plain(_), Reading::Plain(_)) => self.source_file.inode == other.source_file.inode,
             _ => self.origin() == other.origin(),
         }
     }
@@ -296,9 +296,9 @@ impl Open {
     fn origin(&self) -> Origin {
         match &self.reader {
             Reading::Plain(reader) => {
-                reader.get_ref().metadata().map_or(self.made_of, |data| Origin::of(&data))
+                reader.get_ref().metadata().map_or(self.source_file, |data| Origin::of(&data))
             }
-            Reading::Compressed(_) => self.made_of,
+            Reading::Compressed(_) => self.source_file,
         }
     }
 
@@ -394,8 +394,8 @@ mod tests {
     fn compressed_files_are_read_too_and_identified_by_their_originals() {
         let directory = rotated();
         let path = directory.path();
-        let made_of = Origin::of(&fs::metadata(path.join("log.2")).unwrap());
-        let Origin { inode, modified: (seconds, nanoseconds) } = made_of;
+        let source_file = Origin::of(&fs::metadata(path.join("log.2")).unwrap());
+        let Origin { inode, modified: (seconds, nanoseconds) } = source_file;
         let comment = format!("{inode} {seconds} {nanoseconds}");
         let plain = fs::read(path.join("log.2")).unwrap();
         let to = File::create(path.join("log.2.gz")).unwrap();
@@ -405,7 +405,7 @@ mod tests {
         let all: Vec<String> = (0..6).map(|index| format!("line {index}")).collect();
         // While both files exist, and after the original has been deleted.
         assert_eq!(texts(path, LogQuery::default()), all);
-        assert_eq!(Open::compressed(&path.join("log.2.gz")).unwrap().made_of, made_of);
+        assert_eq!(Open::compressed(&path.join("log.2.gz")).unwrap().source_file, source_file);
         fs::remove_file(path.join("log.2")).unwrap();
         assert_eq!(texts(path, LogQuery::default()), all);
         // A damaged file is read as far as possible.

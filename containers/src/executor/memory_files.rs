@@ -1,12 +1,12 @@
 //! A container's secrets and configs: bind mounts of files that are only in memory. The socket at which a container
 //! reaches the daemon is mounted in the same way.
 //!
-//! Their targets lie anywhere in the container, and a bind mount shows the same file for ever. If new content were
-//! written to that file, a reader could see half of it. So new content is a new file, whose mount takes the place of
-//! the old one in the running container. A program that has the old file open goes on reading it, and finds the new
-//! one when it opens the path again.
+//! Their targets can be anywhere in the container, and a bind mount always refers to the same inode. If that file were
+//! updated in place, a reader could see a partial write. So an update creates a new file, whose mount replaces the old
+//! one in the running container. A process that has the old file open keeps reading it, and gets the new one when it
+//! reopens the path.
 
-use super::{Error, Executor, Result, State, blocking, io_error, undisturbed};
+use super::{Error, Executor, Result, State, blocking, io_error, run_to_completion};
 use crate::files::{self, Ids};
 use crate::memory::{Access, MemoryDirectory};
 use nix::mount::{MsFlags, mount};
@@ -25,8 +25,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 
-/// The beginning of the names of containers' directories. Beneath a directory with a container's very id, volumes
-/// are mounted.
+/// The prefix of the containers' directories. A directory named after the bare container ID is used for volume mounts.
 const PREFIX: &str = "of-";
 /// The name of a container's socket, beside its files, whose names are numbers.
 const SOCKET: &str = "api";
@@ -44,7 +43,7 @@ pub struct MemoryFile {
     pub mode: u32,
     /// The content.
     pub bytes: Opaque,
-    /// The signal that tells the container's first process of a [change](Executor::change_files).
+    /// The signal that notifies the container's main process of a [change](Executor::change_files).
     pub signal: Option<i32>,
 }
 
@@ -56,7 +55,7 @@ impl MemoryFiles {
         Self(MemoryDirectory::new(run_dir.join(".memory")))
     }
 
-    /// The path on this machine of a container's file, by its place in the request.
+    /// The host path of a container's file, by its index in the request.
     pub(super) fn source(&self, container: &str, number: usize) -> PathBuf {
         self.0.path(name(container, number))
     }
@@ -66,7 +65,7 @@ impl MemoryFiles {
         self.0.path(directory(container)).join(SOCKET)
     }
 
-    /// Listens on a container's socket, and shows it at these paths in the container if that runs.
+    /// Listens on a container's socket, and mounts it at these paths if the container is running.
     pub(super) fn listen(
         &self,
         container: &str,
@@ -78,29 +77,29 @@ impl MemoryFiles {
         }
         let listener = self.0.listen(directory(container), SOCKET)?;
         if let Some(running) = running {
-            let shown: Vec<_> =
+            let mounts: Vec<_> =
                 targets.iter().map(|target| (self.socket(container), target.as_str())).collect();
-            show(running, self.0.directory(), &shown)?;
+            mount_into_container(running, self.0.directory(), &mounts)?;
         }
         Ok(listener)
     }
 
-    /// Writes the files of a new container, whose users have these `ids` of the machine.
+    /// Writes the files of a new container, whose user namespace maps to the host range `ids`.
     pub(super) fn write(&self, container: &str, all: &[MemoryFile], ids: Option<Ids>) -> io::Result<()> {
         let mut numbered = all.iter().enumerate();
         numbered.try_for_each(|(number, file)| self.put(&name(container, number), file, ids))
     }
 
     fn put(&self, name: &str, file: &MemoryFile, ids: Option<Ids>) -> io::Result<()> {
-        let here = |id| ids.map_or(Ok(id), |ids| ids.here(id));
+        let to_host = |id| ids.map_or(Ok(id), |ids| ids.host_id(id));
         let written = || {
-            let access = Access { uid: here(file.uid)?, gid: here(file.gid)?, mode: file.mode & 0o7777 };
+            let access = Access { uid: to_host(file.uid)?, gid: to_host(file.gid)?, mode: file.mode & 0o7777 };
             self.0.write(name, &file.bytes.0, access)
         };
         written().map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", file.target)))
     }
 
-    /// Writes the files whose content is another one now, and shows them in the container if it runs. Returns their
+    /// Writes the files whose content has changed, and mounts them in the container if it is running. Returns their
     /// numbers, for [`Self::accept`].
     fn change(
         &self,
@@ -110,7 +109,7 @@ impl MemoryFiles {
         running: Option<&Running>,
     ) -> io::Result<Vec<usize>> {
         let mut changed = Vec::new();
-        let mut shown = Vec::new();
+        let mut mounts = Vec::new();
         for (number, file) in all.iter().enumerate() {
             let present = fs::read(self.source(container, number));
             if present.is_ok_and(|bytes| bytes[..] == file.bytes.0[..]) {
@@ -121,18 +120,18 @@ impl MemoryFiles {
             self.set_aside(&new)?;
             self.put(&new, file, ids)?;
             changed.push(number);
-            shown.push((self.0.path(new), file.target.as_str()));
+            mounts.push((self.0.path(new), file.target.as_str()));
         }
-        if let Some(running) = running.filter(|_| !shown.is_empty())
-            && show(running, self.0.directory(), &shown)?
+        if let Some(running) = running.filter(|_| !mounts.is_empty())
+            && mount_into_container(running, self.0.directory(), &mounts)?
         {
             changed.iter().try_for_each(|number| self.set_aside(&name(container, *number)))?;
         }
         Ok(changed)
     }
 
-    /// Gives a file another name, if it is there, until its container ends. If its successor covers it in the container,
-    /// the kernel would unmount the successor together with the file.
+    /// Renames a file, if it exists, to keep it until its container exits. If its replacement is mounted over it in the
+    /// container, deleting the file would make the kernel unmount the replacement too.
     fn set_aside(&self, name: &str) -> io::Result<()> {
         let path = self.0.path(name);
         match fs::symlink_metadata(&path) {
@@ -180,11 +179,11 @@ fn new_name(container: &str, number: usize) -> String {
 }
 
 impl Executor {
-    /// Gives a container the present content of its files. These are the files of its request, in the same order.
-    /// Each changes as a whole. Then the container's first process gets the signals of those that have changed.
+    /// Updates the content of a container's files, which are those of its request, in the same order. Each is replaced
+    /// atomically. The container's main process then gets the signals of those that have changed.
     pub async fn change_files(&self, id: &str, all: Vec<MemoryFile>) -> Result<()> {
         let (executor, entry) = (self.clone(), self.entry(id)?);
-        undisturbed(async move {
+        run_to_completion(async move {
             // Neither a start nor a removal happens meanwhile.
             let _operation = entry.operation.lock().await;
             let running = match entry.state() {
@@ -200,18 +199,18 @@ impl Executor {
             })
             .await;
             let done = async {
-                let failed = || io_error(format!("cannot change the secrets and configs of {}", entry.id));
+                let failed = || io_error(format!("cannot update the secrets and configs of {}", entry.id));
                 let changed = changed.map_err(failed())?;
                 let signals = changed.iter().filter_map(|number| all.get(*number)?.signal);
                 let signals: BTreeSet<i32> = signals.filter(|_| runs).collect();
                 for signal in signals {
-                    entry.ask(&Request::Kill { signal }).await?;
+                    entry.call(&Request::Kill { signal }).await?;
                 }
                 executor.inner.memory_files.accept(&entry.id, &changed).map_err(failed())
             };
             let done: Result<()> = done.await;
             if matches!(entry.state(), State::Exited(_)) {
-                // Its files were removed at its end, and some may have been written after that.
+                // Its files were removed when it exited, and some may have been written after that.
                 executor.inner.memory_files.remove(&entry.id);
                 return Ok(());
             }
@@ -224,8 +223,8 @@ impl Executor {
     /// container gets the new socket in place of the old one, whose listener may be gone.
     pub async fn listen(&self, id: &str, targets: Vec<String>) -> Result<UnixListener> {
         let (executor, entry) = (self.clone(), self.entry(id)?);
-        undisturbed(async move {
-            // The container's end removes the socket.
+        run_to_completion(async move {
+            // The socket is removed when the container exits.
             let _operation = entry.operation.lock().await;
             let running = match entry.state() {
                 State::Created => None,
@@ -236,7 +235,7 @@ impl Executor {
             let listener =
                 blocking(move || inner.memory_files.listen(&container, &targets, running.as_ref())).await;
             let listener =
-                listener.map_err(io_error(format!("cannot make the socket in container {}", entry.id)))?;
+                listener.map_err(io_error(format!("cannot create the socket in container {}", entry.id)))?;
             if matches!(entry.state(), State::Exited(_)) {
                 executor.inner.memory_files.remove(&entry.id);
             }
@@ -246,23 +245,23 @@ impl Executor {
     }
 }
 
-/// Mounts files of the directory `memory` at their targets in a running container, in place of those there. Returns
-/// whether they cover earlier ones.
-fn show(running: &Running, memory: &Path, shown: &[(PathBuf, &str)]) -> io::Result<bool> {
+/// Mounts files of the directory `memory` at their targets in a running container, replacing the existing mounts.
+/// Returns whether they were stacked on top of them instead.
+fn mount_into_container(running: &Running, memory: &Path, mounts: &[(PathBuf, &str)]) -> io::Result<bool> {
     let container = File::open(format!("/proc/{}/ns/mnt", running.pid))?;
     if start_ticks(running.pid) != Some(running.start_ticks) {
         // The container's pid belongs to another process now.
-        return Err(io::Error::new(io::ErrorKind::NotFound, "the container has ended"));
+        return Err(io::Error::new(io::ErrorKind::NotFound, "the container has exited"));
     }
     // The thread ends in the container's mount namespace.
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name("mounts".into());
-        let thread = thread.spawn_scoped(scope, || exchange(&container, memory, shown))?;
+        let thread = thread.spawn_scoped(scope, || exchange(&container, memory, mounts))?;
         thread.join().map_err(|_| io::Error::other("a thread has panicked"))?
     })
 }
 
-fn exchange(container: &File, memory: &Path, shown: &[(PathBuf, &str)]) -> io::Result<bool> {
+fn exchange(container: &File, memory: &Path, mounts: &[(PathBuf, &str)]) -> io::Result<bool> {
     let none = None::<&str>;
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)?;
@@ -271,7 +270,7 @@ fn exchange(container: &File, memory: &Path, shown: &[(PathBuf, &str)]) -> io::R
     mount(none, memory, none, MsFlags::MS_REMOUNT | MsFlags::MS_BIND | flags, none)?;
     let clone = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
     let mut trees = Vec::new();
-    for (source, target) in shown {
+    for (source, target) in mounts {
         trees.push((open_tree(CWD, source, clone)?, *target));
     }
     // In the container, a mount is unmounted by its descriptor, since the path may lead elsewhere by then.
@@ -289,7 +288,7 @@ fn replace(root: &OwnedFd, tree: &OwnedFd, target: &str) -> io::Result<bool> {
     let old = openat2(root, target, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), how)?;
     // A container may have changed its directories. It must not get anything else unmounted.
     if fstat(&old)?.st_dev != fstat(tree)?.st_dev {
-        return Err(io::Error::other(format!("{target} is another file in the container by now")));
+        return Err(io::Error::other(format!("{target} has been replaced inside the container")));
     }
     let onto = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH;
     match move_mount(tree, "", &old, "", onto | MoveMountFlags::MOVE_MOUNT_BENEATH) {

@@ -2,7 +2,7 @@
 //! the daemon. Takes requests with unpacked layers; returns states, events and logs. It does not decide which
 //! containers should exist, and knows nothing of images and networks.
 //!
-//! All operations may be repeated: a request for the present state succeeds.
+//! All operations are idempotent: a request for the current state succeeds.
 
 mod apparmor;
 mod attach;
@@ -37,7 +37,7 @@ use std::time::{Duration, Instant};
 use crate::files::Ids;
 pub use attach::{AttachEnd, Attached};
 pub use ended_mounts::Bound;
-use entry::{Entry, Meta, PARTIAL, clear_away, containers, partial, remove_directory, unix_ns};
+use entry::{Entry, Meta, PARTIAL, record_lost_exit, containers, partial, remove_directory, unix_ns};
 pub use exec::{ExecExit, Execution};
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use leftovers::Leftovers;
@@ -66,17 +66,16 @@ pub use users::UserIds;
 const META_FILE: &str = "container.json";
 /// Events that are kept for a slow subscriber.
 const EVENTS_MAX: usize = 4096;
-/// How long the processes of a killed container may take to end. A process in uninterruptible sleep takes
-/// longer.
-const DEATH_MAX: Duration = Duration::from_secs(10);
-/// The number of locks for creating containers, which is the most created at the same time.
+/// How long the processes of a killed container may take to exit. A process in uninterruptible sleep takes longer.
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The number of locks for creating containers, which limits concurrent creations.
 const CREATIONS: usize = 32;
-/// The exit code of a container whose end was not seen.
+/// The exit code of a container whose exit was not observed.
 const CODE_LOST: i32 = 255;
-/// The error in the exit record of such a container. Records on disk have it, so it does not change; people read
-/// [`ending`].
+/// The error in the exit record of such a container. It is stored on disk, so it must not change; users see the
+/// message from [`ending`].
 pub const LOST: &str = "the container's shim is gone, and with it how the container ended";
-/// The reason for the end of a container for which the machine, or its limit, had too little memory.
+/// The exit reason of a container that was OOM-killed.
 pub const OUT_OF_MEMORY: &str = "killed by the kernel: out of memory";
 
 /// The settings of an executor.
@@ -92,7 +91,7 @@ pub struct Config {
     pub cgroup_parent: String,
     /// The mount point of the hierarchies, usually `/sys/fs/cgroup`.
     pub cgroup_mount: PathBuf,
-    /// The machine's ids for containers with user ids of their own.
+    /// The host ID range for containers with a user namespace.
     pub user_ids: UserIds,
     /// The OCI runtime that creates the containers. None: their shims do.
     pub runtime: Option<PathBuf>,
@@ -105,36 +104,36 @@ pub enum Error {
     /// The request is invalid on any machine.
     #[error("container {id:?} is not valid: {reason}")]
     Invalid { id: String, reason: String },
-    #[error("there is no container {0}")]
+    #[error("no such container: {0}")]
     Unknown(String),
-    /// The container has ended. A container is started only once; create another one.
-    #[error("container {0} has ended and is not started again")]
+    /// The container has exited. A container is started only once; create another one.
+    #[error("container {0} has exited and cannot be restarted")]
     Ended(String),
     #[error("container {0} is not running")]
     NotRunning(String),
-    /// The container's program could not be executed; the exit record has the same reason.
+    /// The container's command could not be executed; the exit record has the same reason.
     #[error("{message}")]
     Start {
         /// 125: set-up failed; 126: the program cannot be executed; 127: it does not exist.
         code: i32,
         message: String,
     },
-    /// The container's shim refused the request, or could not be reached.
+    /// The container's shim rejected the request, or could not be reached.
     #[error("container {id}: {message}")]
     Shim { id: String, message: String },
-    /// The container's log is kept in a place that the executor cannot read.
+    /// The container's log driver does not support reading.
     #[error("container {id}: {message}")]
     Unreadable {
         id: String,
-        /// The place of the log, if there is one.
+        /// Where to find the log, if there is one.
         message: String,
     },
-    #[error("container {0} does not die: a process in it hangs in the kernel")]
+    #[error("cannot kill container {0}: a process is stuck in uninterruptible sleep")]
     Undead(String),
     /// The configured OCI runtime cannot be used.
     #[error("{0}")]
     Runtime(String),
-    /// The operating system refused.
+    /// An I/O error.
     #[error("{what}: {error}")]
     Io {
         what: String,
@@ -151,7 +150,7 @@ fn io_error(what: impl Into<String>) -> impl FnOnce(io::Error) -> Error {
     move |error| Error::Io { what, error }
 }
 
-/// The reason for a container's end, in words; empty if its program simply exited.
+/// Describes why a container exited; empty if its process simply exited.
 pub fn ending(exit: &Exit) -> String {
     let name = |number: i32| match nix::sys::signal::Signal::try_from(number) {
         Ok(signal) => format!("signal {number} ({signal})"),
@@ -162,11 +161,11 @@ pub fn ending(exit: &Exit) -> String {
     }
     match (&exit.error, exit.oom_killed, exit.signal) {
         (Some(error), ..) if error == LOST => {
-            "the process that watched the container is gone, so it is not known how it ended".into()
+            "the container's shim is gone, so its exit status is unknown".into()
         }
         (Some(error), ..) => error.clone(),
         (None, true, _) => OUT_OF_MEMORY.into(),
-        (None, false, Some(number)) => format!("ended by {}", name(number)),
+        (None, false, Some(number)) => format!("killed by {}", name(number)),
         (None, false, None) => String::new(),
     }
 }
@@ -183,9 +182,9 @@ pub fn pid_limit_warning(limit: u64) -> String {
 pub enum State {
     /// Created, but not started yet.
     Created,
-    /// Its program runs.
+    /// Its main process is running.
     Running(Running),
-    /// It has ended, or failed to start.
+    /// It has exited, or failed to start.
     Exited(Exit),
 }
 
@@ -204,9 +203,9 @@ pub struct Container {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names and types say it")]
 pub enum Event {
-    /// The container's program runs.
+    /// The container's main process is running.
     Started { id: String, pid: i32 },
-    /// The container has ended, or failed to start.
+    /// The container has exited, or failed to start.
     Exited { id: String, exit: Exit },
     /// The subscriber was too slow and has missed events; it must call `list`.
     Missed,
@@ -243,13 +242,13 @@ struct Inner {
     /// Locks for creating containers, chosen by the container's id, so that two requests for one container do
     /// not write the same files.
     creations: [tokio::sync::Mutex<()>; CREATIONS],
-    /// Held while a container with user ids of its own is created.
-    giving_ids: tokio::sync::Mutex<()>,
+    /// Held while a container with a user namespace is created.
+    id_allocation: tokio::sync::Mutex<()>,
     entries: Mutex<BTreeMap<String, Arc<Entry>>>,
     leftovers: Leftovers,
     memory_files: MemoryFiles,
     /// The lowest layer of all containers.
-    ground: PathBuf,
+    base_layer: PathBuf,
     events: broadcast::Sender<Event>,
 }
 
@@ -262,23 +261,23 @@ impl Inner {
 }
 
 impl Executor {
-    /// Opens the executor and adopts every container it finds: running ones are watched again, ended ones
+    /// Opens the executor and adopts every container it finds: running ones are watched again, exited ones
     /// keep their exit record, and those without a shim are killed and marked as lost.
     pub fn open(config: Config) -> LocalBoxFuture<'static, Result<Self>> {
-        // The future is boxed, so that this crate compiles it, and not each one that awaits it.
+        // Boxed, so that the future is compiled once here instead of in every crate that awaits it.
         Box::pin(Self::adopted(config))
     }
 
     async fn adopted(config: Config) -> Result<Self> {
         for directory in [containers(&config.root_dir), config.run_dir.clone()] {
             fs::create_dir_all(&directory)
-                .map_err(io_error(format!("cannot make {}", directory.display())))?;
+                .map_err(io_error(format!("cannot create {}", directory.display())))?;
         }
-        let program = Program::seal().map_err(io_error("cannot keep the shim in memory"))?;
+        let program = Program::seal().map_err(io_error("cannot load the shim binary into memory"))?;
         let (layout, lacks, unlimited) = match usable_cgroups(&config) {
             Ok((layout, lacks)) if lacks.is_empty() => (Some(layout), lacks, None),
             Ok((layout, lacks)) => {
-                let reason = format!("cgroups here cannot limit: {lacks:?}");
+                let reason = format!("missing cgroup controllers: {lacks:?}");
                 (Some(layout), lacks, Some(reason))
             }
             Err(reason) => (None, Vec::new(), Some(reason)),
@@ -298,11 +297,11 @@ impl Executor {
             None => None,
         };
         let (events, _) = broadcast::channel(EVENTS_MAX);
-        let (creations, giving_ids, entries) = Default::default();
+        let (creations, id_allocation, entries) = Default::default();
         let leftovers = Leftovers::new(&config.root_dir);
         let memory_files = MemoryFiles::new(&config.run_dir);
-        let ground = config.root_dir.join("ground");
-        bundle::lay_ground(&ground).map_err(io_error(format!("cannot make {}", ground.display())))?;
+        let base_layer = config.root_dir.join("ground");
+        bundle::create_base_layer(&base_layer).map_err(io_error(format!("cannot create {}", base_layer.display())))?;
         let inner = Inner {
             config,
             program,
@@ -312,15 +311,15 @@ impl Executor {
             runtime,
             apparmor: blocking(apparmor::AppArmor::open).await,
             creations,
-            giving_ids,
+            id_allocation,
             entries,
             leftovers,
             memory_files,
-            ground,
+            base_layer,
             events,
         };
         let executor = Self { inner: Arc::new(inner) };
-        executor.inner.leftovers.open().await.map_err(io_error("cannot clear away removed containers"))?;
+        executor.inner.leftovers.open().await.map_err(io_error("cannot clean up removed containers"))?;
         executor.adopt().await?;
         Ok(executor)
     }
@@ -351,12 +350,12 @@ impl Executor {
     /// would occupy a thread of the blocking pool here.
     pub async fn create(&self, request: ContainerRequest) -> Result<()> {
         let executor = self.clone();
-        undisturbed(async move {
+        run_to_completion(async move {
             let request = blocking(move || request::check(&request).map(|()| request)).await?;
             let runtime = executor.inner.runtime.as_ref();
             let refused = match runtime {
                 Some(runtime) => runtime.refuses(&request),
-                None => (!request.hooks.is_empty()).then(|| "only another runtime runs hooks".to_owned()),
+                None => (!request.hooks.is_empty()).then(|| "OCI hooks require an external runtime".to_owned()),
             };
             let refused = refused.or_else(|| executor.lacks_huge_pages(&request.limits));
             if let Some(reason) = refused {
@@ -364,30 +363,30 @@ impl Executor {
             }
             let _creation = executor.inner.creation(&request.id).lock().await;
             let _ids = match request.profile.userns {
-                Userns::Auto => Some(executor.inner.giving_ids.lock().await),
+                Userns::Auto => Some(executor.inner.id_allocation.lock().await),
                 Userns::Host => None,
             };
             if executor.entry(&request.id).is_ok() {
                 return Ok(());
             }
             let writer = executor.clone();
-            let entry = blocking(move || writer.write_down(&request)).await?;
+            let entry = blocking(move || writer.write_bundle(&request)).await?;
             executor.entries().insert(entry.id.clone(), entry);
             Ok(())
         })
         .await
     }
 
-    /// Starts a container and returns once its program has been executed.
+    /// Starts a container and returns once its command has been executed.
     pub async fn start(&self, id: &str) -> Result<Running> {
         let (executor, entry) = (self.clone(), self.entry(id)?);
-        undisturbed(async move { executor.start_entry(&entry).await }).await
+        run_to_completion(async move { executor.start_entry(&entry).await }).await
     }
 
-    /// Asks a container to stop, and kills it after `grace`. None: it was never started.
+    /// Sends a container its stop signal, and kills it after `grace`. Returns `None` if it was never started.
     ///
-    /// A later call can shorten the wait. It does not repeat the signal, because many programs take a second one
-    /// for the order to end without cleaning up; `grace` counts from the first.
+    /// A later call can shorten the wait. It does not repeat the signal, because many applications exit without
+    /// cleaning up on a second one; `grace` runs from the first.
     pub async fn stop(&self, id: &str, grace: Duration) -> Result<Option<Exit>> {
         let entry = self.entry(id)?;
         match entry.state() {
@@ -396,11 +395,11 @@ impl Executor {
             State::Running(_) => {}
         }
         let signal = entry.meta.stop_signal;
-        if entry.stop_signal_sent.get().is_none() && entry.ask(&Request::Kill { signal }).await.is_ok() {
-            // Of two simultaneous calls, the first counts.
+        if entry.stop_signal_sent.get().is_none() && entry.call(&Request::Kill { signal }).await.is_ok() {
+            // Of two concurrent calls, the first wins.
             let _ = entry.stop_signal_sent.set(Instant::now());
         }
-        // If the shim does not answer, the container is killed below.
+        // If the shim does not reply, the container is killed below.
         if let Some(sent) = entry.stop_signal_sent.get()
             && let Ok(exit) = timeout(grace.saturating_sub(sent.elapsed()), entry.exited()).await
         {
@@ -409,13 +408,13 @@ impl Executor {
         self.end(&entry).await.map(Some)
     }
 
-    /// Signals a container's first process. Succeeds if it has ended already.
+    /// Signals a container's main process. Succeeds if it has already exited.
     pub async fn kill(&self, id: &str, signal: i32) -> Result<()> {
         let entry = self.entry(id)?;
         match entry.state() {
             State::Created => Err(Error::NotRunning(id.into())),
             State::Exited(_) => Ok(()),
-            State::Running(_) => entry.ask(&Request::Kill { signal }).await.map(drop),
+            State::Running(_) => entry.call(&Request::Kill { signal }).await.map(drop),
         }
     }
 
@@ -426,10 +425,10 @@ impl Executor {
             return Ok(());
         };
         let executor = self.clone();
-        undisturbed(async move { executor.remove_entry(&entry).await }).await
+        run_to_completion(async move { executor.remove_entry(&entry).await }).await
     }
 
-    /// Waits until a container has ended.
+    /// Waits until a container has exited.
     pub async fn wait(&self, id: &str) -> Result<Exit> {
         let entry = self.entry(id)?;
         Ok(entry.exited().await)
@@ -453,7 +452,7 @@ impl Executor {
     /// The resources that a running container uses.
     pub async fn stats(&self, id: &str) -> Result<Usage> {
         let entry = self.running(id)?;
-        match entry.ask(&Request::Usage).await? {
+        match entry.call(&Request::Usage).await? {
             Reply::Usage(usage) => Ok(usage),
             other => Err(entry.unexpected(&other)),
         }
@@ -468,10 +467,10 @@ impl Executor {
         }
         let limits = limits.without(&self.inner.lacks);
         let entry = self.running(id)?;
-        let turn = entry.tuning.clone().lock_owned().await;
-        undisturbed(async move {
-            let _turn = turn;
-            entry.ask(&Request::Update(limits)).await.map(drop)
+        let guard = entry.update_lock.clone().lock_owned().await;
+        run_to_completion(async move {
+            let _guard = guard;
+            entry.call(&Request::Update(limits)).await.map(drop)
         })
         .await
     }
@@ -479,17 +478,17 @@ impl Executor {
     /// Extends the lease of a running container until `until_boot_ms` of
     /// [`boot_ms`](rswarm_shim::protocol::boot_ms).
     pub async fn lease(&self, id: &str, until_boot_ms: u64) -> Result<()> {
-        self.running(id)?.ask(&Request::Lease { until_boot_ms }).await.map(drop)
+        self.running(id)?.call(&Request::Lease { until_boot_ms }).await.map(drop)
     }
 
     /// Freezes all processes of a running container. Succeeds if they are frozen already.
     pub async fn pause(&self, id: &str) -> Result<()> {
-        self.running(id)?.ask(&Request::Freeze { frozen: true }).await.map(drop)
+        self.running(id)?.call(&Request::Freeze { frozen: true }).await.map(drop)
     }
 
     /// Thaws the processes of a paused container.
     pub async fn unpause(&self, id: &str) -> Result<()> {
-        self.running(id)?.ask(&Request::Freeze { frozen: false }).await.map(drop)
+        self.running(id)?.call(&Request::Freeze { frozen: false }).await.map(drop)
     }
 
     /// A container's log, which `query` may follow as it grows.
@@ -499,11 +498,11 @@ impl Executor {
             LogDriver::Local => {}
             LogDriver::Journald => {
                 let message =
-                    "its log is in its node's journal: `journalctl CONTAINER_ID=` and its id shows it".into();
+                    "the journald log driver is in use: run `journalctl CONTAINER_ID=<id>` on its node".into();
                 return Err(Error::Unreadable { id: id.into(), message });
             }
             LogDriver::None => {
-                let message = "its log is kept nowhere: its log driver is none".into();
+                let message = "no logs are available: its log driver is none".into();
                 return Err(Error::Unreadable { id: id.into(), message });
             }
         }
@@ -540,12 +539,12 @@ impl Executor {
             if let Some(layout) = &inner.layout {
                 for path in [shims_path(&inner.config), inner.config.cgroup_parent.clone()] {
                     let cgroup = Cgroup { layout: layout.clone(), path };
-                    cgroup.remove(DEATH_MAX)?;
-                    cgroup.remove_beside();
+                    cgroup.remove(KILL_TIMEOUT)?;
+                    cgroup.remove_from_other_hierarchies();
                 }
             }
             let root = &inner.config.root_dir;
-            let made = [&containers(root), &inner.ground, inner.leftovers.directory(), &inner.config.run_dir];
+            let made = [&containers(root), &inner.base_layer, inner.leftovers.directory(), &inner.config.run_dir];
             for directory in made {
                 remove_directory(directory)?;
             }
@@ -556,17 +555,17 @@ impl Executor {
     }
 
     /// The reason why limits of huge pages cannot be enforced here. Unlike other limits they are never
-    /// ignored, because a program with such a limit needs huge pages.
+    /// ignored, because an application with such a limit needs huge pages.
     fn lacks_huge_pages(&self, limits: &Limits) -> Option<String> {
         let lacks = |size: &u64| match &self.inner.layout {
             Some(layout) => layout.lacks_huge_pages(*size),
-            None => Some("huge pages cannot be limited on this node: it has no control groups".into()),
+            None => Some("huge pages cannot be limited on this node: cgroups are unavailable".into()),
         };
         limits.huge_pages.keys().find_map(lacks)
     }
 
     fn entries(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Arc<Entry>>> {
-        self.inner.entries.lock().expect("no one panics while holding the map")
+        self.inner.entries.lock().expect("the lock is never poisoned")
     }
 
     fn entry(&self, id: &str) -> Result<Arc<Entry>> {
@@ -586,17 +585,17 @@ impl Executor {
         let _ = self.inner.events.send(event);
     }
 
-    /// Records the end of a container, and announces it once.
+    /// Records the exit of a container, and emits the event once.
     fn settle(&self, entry: &Entry, exit: Exit) {
         let event = Event::Exited { id: entry.id.clone(), exit: exit.clone() };
         let end = |state: &mut State| {
-            let news = !matches!(state, State::Exited(_));
-            if news {
+            let is_new = !matches!(state, State::Exited(_));
+            if is_new {
                 *state = State::Exited(exit);
             }
-            news
+            is_new
         };
-        let changed = entry.gauges.close(|| entry.state.send_if_modified(end));
+        let changed = entry.stat_files.close(|| entry.state.send_if_modified(end));
         if changed {
             self.inner.memory_files.remove(&entry.id);
             self.announce(event);
@@ -605,11 +604,11 @@ impl Executor {
 
     /// Kills all processes of a running container, and waits for the exit record.
     async fn end(&self, entry: &Arc<Entry>) -> Result<Exit> {
-        if entry.ask(&Request::KillAll).await.is_err() {
+        if entry.call(&Request::KillAll).await.is_err() {
             let entry = entry.clone();
-            blocking(move || entry.kill_by_force()).await;
+            blocking(move || entry.force_kill()).await;
         }
-        timeout(DEATH_MAX, entry.exited()).await.map_err(|_| Error::Undead(entry.id.clone()))
+        timeout(KILL_TIMEOUT, entry.exited()).await.map_err(|_| Error::Undead(entry.id.clone()))
     }
 
     async fn start_entry(&self, entry: &Arc<Entry>) -> Result<Running> {
@@ -644,7 +643,7 @@ impl Executor {
                 let message = format!("cannot start container {id}: {error}");
                 let lost = entry.clone();
                 let reason = message.clone();
-                let exit = blocking(move || clear_away(&lost, 125, &reason)).await;
+                let exit = blocking(move || record_lost_exit(&lost, 125, &reason)).await;
                 self.settle(entry, exit);
                 Err(Error::Start { code: 125, message })
             }
@@ -656,16 +655,16 @@ impl Executor {
         if let State::Running(_) = entry.state() {
             self.end(entry).await?;
         }
-        entry.without_shim().await?;
+        entry.wait_for_shim_exit().await?;
         self.inner.memory_files.remove(&entry.id);
-        let (gone, place) = (entry.clone(), self.inner.leftovers.place().await);
+        let (gone, trash) = (entry.clone(), self.inner.leftovers.reserve_path().await);
         let (sender, erased) = tokio::sync::oneshot::channel();
         tokio::task::spawn_blocking(move || {
             // The receiver is gone only when the whole async runtime ends.
-            let _ = sender.send(gone.erase(&place));
-            place.clear();
+            let _ = sender.send(gone.erase(&trash));
+            trash.clear();
         });
-        let erased = erased.await.expect("it is sent, and the runtime waits for it");
+        let erased = erased.await.expect("the task always sends a result");
         erased.map_err(io_error(format!("cannot remove container {}", entry.id)))?;
         let mut entries = self.entries();
         // Another removal may have been faster, and a new container may have the same id by now.
@@ -675,11 +674,11 @@ impl Executor {
         Ok(())
     }
 
-    fn write_down(&self, request: &ContainerRequest) -> Result<Arc<Entry>> {
+    fn write_bundle(&self, request: &ContainerRequest) -> Result<Arc<Entry>> {
         let inner = &self.inner;
         let home = containers(&inner.config.root_dir).join(&request.id);
         let partial = partial(&home);
-        let what = || io_error(format!("cannot make container {}", request.id));
+        let what = || io_error(format!("cannot create container {}", request.id));
         let cgroup = |path: String| inner.layout.clone().map(|layout| Cgroup { layout, path });
         // The path is never reused, so that the dying processes of one container are not found in the cgroup
         // of the next.
@@ -701,7 +700,7 @@ impl Executor {
             let mut request = request.clone();
             request.profile.apparmor.clone_from(&apparmor);
             request.limits = request.limits.without(&inner.lacks);
-            request.lower.push(inner.ground.clone());
+            request.lower.push(inner.base_layer.clone());
             inner.memory_files.write(&request.id, &request.files, meta.users)?;
             bundle::write(&partial, &home, &request, &meta, shims.as_ref(), &inner.memory_files)?;
             if let Some(bytes) = request.layer_bytes {
@@ -718,21 +717,21 @@ impl Executor {
         Ok(Arc::new(Entry::new(&inner.config, &request.id, meta, State::Created)))
     }
 
-    /// Chooses the ids for a container with user ids of its own. The caller holds `giving_ids`, so no two
-    /// containers get the same.
+    /// Allocates the host ID range for a container with a user namespace. The caller holds `id_allocation`, so no two
+    /// containers get the same range.
     fn users(&self, request: &ContainerRequest) -> Result<Option<Ids>> {
         if request.profile.userns == Userns::Host {
             return Ok(None);
         }
         let refused = |reason: &str| Err(Error::Invalid { id: request.id.clone(), reason: reason.into() });
         if in_user_namespace() {
-            return refused("it cannot have users of its own: this node runs in a user namespace itself");
+            return refused("cannot create a user namespace: this node already runs in one");
         }
         let entries = self.entries();
         let taken = entries.values().filter_map(|entry| entry.meta.users);
         match self.inner.config.user_ids.free(taken) {
             Some(ids) => Ok(Some(ids)),
-            None => refused("all ids that this node has for the users of containers are taken"),
+            None => refused("this node has no free ID range for a user namespace"),
         }
     }
 
@@ -759,17 +758,17 @@ impl Executor {
                     meta.cgroup.filter(|cgroup| Path::new(&cgroup.path).starts_with(&config.cgroup_parent));
             }
             let entry = Arc::new(Entry::new(&self.inner.config, id, meta, State::Created));
-            self.find_out(&entry).await;
+            self.recover_state(&entry).await;
             self.entries().insert(id.into(), entry);
         }
-        // Containers may have ended while no daemon was there.
+        // Containers may have exited while no daemon was running.
         let needs = |id: &str| self.entry(id).is_ok_and(|entry| !matches!(entry.state(), State::Exited(_)));
         let kept = self.inner.memory_files.keep(needs);
         kept.map_err(io_error("cannot remove the secrets and configs of former containers"))
     }
 
     /// Finds out what has happened to a container while no daemon watched it.
-    async fn find_out(&self, entry: &Arc<Entry>) {
+    async fn recover_state(&self, entry: &Arc<Entry>) {
         if let Some(exit) = entry.exit_record() {
             entry.state.send_replace(State::Exited(exit));
             return;
@@ -781,25 +780,25 @@ impl Executor {
             entry.state.send_replace(State::Running(running));
             return self.watch(entry.clone(), Some(client));
         }
-        // The container may have ended normally between the two checks.
+        // The container may have exited normally between the two checks.
         let lost = entry.clone();
         let exit =
-            blocking(move || lost.exit_record().unwrap_or_else(|| clear_away(&lost, CODE_LOST, LOST))).await;
+            blocking(move || lost.exit_record().unwrap_or_else(|| record_lost_exit(&lost, CODE_LOST, LOST))).await;
         entry.state.send_replace(State::Exited(exit));
     }
 
-    /// Waits for the end of a running container, in a background task.
+    /// Waits in a background task for a running container to exit.
     fn watch(&self, entry: Arc<Entry>, client: Option<Client>) {
         let executor = self.clone();
         tokio::spawn(async move {
-            let heard = entry.await_exit(client).await;
-            let exit = match heard {
+            let result = entry.await_exit(client).await;
+            let exit = match result {
                 Ok(exit) => exit,
                 Err(_) => {
-                    let _ = entry.without_shim().await;
+                    let _ = entry.wait_for_shim_exit().await;
                     let lost = entry.clone();
                     let end =
-                        move || lost.exit_record().unwrap_or_else(|| clear_away(&lost, CODE_LOST, LOST));
+                        move || lost.exit_record().unwrap_or_else(|| record_lost_exit(&lost, CODE_LOST, LOST));
                     blocking(end).await
                 }
             };
@@ -812,7 +811,7 @@ impl Executor {
 fn usable_cgroups(config: &Config) -> std::result::Result<(Layout, Vec<Lack>), String> {
     let mount = &config.cgroup_mount;
     let layout =
-        Layout::detect(mount).ok_or_else(|| format!("there are no cgroups at {}", mount.display()))?;
+        Layout::detect(mount).ok_or_else(|| format!("no cgroups are mounted at {}", mount.display()))?;
     let shims = Cgroup { layout: layout.clone(), path: shims_path(config) };
     shims.create().map_err(|error| error.to_string())?;
     Ok((layout, shims.lacks()))
@@ -824,7 +823,7 @@ fn remove_idle_cgroups(layout: Option<&Layout>, config: &Config) {
         let Some(layout) = layout.cloned() else { return };
         let cgroup = Cgroup { layout, path };
         let _ = cgroup.remove(Duration::ZERO);
-        cgroup.remove_beside();
+        cgroup.remove_from_other_hierarchies();
     }
 }
 
@@ -834,13 +833,13 @@ fn shims_path(config: &Config) -> String {
 
 /// Completes the work even if the caller stops waiting. A container that was only partly started would not be
 /// watched.
-async fn undisturbed<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
+async fn run_to_completion<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
     // The future is boxed, so that the runtime's code is compiled once for each type of work.
     let work: BoxFuture<'static, T> = Box::pin(work);
-    tokio::spawn(work).await.expect("the work does not panic, and the runtime waits for it")
+    tokio::spawn(work).await.expect("the task neither panics nor is canceled")
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let work: Box<dyn FnOnce() -> T + Send> = Box::new(work);
-    tokio::task::spawn_blocking(work).await.expect("the work does not panic, and the runtime waits for it")
+    tokio::task::spawn_blocking(work).await.expect("the task neither panics nor is canceled")
 }

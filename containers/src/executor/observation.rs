@@ -52,7 +52,7 @@ impl Executor {
         crate::host_path::run(id, move || processes(&running)).await.flatten().map_err(what())
     }
 
-    /// Connects to a program that listens on a port of a running container's loopback device.
+    /// Connects to a port on a running container's loopback interface.
     pub async fn connect(&self, id: &str, port: u16) -> Result<TcpStream> {
         let running = self.process(id)?;
         let what = io_error(format!("cannot connect to port {port} of container {id}"));
@@ -60,7 +60,7 @@ impl Executor {
     }
 
     /// The root directory of a container, as a base for resolving paths. For a running container, it is the
-    /// root that its processes see; for one that has ended, its files with its volumes, read-only.
+    /// root that its processes see; for an exited one, its files with its volumes, read-only.
     pub async fn root(&self, id: &str, to_write: bool) -> Result<Root> {
         let what = io_error(format!("cannot open the root of container {id}"));
         let entry = self.entry(id)?;
@@ -71,7 +71,7 @@ impl Executor {
                     // The pid may belong to another process by now.
                     match start_ticks(running.pid) == Some(running.start_ticks) {
                         true => Ok(root),
-                        false => Err(std::io::Error::new(ErrorKind::NotFound, "the container has ended")),
+                        false => Err(std::io::Error::new(ErrorKind::NotFound, "the container has exited")),
                     }
                 };
                 let root = blocking(open).await.map_err(what)?;
@@ -87,9 +87,9 @@ impl Executor {
         }
     }
 
-    /// The machine's files and directories that a container has mounted, including its volumes.
+    /// The bind mounts of a container, including its volumes.
     pub async fn bound(&self, id: &str) -> Result<Vec<Bound>> {
-        let what = io_error(format!("cannot read what container {id} was given"));
+        let what = io_error(format!("cannot read the mounts of container {id}"));
         let directory = self.entry(id)?.directory.clone();
         blocking(move || ended_mounts::bound(&directory)).await.map_err(what)
     }
@@ -105,22 +105,22 @@ impl Executor {
 
 /// The processes in the container's pid namespace.
 fn processes(running: &Running) -> std::io::Result<Vec<Process>> {
-    let space = |pid: i32| fs::read_link(format!("/proc/{pid}/ns/pid"));
-    let own = space(running.pid)?;
+    let namespace = |pid: i32| fs::read_link(format!("/proc/{pid}/ns/pid"));
+    let own = namespace(running.pid)?;
     let boot_ms = boot_unix_ms();
     let listed = fs::read_dir("/proc")?.flatten();
     let pids = listed.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
-    let inside = pids.filter(|pid| space(*pid).is_ok_and(|other| other == own));
+    let inside = pids.filter(|pid| namespace(*pid).is_ok_and(|other| other == own));
     let mut found: Vec<Process> = inside.filter_map(|pid| process(pid, boot_ms)).collect();
     if start_ticks(running.pid) != Some(running.start_ticks) {
         // The container's pid belongs to another process now.
-        return Err(std::io::Error::new(std::io::ErrorKind::NotFound, "the container has ended"));
+        return Err(std::io::Error::new(std::io::ErrorKind::NotFound, "the container has exited"));
     }
     found.sort_by_key(|process| process.pid);
     Ok(found)
 }
 
-/// The facts about one process. None: it has ended meanwhile.
+/// Reads one process from `/proc`. Returns `None` if it has exited meanwhile.
 fn process(pid: i32, boot_ms: u64) -> Option<Process> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The command's name, in parentheses, may contain anything; fields 3, 4, ... follow it.
@@ -131,9 +131,9 @@ fn process(pid: i32, boot_ms: u64) -> Option<Process> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let uid =
         status.lines().find_map(|line| line.strip_prefix("Uid:")?.split_whitespace().next()?.parse().ok())?;
-    let words = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    let words = &words[..words.len().min(COMMAND_MAX)];
-    let command = String::from_utf8_lossy(words).trim_end_matches('\0').replace('\0', " ");
+    let cmdline = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    let cmdline = &cmdline[..cmdline.len().min(COMMAND_MAX)];
+    let command = String::from_utf8_lossy(cmdline).trim_end_matches('\0').replace('\0', " ");
     Some(Process {
         pid,
         ppid: number(4)? as i32,

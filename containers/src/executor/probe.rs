@@ -1,4 +1,4 @@
-//! Checks whether a container is healthy: by a program run in it, by an HTTP request, or by a connection.
+//! Health checks: exec, HTTP and TCP probes.
 
 use std::fs::File;
 use std::io;
@@ -17,20 +17,20 @@ use super::{ExecExit, Executor, dial};
 
 /// How much of a probe's output is kept, in bytes.
 const OUTPUT_MAX: usize = 4096;
-/// How long a killed program may take to end. After that the container's shim counts as broken.
-const DEATH_MAX: Duration = Duration::from_secs(10);
-/// How long output is read after the program and its descendants have ended.
-const DRAIN: Duration = Duration::from_millis(500);
+/// How long a killed process may take to exit. After that the container's shim is considered broken.
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long output is drained after the process and its descendants have exited.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A way to check whether a container is healthy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Probe {
-    /// Healthy if this program, run in the container as the container's user, exits with 0.
+    /// Healthy if this command, run in the container as the container's user, exits with 0.
     Exec {
         /// The program and its arguments; the first is looked up in the container's `PATH`.
         args: Vec<String>,
     },
-    /// Healthy if a GET request is answered with a status from 200 to 399.
+    /// Healthy if a GET request returns a status from 200 to 399.
     Http {
         /// The port on the container's loopback device.
         port: u16,
@@ -49,23 +49,23 @@ pub enum Probe {
 pub struct ProbeOutcome {
     /// The container is healthy.
     pub healthy: bool,
-    /// A text for users: the program's output, the server's answer, or the error. At most 4 KiB.
+    /// The command's output, the server's response, or the error, for users. At most 4 KiB.
     pub output: String,
 }
 
 impl Executor {
-    /// Probes a container once. A probe that takes longer than `limit` has failed. Its program is then killed
+    /// Probes a container once. A probe that takes longer than `limit` has failed. Its process is then killed
     /// with all descendants, as it also is when the future is dropped.
     pub async fn probe(&self, id: &str, probe: &Probe, limit: Duration) -> ProbeOutcome {
         let found = match probe {
             Probe::Exec { args } => self.probe_by_exec(id, args, limit).await,
             Probe::Http { port, path } => {
-                let ask = async { http(&self.inside(id)?, *port, path).await };
-                timeout(limit, ask).await.unwrap_or_else(|_| Err(slow(limit)))
+                let check = async { http(&self.inside(id)?, *port, path).await };
+                timeout(limit, check).await.unwrap_or_else(|_| Err(timeout_message(limit)))
             }
             Probe::Tcp { port } => {
-                let ask = async { tcp(&self.inside(id)?, *port).await };
-                timeout(limit, ask).await.unwrap_or_else(|_| Err(slow(limit)))
+                let check = async { tcp(&self.inside(id)?, *port).await };
+                timeout(limit, check).await.unwrap_or_else(|_| Err(timeout_message(limit)))
             }
         };
         let (healthy, mut output) = match found {
@@ -81,32 +81,32 @@ impl Executor {
     }
 
     async fn probe_by_exec(&self, id: &str, args: &[String], limit: Duration) -> Result<String, String> {
-        let words = |error: io::Error| error.to_string();
-        let (mut reader, stdio) = output_pipe().map_err(words)?;
+        let to_message = |error: io::Error| error.to_string();
+        let (mut reader, stdio) = output_pipe().map_err(to_message)?;
         let timeout_ms = u64::try_from(limit.as_millis()).ok();
         let exec = Exec { args: args.to_vec(), timeout_ms, contained: true, ..Exec::default() };
-        let run = timeout(limit + DEATH_MAX, self.exec(id, exec, stdio));
+        let run = timeout(limit + KILL_TIMEOUT, self.exec(id, exec, stdio));
         let mut output = Vec::new();
-        let ended = while_reading(&mut reader, &mut output, run).await;
+        let result = while_reading(&mut reader, &mut output, run).await;
         let output = String::from_utf8_lossy(&output).into_owned();
-        match ended {
+        match result {
             Ok(Ok(ExecExit { timed_out: true, .. })) => {
-                Err(format!("{}\n{output}", slow(limit)).trim_end().into())
+                Err(format!("{}\n{output}", timeout_message(limit)).trim_end().into())
             }
             Ok(Ok(ExecExit { code: 0, .. })) => Ok(output),
             Ok(Ok(ExecExit { code, .. })) if output.is_empty() => Err(format!("exit code {code}")),
             Ok(Ok(_)) => Err(output),
             Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err(format!("{}, and it does not die", slow(limit))),
+            Err(_) => Err(format!("{}, and the process cannot be killed", timeout_message(limit))),
         }
     }
 }
 
-fn slow(limit: Duration) -> String {
-    format!("no answer within {limit:?}")
+fn timeout_message(limit: Duration) -> String {
+    format!("timed out after {limit:?}")
 }
 
-/// Standard streams for a program without input, and a reader for its output.
+/// Standard streams for a process without input, and a reader for its output.
 fn output_pipe() -> io::Result<(pipe::Receiver, [OwnedFd; 3])> {
     let (reader, writer) = io::pipe()?;
     let writer = OwnedFd::from(writer);
@@ -120,42 +120,42 @@ async fn while_reading<T>(
     output: &mut Vec<u8>,
     run: impl Future<Output = T>,
 ) -> T {
-    let mut said = std::pin::pin!(read_all(reader, output));
+    let mut read = std::pin::pin!(read_all(reader, output));
     let mut run = std::pin::pin!(run);
-    let mut silent = false;
-    let ended = loop {
+    let mut is_eof = false;
+    let result = loop {
         tokio::select! {
-            ended = &mut run => break ended,
-            () = &mut said, if !silent => silent = true,
+            result = &mut run => break result,
+            () = &mut read, if !is_eof => is_eof = true,
         }
     };
-    if !silent {
-        let _ = timeout(DRAIN, said).await;
+    if !is_eof {
+        let _ = timeout(DRAIN_TIMEOUT, read).await;
     }
-    ended
+    result
 }
 
 /// Reads to the end, and keeps only the beginning, so that the writer never blocks.
 async fn read_all(reader: &mut pipe::Receiver, output: &mut Vec<u8>) {
     let mut buffer = [0; 4096];
     while let Ok(count @ 1..) = reader.read(&mut buffer).await {
-        let room = OUTPUT_MAX - output.len();
-        output.extend_from_slice(&buffer[..count.min(room)]);
+        let remaining = OUTPUT_MAX - output.len();
+        output.extend_from_slice(&buffer[..count.min(remaining)]);
     }
 }
 
 async fn tcp(running: &Running, port: u16) -> Result<String, String> {
     let connected = dial::connect(running, port).await;
-    connected.map(|_| format!("port {port} takes connections")).map_err(|error| connecting(port, &error))
+    connected.map(|_| format!("port {port} accepts connections")).map_err(|error| connect_error(port, &error))
 }
 
-fn connecting(port: u16, error: &io::Error) -> String {
+fn connect_error(port: u16, error: &io::Error) -> String {
     format!("cannot connect to port {port}: {error}")
 }
 
 async fn http(running: &Running, port: u16, path: &str) -> Result<String, String> {
-    let stream = dial::connect(running, port).await.map_err(|error| connecting(port, &error))?;
-    let failed = |error: hyper::Error| format!("no HTTP on port {port}: {error}");
+    let stream = dial::connect(running, port).await.map_err(|error| connect_error(port, &error))?;
+    let failed = |error: hyper::Error| format!("HTTP request to port {port} failed: {error}");
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(failed)?;
     let request = http::Request::get(path)
@@ -163,8 +163,8 @@ async fn http(running: &Running, port: u16, path: &str) -> Result<String, String
         .header(http::header::USER_AGENT, concat!("rswarm/", env!("CARGO_PKG_VERSION")))
         .header(http::header::CONNECTION, "close")
         .body(Empty::<Bytes>::new())
-        .map_err(|error| format!("no path to ask for: {path:?}: {error}"))?;
-    let ask = async {
+        .map_err(|error| format!("invalid request path {path:?}: {error}"))?;
+    let check = async {
         let response = sender.send_request(request).await.map_err(failed)?;
         let status = response.status();
         let mut output = format!("HTTP {status}\n").into_bytes();
@@ -178,10 +178,10 @@ async fn http(running: &Running, port: u16, path: &str) -> Result<String, String
         let output = String::from_utf8_lossy(&output).trim_end().to_owned();
         if status.is_success() || status.is_redirection() { Ok(output) } else { Err(output) }
     };
-    let mut ask = std::pin::pin!(ask);
+    let mut check = std::pin::pin!(check);
     tokio::select! {
-        answer = &mut ask => answer,
-        // The server may have answered before it closed the connection; otherwise the request fails.
-        _ = connection => ask.await,
+        answer = &mut check => answer,
+        // The server may have responded before it closed the connection; otherwise the request fails.
+        _ = connection => check.await,
     }
 }

@@ -31,7 +31,7 @@ pub struct Attributes {
 nix::ioctl_read!(get_attributes, b'X', 31, Attributes);
 nix::ioctl_write_ptr!(set_attributes, b'X', 32, Attributes);
 
-/// Limits the total size of these directories, which must be empty, to so many bytes.
+/// Limits the total size of these directories, which must be empty, to `bytes`.
 ///
 /// # Errors
 /// If their file system has no project quotas.
@@ -41,26 +41,26 @@ pub fn limit(directories: &[PathBuf], bytes: u64) -> io::Result<()> {
     let inode = first.metadata()?.ino();
     // Derived from the inode, which is unique, but may be longer than a project id.
     let mut project = ((inode ^ (inode >> 32)) as u32).max(1);
-    while is_taken(first, project).map_err(explained)? {
+    while is_taken(first, project).map_err(explain_error)? {
         project = project.wrapping_add(1).max(1);
     }
-    let mut quota = nothing();
+    let mut quota = empty_quota();
     (quota.dqb_bhardlimit, quota.dqb_valid) = (bytes.div_ceil(BLOCK), libc::QIF_BLIMITS);
-    call(first, libc::Q_SETQUOTA, project, &mut quota).map_err(explained)?;
-    opened.iter().try_for_each(|directory| join(directory, project)).map_err(explained)?;
-    // File systems that only count accept a limit as well. If limits are enforced, the directory reports a
-    // disk of that size.
-    let room = rustix::fs::fstatvfs(first)?;
-    let holds = room.f_blocks.saturating_mul(room.f_frsize) <= bytes.saturating_add(room.f_frsize);
-    if holds { Ok(()) } else { Err(explained(io::Error::from_raw_os_error(libc::ESRCH))) }
+    call(first, libc::Q_SETQUOTA, project, &mut quota).map_err(explain_error)?;
+    opened.iter().try_for_each(|directory| join(directory, project)).map_err(explain_error)?;
+    // File systems that only do accounting accept a limit too. If limits are enforced, `statvfs` on the directory
+    // reports the limit as its size.
+    let stats = rustix::fs::fstatvfs(first)?;
+    let is_enforced = stats.f_blocks.saturating_mul(stats.f_frsize) <= bytes.saturating_add(stats.f_frsize);
+    if is_enforced { Ok(()) } else { Err(explain_error(io::Error::from_raw_os_error(libc::ESRCH))) }
 }
 
 /// Whether any file belongs to the project.
-fn is_taken(place: &File, project: u32) -> io::Result<bool> {
-    let mut quota = nothing();
-    match call(place, libc::Q_GETQUOTA, project, &mut quota) {
+fn is_taken(directory: &File, project: u32) -> io::Result<bool> {
+    let mut quota = empty_quota();
+    match call(directory, libc::Q_GETQUOTA, project, &mut quota) {
         Err(error) if error.raw_os_error() == Some(libc::ENOENT) => Ok(false),
-        asked => asked.map(|()| quota.dqb_curinodes > 0),
+        result => result.map(|()| quota.dqb_curinodes > 0),
     }
 }
 
@@ -76,7 +76,7 @@ fn join(directory: &File, project: u32) -> io::Result<()> {
     Ok(())
 }
 
-fn nothing() -> libc::dqblk {
+fn empty_quota() -> libc::dqblk {
     libc::dqblk {
         dqb_bhardlimit: 0,
         dqb_bsoftlimit: 0,
@@ -90,22 +90,22 @@ fn nothing() -> libc::dqblk {
     }
 }
 
-fn call(place: &File, what: c_int, project: u32, quota: &mut libc::dqblk) -> io::Result<()> {
+fn call(directory: &File, what: c_int, project: u32, quota: &mut libc::dqblk) -> io::Result<()> {
     // `QCMD` of `linux/quota.h`.
     let command = (what << 8) | PROJECT;
     // SAFETY: the kernel reads or writes this structure, and nothing else of this process.
     let done = unsafe {
-        libc::syscall(libc::SYS_quotactl_fd, place.as_raw_fd(), command, project, std::ptr::from_mut(quota))
+        libc::syscall(libc::SYS_quotactl_fd, directory.as_raw_fd(), command, project, std::ptr::from_mut(quota))
     };
     nix::errno::Errno::result(done).map(drop).map_err(Into::into)
 }
 
 /// Explains the various errors of file systems without project quotas.
-fn explained(error: io::Error) -> io::Error {
-    let lacks = [libc::ESRCH, libc::ENOSYS, libc::EOPNOTSUPP, libc::EINVAL, libc::ENOTTY, libc::ENOTBLK];
-    match error.raw_os_error().is_some_and(|code| lacks.contains(&code)) {
+fn explain_error(error: io::Error) -> io::Error {
+    let unsupported = [libc::ESRCH, libc::ENOSYS, libc::EOPNOTSUPP, libc::EINVAL, libc::ENOTTY, libc::ENOTBLK];
+    match error.raw_os_error().is_some_and(|code| unsupported.contains(&code)) {
         true => io::Error::other(
-            "its files cannot be limited: they lie on a file system without quotas of projects (ext4 and XFS have them \
+            "cannot limit the writable layer: the file system has no project quotas (ext4 and XFS support them \
              if mounted with prjquota)",
         ),
         false => error,

@@ -29,7 +29,7 @@ pub struct ContainerRequest {
     pub user: String,
     /// The working directory: absolute, made if missing; `""` is `/`.
     pub workdir: String,
-    /// The host name, at most 64 bytes; `""` takes the first 12 bytes of the id.
+    /// The hostname, at most 64 bytes; `""` takes the first 12 bytes of the ID.
     pub hostname: String,
     /// The container's addresses, for `/etc/hosts`.
     pub addresses: Vec<IpAddr>,
@@ -40,10 +40,10 @@ pub struct ContainerRequest {
     /// The paths at which the container finds the socket of [`Executor::listen`](super::Executor::listen), which must
     /// be there before the container starts.
     pub sockets: Vec<String>,
-    /// How far mounts beneath the bind mounts spread later, by target; not at all for those not named.
+    /// The propagation mode of bind mounts, by target; private for those not listed.
     pub propagation: BTreeMap<String, Propagation>,
     /// The path of a network namespace to join. None: a new one whose only device is a loopback device that
-    /// is down, or the daemon's if the profile asks for the node's own network.
+    /// is down, or the daemon's if the container uses the host network.
     pub netns: Option<PathBuf>,
     /// Resource limits.
     pub limits: Limits,
@@ -65,11 +65,11 @@ pub struct ContainerRequest {
     pub profile: Profile,
     /// Further privileges.
     pub privileges: Privileges,
-    /// Process 1 is our init, which passes signals on and reaps.
+    /// PID 1 is rswarm's init, which forwards signals and reaps zombies.
     pub init: bool,
     /// The container gets a terminal.
     pub tty: bool,
-    /// Programs that the OCI runtime runs on this machine at certain events. Shims do not support them.
+    /// OCI hooks, which an external runtime runs on the host. Shims do not support them.
     pub hooks: Vec<Hook>,
     /// The container is killed this long after its start, unless [`Executor::lease`](super::Executor::lease)
     /// extends the time. This works even when the daemon is dead.
@@ -100,7 +100,7 @@ impl ContainerRequest {
     }
 }
 
-/// A program on this machine that is run for a container.
+/// An OCI hook: a command that runs on the host at a point in a container's lifecycle.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Hook {
@@ -127,13 +127,13 @@ impl Hook {
 /// Whether a device is a block device, and its major and minor number.
 ///
 /// # Errors
-/// If nothing is there, or it is no device.
+/// If the path does not exist or is not a device.
 pub fn device_numbers(path: &Path) -> std::io::Result<(bool, u32, u32)> {
     use std::os::unix::fs::{FileTypeExt, MetadataExt};
     let data = std::fs::metadata(path)?;
     let (block, character) = (data.file_type().is_block_device(), data.file_type().is_char_device());
     if !block && !character {
-        return Err(std::io::Error::other("it is no device"));
+        return Err(std::io::Error::other("not a device"));
     }
     let number = data.rdev();
     Ok((block, rustix::fs::major(number), rustix::fs::minor(number)))
@@ -159,7 +159,7 @@ pub enum Mount {
         size_bytes: Option<u64>,
         /// The directory's permissions, for example `0o1777`.
         mode: u32,
-        /// Programs in it can be executed.
+        /// Files in it can be executed.
         exec: bool,
         /// The user and the group of its root directory.
         owner: (u32, u32),
@@ -191,21 +191,21 @@ pub(super) fn check(request: &ContainerRequest) -> Result<(), Error> {
         || request.id.starts_with('.')
     {
         return refuse(
-            "an id is 1 to 128 letters, digits, '-', '_' and '.', and begins with none of '.'".into(),
+            "the ID must be 1 to 128 letters, digits, '-', '_' and '.', and cannot start with '.'".into(),
         );
     }
     if request.lower.is_empty() {
         return refuse("it has no layers".into());
     }
     if request.hostname.len() > 64 || !request.hostname.bytes().all(plain) {
-        return refuse(format!("{:?} is no host name of at most 64 bytes", request.hostname));
+        return refuse(format!("{:?} is not a valid hostname of at most 64 bytes", request.hostname));
     }
     if request.args.first().is_none_or(String::is_empty) {
         return refuse("no command was given, and the image has none".into());
     }
     let texts = request.args.iter().chain(&request.env).chain([&request.workdir, &request.user]);
     if texts.into_iter().any(|text| text.contains('\0')) {
-        return refuse("its command, environment, user or workdir holds a NUL byte".into());
+        return refuse("its command, environment, user or workdir contains a NUL byte".into());
     }
     if let Some(entry) = request.env.iter().find(|entry| entry.find('=').is_none_or(|at| at == 0)) {
         return refuse(format!("environment entry {entry:?} is not NAME=value"));
@@ -219,7 +219,7 @@ pub(super) fn check(request: &ContainerRequest) -> Result<(), Error> {
             return refuse(format!("mount target {target:?} is not an absolute path below /"));
         }
         if belongs_to_kernel(mount) {
-            return refuse(format!("mount target {target:?} belongs to the kernel"));
+            return refuse(format!("mount target {target:?} is reserved for the kernel"));
         }
         if let Mount::Bind { source, .. } = mount {
             if !source.is_absolute() {
@@ -250,23 +250,23 @@ pub(super) fn check(request: &ContainerRequest) -> Result<(), Error> {
         }
     }
     if let Some(hook) = request.hooks.iter().find(|hook| !Hook::NAMES.contains(&hook.hook_name.as_str())) {
-        return refuse(format!("there is no moment {:?} for a hook", hook.hook_name));
+        return refuse(format!("unknown hook name {:?}", hook.hook_name));
     }
     if let Some(name) = request.profile.sysctls.keys().find(|name| !is_namespaced(name)) {
-        return refuse(format!("sysctl {name:?} is not of a container's own namespaces"));
+        return refuse(format!("sysctl {name:?} is not namespaced"));
     }
     for name in request.profile.cap_add.iter().chain(&request.profile.cap_drop) {
         if bundle::capability(name).is_none() {
-            return refuse(format!("there is no capability {name:?}"));
+            return refuse(format!("unknown capability {name:?}"));
         }
     }
     if let Seccomp::Custom(text) = &request.profile.seccomp
         && let Err(why) = seccomp::check_seccomp(text)
     {
-        return refuse(format!("its seccomp profile: {why}"));
+        return refuse(format!("invalid seccomp profile: {why}"));
     }
     if !(1..=64).contains(&request.stop_signal) {
-        return refuse(format!("{} is no signal", request.stop_signal));
+        return refuse(format!("invalid stop signal {}", request.stop_signal));
     }
     Ok(())
 }
@@ -275,7 +275,7 @@ pub(super) fn check(request: &ContainerRequest) -> Result<(), Error> {
 const IN_PROC: [&str; 9] =
     ["cpuinfo", "diskstats", "loadavg", "meminfo", "net/dev", "slabinfo", "stat", "swaps", "uptime"];
 
-/// Whether the mount would hide what the kernel shows. Programs that watch the machine are given its `/sys`.
+/// Whether the mount would hide the kernel's `/proc` or `/sys`. Monitoring agents may bind-mount the host's `/sys`.
 fn belongs_to_kernel(mount: &Mount) -> bool {
     let target = Path::new(mount.target());
     let is_replaced = || IN_PROC.iter().any(|name| target == Path::new("/proc").join(name));

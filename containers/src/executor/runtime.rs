@@ -13,10 +13,10 @@ use tokio::time::timeout;
 use super::request::ContainerRequest;
 
 /// How long a runtime may take to print its version.
-const VERSION_MAX: Duration = Duration::from_secs(10);
+const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The supported runtimes, with the oldest suitable version of each.
-const KNOWN: [(&str, [u32; 2]); 3] = [("runc", [1, 1]), ("crun", [1, 0]), ("youki", [0, 3])];
-const CURE: &str = "name the path of runc, crun or youki, or leave `runtime` out";
+const SUPPORTED: [(&str, [u32; 2]); 3] = [("runc", [1, 1]), ("crun", [1, 0]), ("youki", [0, 3])];
+const FIX_HINT: &str = "set `runtime` to the path of runc, crun or youki, or unset it";
 
 /// An installed runtime that can be used.
 #[derive(Clone, Debug)]
@@ -27,24 +27,24 @@ pub(super) struct Runtime {
 }
 
 impl Runtime {
-    /// Checks the program at `path`.
+    /// Checks the binary at `path`.
     ///
     /// # Errors
-    /// If it is no runtime that can be used on this machine; the message names the cure.
+    /// If it is not a runtime that can be used on this machine; the message suggests the fix.
     pub(super) async fn find(path: &Path, layout: Option<&Layout>) -> Result<Self, String> {
         let unusable =
             |why: String| format!("the container runtime {} cannot be used: {why}", path.display());
         if !path.is_absolute() {
-            return Err(unusable(format!("it is no absolute path: {CURE}")));
+            return Err(unusable(format!("not an absolute path: {FIX_HINT}")));
         }
-        let said = version(path).await.map_err(|why| unusable(format!("{why}: {CURE}")))?;
-        let (name, found) = read_version(&said).ok_or_else(|| {
-            let line: String = said.lines().next().unwrap_or_default().chars().take(100).collect();
-            unusable(format!("it says of itself {line:?}, and is none of runc, crun and youki: {CURE}"))
+        let stdout = version(path).await.map_err(|why| unusable(format!("{why}: {FIX_HINT}")))?;
+        let (name, found) = read_version(&stdout).ok_or_else(|| {
+            let line: String = stdout.lines().next().unwrap_or_default().chars().take(100).collect();
+            unusable(format!("unsupported runtime (--version printed {line:?}): {FIX_HINT}"))
         })?;
-        let least = KNOWN.iter().find(|(known, _)| *known == name).map_or([0, 0], |(_, least)| *least);
-        if found < least {
-            let [major, minor] = least;
+        let min_version = SUPPORTED.iter().find(|(known, _)| *known == name).map_or([0, 0], |(_, min_version)| *min_version);
+        if found < min_version {
+            let [major, minor] = min_version;
             return Err(unusable(format!(
                 "{name} {}.{} is too old: install version {major}.{minor} or later",
                 found[0], found[1]
@@ -52,14 +52,14 @@ impl Runtime {
         }
         let Some(layout) = layout else {
             return Err(unusable(
-                "this daemon may not make the control groups that its containers would be found by: run it as root \
-                 on the machine itself, or leave `runtime` out"
+                "the daemon cannot create the cgroups that it needs to track the containers: run it as root \
+                on the host, or unset `runtime`"
                     .into(),
             ));
         };
         if name == "crun" && !layout.unified_controls && layout.unified.is_some() {
             return Err(unusable(
-                "crun refuses machines with both kinds of control groups: use runc, or boot with \
+                "crun does not support hybrid cgroup v1 and v2 hosts: use runc, or boot with \
                  systemd.unified_cgroup_hierarchy=1"
                     .into(),
             ));
@@ -67,17 +67,17 @@ impl Runtime {
         Ok(Self { path: path.into(), name: format!("{name} {}.{}", found[0], found[1]) })
     }
 
-    /// The reason why this runtime cannot create a container, with the cure. None: it can.
+    /// The reason why this runtime cannot create a container, with the fix; `None` if it can.
     pub(super) fn refuses(&self, request: &ContainerRequest) -> Option<String> {
         let what = if request.profile.userns == Userns::Auto {
-            "have users of its own (--userns)"
+            "a user namespace (--userns)"
         } else if request.init {
-            "have an init of ours (--init)"
+            "the built-in init (--init)"
         } else {
             return None;
         };
         Some(format!(
-            "it cannot {what} on this node, whose containers are made by {}: leave that out, or place it on a node \
+            "{what} is not supported on this node, which uses {}: remove that option, or place the service on a node \
              without `runtime`",
             self.name
         ))
@@ -88,27 +88,27 @@ impl Runtime {
 async fn version(path: &Path) -> Result<String, String> {
     let mut command = Command::new(path);
     command.arg("--version").stdin(Stdio::null()).kill_on_drop(true);
-    let words = |error: std::io::Error| match error.kind() {
-        std::io::ErrorKind::NotFound => "there is no such program".to_owned(),
+    let to_message = |error: std::io::Error| match error.kind() {
+        std::io::ErrorKind::NotFound => "no such file".to_owned(),
         std::io::ErrorKind::PermissionDenied => "it is not executable".to_owned(),
         _ => error.to_string(),
     };
-    let output = match timeout(VERSION_MAX, command.output()).await {
-        Ok(output) => output.map_err(words)?,
-        Err(_) => return Err(format!("it does not say its version within {VERSION_MAX:?}")),
+    let output = match timeout(VERSION_TIMEOUT, command.output()).await {
+        Ok(output) => output.map_err(to_message)?,
+        Err(_) => return Err(format!("--version timed out after {VERSION_TIMEOUT:?}")),
     };
     if !output.status.success() {
-        return Err(format!("asked for its version it ends with {}", output.status));
+        return Err(format!("--version failed with {}", output.status));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// Parses name and version from `runc version 1.1.5+ds1` and the like.
-fn read_version(said: &str) -> Option<(&'static str, [u32; 2])> {
-    let mut words = said.split_whitespace();
-    let name = words.next()?;
-    let (known, _) = KNOWN.into_iter().find(|(known, _)| *known == name)?;
-    let number = words.find(|word| word.starts_with(|c: char| c.is_ascii_digit()))?;
+fn read_version(stdout: &str) -> Option<(&'static str, [u32; 2])> {
+    let mut tokens = stdout.split_whitespace();
+    let name = tokens.next()?;
+    let (known, _) = SUPPORTED.into_iter().find(|(known, _)| *known == name)?;
+    let number = tokens.find(|word| word.starts_with(|c: char| c.is_ascii_digit()))?;
     let mut parts = number.split(|c: char| !c.is_ascii_digit());
     let mut next = || parts.next()?.parse().ok();
     Some((known, [next()?, next()?]))

@@ -1,4 +1,4 @@
-//! The daemon's side of a shim: starts shims from a sealed copy of their program, and talks to them on their
+//! The daemon's side of a shim: starts shims from a sealed copy of their binary, and talks to them on their
 //! sockets.
 
 use std::fs::{self, File, OpenOptions};
@@ -17,18 +17,18 @@ use tokio::net::UnixStream;
 static PROGRAM: &[u8] = include_bytes!(env!("RSWARM_SHIM"));
 
 /// How long a container may take to start. Only a broken file system takes this long.
-const START_MAX: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How many copies are tried until one can be sealed. The kernel refuses to seal a file while it uses one of
 /// its pages, for example when it compacts memory.
-const SEALINGS: usize = 10;
+const SEAL_ATTEMPTS: usize = 10;
 
-/// The shim's program in sealed memory: shared by all shims, and not writable through any of them.
+/// The shim binary in a sealed memfd: shared by all shims, and not writable through any of them.
 pub(super) struct Program(OwnedFd);
 
 impl Program {
     pub(super) fn seal() -> io::Result<Self> {
-        let sealed = (1..SEALINGS).find_map(|_| match Self::copy() {
+        let sealed = (1..SEAL_ATTEMPTS).find_map(|_| match Self::copy() {
             Err(error) if error.kind() == io::ErrorKind::ResourceBusy => None,
             sealed => Some(sealed),
         });
@@ -55,23 +55,23 @@ impl Program {
     /// Starts a shim, and waits until its container runs or has failed to start.
     pub(super) fn launch(&self, directory: &Path, run_directory: &Path) -> io::Result<Ready> {
         let Some(lock) = try_lock(run_directory)? else {
-            return Err(io::Error::other("a shim of this container runs already"));
+            return Err(io::Error::other("a shim is already running for this container"));
         };
-        let words = OpenOptions::new().create(true).append(true).open(directory.join(SHIM_LOG_FILE))?;
+        let shim_log = OpenOptions::new().create(true).append(true).open(directory.join(SHIM_LOG_FILE))?;
         let mut command = Command::new(format!("/proc/self/fd/{}", self.0.as_raw_fd()));
         // `Command` starts a process without copying this one only if it is given no working directory.
         command.arg(directory).arg(run_directory).env_clear();
         // The lock is passed as standard input, so it is held exactly as long as the shim lives.
-        command.stdin(Stdio::from(lock)).stdout(Stdio::piped()).stderr(Stdio::from(words));
+        command.stdin(Stdio::from(lock)).stdout(Stdio::piped()).stderr(Stdio::from(shim_log));
         let mut child = command.spawn()?;
         let mut stdout = child.stdout.take().ok_or_else(|| io::Error::other("the shim has no output"))?;
         // The process that was started only forks the shim and exits, so this does not wait for the
         // container.
         child.wait()?;
-        let line = read_line(&mut stdout, Instant::now() + START_MAX)?;
+        let line = read_line(&mut stdout, Instant::now() + START_TIMEOUT)?;
         serde_json::from_slice(&line).map_err(|_| {
-            let words = fs::read_to_string(directory.join(SHIM_LOG_FILE)).unwrap_or_default();
-            io::Error::other(format!("the shim ended without a word {}", words.trim()))
+            let shim_log = fs::read_to_string(directory.join(SHIM_LOG_FILE)).unwrap_or_default();
+            io::Error::other(format!("the shim exited without reporting a status {}", shim_log.trim()))
         })
     }
 }
@@ -109,7 +109,7 @@ pub(super) fn try_lock(run_directory: &Path) -> io::Result<Option<File>> {
 pub(super) struct Client {
     stream: UnixStream,
     /// Bytes that have arrived, but are not a complete line yet.
-    heard: Vec<u8>,
+    pending: Vec<u8>,
     descriptor: Option<OwnedFd>,
 }
 
@@ -119,7 +119,7 @@ impl Client {
         let directory = File::open(run_directory)?;
         let path = format!("/proc/self/fd/{}/{SOCKET_FILE}", directory.as_raw_fd());
         let stream = UnixStream::connect(path).await?;
-        Ok(Self { stream, heard: Vec::new(), descriptor: None })
+        Ok(Self { stream, pending: Vec::new(), descriptor: None })
     }
 
     pub(super) async fn send(&mut self, request: &Request) -> io::Result<()> {
@@ -147,37 +147,37 @@ impl Client {
         self.stream.write_all(&line[sent..]).await
     }
 
-    /// The next answer. No bytes are lost if the future is dropped.
+    /// The next reply. No bytes are lost if the future is dropped.
     pub(super) async fn receive(&mut self) -> io::Result<Reply> {
         loop {
-            if let Some(end) = self.heard.iter().position(|byte| *byte == b'\n') {
-                let line: Vec<u8> = self.heard.drain(..=end).collect();
+            if let Some(end) = self.pending.iter().position(|byte| *byte == b'\n') {
+                let line: Vec<u8> = self.pending.drain(..=end).collect();
                 return serde_json::from_slice(&line).map_err(io::Error::other);
             }
-            if self.heard.len() > LINE_MAX {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, "the shim's answer is too long"));
+            if self.pending.len() > LINE_MAX {
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "the shim's reply is too long"));
             }
             let mut buffer = [0; 4096];
             let stream = &self.stream;
-            let hear = || receive(stream.as_fd(), &mut buffer);
-            let (count, descriptor) = stream.async_io(tokio::io::Interest::READABLE, hear).await?;
+            let read = || receive(stream.as_fd(), &mut buffer);
+            let (count, descriptor) = stream.async_io(tokio::io::Interest::READABLE, read).await?;
             if count == 0 {
                 return Err(io::Error::new(
                     io::ErrorKind::UnexpectedEof,
                     "the shim has closed the connection",
                 ));
             }
-            self.heard.extend_from_slice(&buffer[..count]);
+            self.pending.extend_from_slice(&buffer[..count]);
             self.descriptor = descriptor.or(self.descriptor.take());
         }
     }
 
-    /// The descriptor that came with the last answer, if there was one.
+    /// The descriptor that came with the last reply, if there was one.
     pub(super) fn take_descriptor(&mut self) -> Option<OwnedFd> {
         self.descriptor.take()
     }
 
-    pub(super) async fn ask(&mut self, request: &Request) -> io::Result<Reply> {
+    pub(super) async fn call(&mut self, request: &Request) -> io::Result<Reply> {
         self.send(request).await?;
         self.receive().await
     }

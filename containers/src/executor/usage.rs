@@ -1,5 +1,5 @@
-//! The resources that running containers use, read from the kernel without their shims. They are asked for every few
-//! seconds, so the kernel's files stay open until a container ends.
+//! Resource usage of running containers, read from the kernel without their shims. It is polled every few seconds, so
+//! the kernel's files stay open until a container exits.
 
 use rswarm_shim::protocol::{LAUNCH_FILE, Launch};
 use std::collections::BTreeMap;
@@ -14,16 +14,16 @@ use rustix::process::{Resource, getrlimit};
 use super::entry::Entry;
 use super::{Cgroup, Executor, Result, State, Usage, blocking};
 
-/// The most containers whose files stay open, since each file takes more than a page of the kernel's memory. The files
-/// of others are opened for each measurement.
-const KEPT_MAX: usize = 250;
-/// The most files of one container.
-const FILES_EACH: usize = 16;
-/// At most one in so many files that this process can open is kept for this.
-const SHARE: usize = 4;
+/// The maximum number of containers whose files stay open, since each file takes more than a page of kernel memory.
+/// The files of the others are opened for each measurement.
+const CACHED_CONTAINERS_MAX: usize = 250;
+/// The maximum number of open files per container.
+const FILES_PER_CONTAINER: usize = 16;
+/// At most `RLIMIT_NOFILE` divided by this many files stay open.
+const NOFILE_DIVISOR: usize = 4;
 
-/// The traffic of a container's network devices, without the loopback device. There is none for a container on
-/// its node's own network, whose devices are not its own.
+/// The traffic of a container's network interfaces, excluding loopback. It is zero for a container on the host network,
+/// whose interfaces are not its own.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
     /// Bytes received.
@@ -32,18 +32,18 @@ pub struct Traffic {
     pub sent_bytes: u64,
 }
 
-/// Processors, memory and processes in use at one time. The other fields of [`Usage`] may be missing.
+/// A sample of CPU, memory and process usage. The other fields of [`Usage`] may be missing.
 #[derive(Clone, Debug, Default)]
 pub struct InUse {
-    /// The use of all containers and their shims together. None: there are no control groups.
+    /// The total usage of all containers and their shims; `None` without cgroups.
     pub all: Option<Usage>,
-    /// The use of each running container.
+    /// The usage of each running container.
     pub each: BTreeMap<String, Usage>,
 }
 
 /// The open files of a container.
 #[derive(Default)]
-pub(super) struct Gauges(Mutex<Files>);
+pub(super) struct StatFiles(Mutex<Files>);
 
 #[derive(Default)]
 struct Files {
@@ -56,18 +56,18 @@ struct Files {
 enum Devices {
     #[default]
     Unknown,
-    /// The container is on its node's own network.
-    OfNode,
-    /// The kernel's table of them. While it is open, their namespace exists.
+    /// The container uses the host network.
+    HostNetwork,
+    /// Its open `/proc/<pid>/net/dev`, which keeps the network namespace alive.
     Own(File),
 }
 
-impl Gauges {
+impl StatFiles {
     fn lock(&self) -> MutexGuard<'_, Files> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Closes the files of a container that has ended. `end` records the end, so that they are not opened again.
+    /// Closes the files of an exited container. `end` records the exit, so that they are not opened again.
     pub(super) fn close<T>(&self, end: impl FnOnce() -> T) -> T {
         let mut files = self.lock();
         *files = Files::default();
@@ -76,28 +76,28 @@ impl Gauges {
 }
 
 impl Entry {
-    /// Reads something of the container. None: it does not run.
+    /// Calls `read` with the container's open files. Returns `None` if it is not running.
     fn read<T>(&self, read: impl FnOnce(&Running, Option<&Cgroup>, &mut Files) -> T) -> Option<T> {
-        let mut files = self.gauges.lock();
+        let mut files = self.stat_files.lock();
         let State::Running(running) = self.state() else { return None };
         Some(read(&running, self.meta.cgroup.as_ref(), &mut files))
     }
 
-    /// Reads something of the container's control group. None: it does not run, or has none.
+    /// Calls `read` with a meter for the container's cgroup. Returns `None` if it is not running or has no cgroup.
     fn meter<T>(&self, read: impl FnOnce(&mut Meter<'_>) -> T) -> Option<T> {
         self.read(|_, group, files| Some(read(&mut group?.meter(&mut files.group)))).flatten()
     }
 }
 
 impl Executor {
-    /// The processors, memory and processes that containers use, as far as the kernel reports them.
+    /// The CPU, memory and process usage of containers, as far as the kernel reports it.
     pub async fn in_use(&self) -> InUse {
         let executor = self.clone();
         blocking(move || {
             let path = executor.inner.config.cgroup_parent.clone();
             let all = executor.inner.layout.clone().map(|layout| Cgroup { layout, path });
             InUse {
-                // This group may be removed and made again, so its files are not kept.
+                // This cgroup may be removed and recreated, so its files are not cached.
                 all: all.map(|all| all.meter(&mut OpenFiles::default()).brief_usage()),
                 each: executor.each(|entry| entry.meter(|meter| meter.brief_usage())),
             }
@@ -105,7 +105,7 @@ impl Executor {
         .await
     }
 
-    /// The resources and the traffic of each running container, with the pressure only if it is asked for.
+    /// The resource usage and traffic of each running container, with PSI only if `pressure` is set.
     pub async fn measure(&self, pressure: bool) -> BTreeMap<String, (Usage, Traffic)> {
         let measured = move |running: &Running, group: Option<&Cgroup>, files: &mut Files| {
             let usage = group.map(|group| {
@@ -149,15 +149,15 @@ impl Executor {
         self.entry(id).is_ok_and(|entry| entry.meter(|meter| meter.is_frozen()).unwrap_or_default())
     }
 
-    /// Reads something of each container, as far as there is something to read.
+    /// Calls `read` for each container, and collects the results that are not `None`.
     fn each<T>(&self, read: impl Fn(&Entry) -> Option<T>) -> BTreeMap<String, T> {
         let entries: Vec<Arc<Entry>> = self.entries().values().cloned().collect();
-        let kept = kept_max(getrlimit(Resource::Nofile).current);
+        let kept = cached_max(getrlimit(Resource::Nofile).current);
         let mut found = BTreeMap::new();
         for entry in entries {
             let Some(value) = read(&entry) else { continue };
             if found.len() >= kept {
-                entry.gauges.close(|| ());
+                entry.stat_files.close(|| ());
             }
             found.insert(entry.id.clone(), value);
         }
@@ -166,16 +166,16 @@ impl Executor {
 }
 
 /// The number of containers whose files may stay open if this process can open `files_max` files.
-fn kept_max(files_max: Option<u64>) -> usize {
-    let most = files_max.and_then(|most| usize::try_from(most).ok()).unwrap_or(usize::MAX);
-    (most / SHARE / FILES_EACH).min(KEPT_MAX)
+fn cached_max(files_max: Option<u64>) -> usize {
+    let limit = files_max.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
+    (limit / NOFILE_DIVISOR / FILES_PER_CONTAINER).min(CACHED_CONTAINERS_MAX)
 }
 
 impl Devices {
     fn of(running: &Running) -> Self {
         let network = |process: &str| fs::read_link(format!("/proc/{process}/ns/net")).ok();
         if network(&running.pid.to_string()) == network("self") {
-            return Self::OfNode;
+            return Self::HostNetwork;
         }
         File::open(format!("/proc/{}/net/dev", running.pid)).map_or(Self::Unknown, Self::Own)
     }
@@ -299,7 +299,7 @@ mod tests {
 
     #[test]
     fn most_files_that_can_be_opened_are_left_to_others() {
-        assert_eq!(kept_max(Some(1024)) * FILES_EACH, 256);
-        assert_eq!([None, Some(1 << 20)].map(kept_max), [KEPT_MAX; 2]);
+        assert_eq!(cached_max(Some(1024)) * FILES_PER_CONTAINER, 256);
+        assert_eq!([None, Some(1 << 20)].map(cached_max), [CACHED_CONTAINERS_MAX; 2]);
     }
 }

@@ -1,14 +1,13 @@
-//! User ids of their own for containers: each such container has a separate range of this machine's ids while
-//! it exists.
+//! User namespaces: each container with one holds a separate range of host IDs while it exists.
 
 use crate::files::Ids;
 use std::collections::BTreeSet;
 use std::str::FromStr;
 
 /// The number of ids for each container.
-const EACH: u32 = 1 << 16;
+const IDS_PER_CONTAINER: u32 = 1 << 16;
 
-/// The machine's ids that can be given to containers, as `FIRST:COUNT`.
+/// The host IDs that can be allocated to containers, as `FIRST:COUNT`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UserIds {
     first: u32,
@@ -32,14 +31,14 @@ impl FromStr for UserIds {
         let (first, count) =
             numbers.ok_or_else(|| format!("`{text}` is not FIRST:COUNT, for example 1879048192:6553600"))?;
         if first == 0 {
-            return Err(format!("`{text}` begins with the machine's root"));
+            return Err(format!("`{text}` must not include ID 0 (the host's root)"));
         }
-        if count < EACH {
-            return Err(format!("`{text}` is not enough for one container, which has {EACH}"));
+        if count < IDS_PER_CONTAINER {
+            return Err(format!("`{text}` is too small: each container needs {IDS_PER_CONTAINER} IDs"));
         }
         match first.checked_add(count) {
             Some(_) => Ok(Self { first, count }),
-            None => Err(format!("`{text}` ends beyond the largest id")),
+            None => Err(format!("`{text}` exceeds the maximum ID")),
         }
     }
 }
@@ -48,13 +47,13 @@ impl UserIds {
     /// The first range that overlaps none of `taken`.
     pub(super) fn free(self, taken: impl Iterator<Item = Ids>) -> Option<Ids> {
         let taken: BTreeSet<u32> = taken.map(|ids| ids.first).collect();
-        let firsts = (0..self.count / EACH).map(|index| self.first + index * EACH);
+        let firsts = (0..self.count / IDS_PER_CONTAINER).map(|index| self.first + index * IDS_PER_CONTAINER);
         let free = |first: &u32| {
             // Older ranges may overlap two of the present ones if the configured first id has changed since.
-            let (below, above) = (first.saturating_sub(EACH - 1), first.saturating_add(EACH - 1));
+            let (below, above) = (first.saturating_sub(IDS_PER_CONTAINER - 1), first.saturating_add(IDS_PER_CONTAINER - 1));
             taken.range(below..=above).next().is_none()
         };
-        firsts.into_iter().find(free).map(|first| Ids { first, count: EACH })
+        firsts.into_iter().find(free).map(|first| Ids { first, count: IDS_PER_CONTAINER })
     }
 }
 
@@ -65,11 +64,11 @@ mod tests {
     #[test]
     fn each_container_has_a_range_that_no_other_has() {
         let ids: UserIds = "100000:140000".parse().unwrap();
-        let (one, two) = (Ids { first: 100_000, count: EACH }, Ids { first: 165_536, count: EACH });
+        let (one, two) = (Ids { first: 100_000, count: IDS_PER_CONTAINER }, Ids { first: 165_536, count: IDS_PER_CONTAINER });
         assert_eq!(ids.free([].into_iter()), Some(one));
         assert_eq!(ids.free([one].into_iter()), Some(two));
         assert_eq!(ids.free([one, two].into_iter()), None);
-        let across = Ids { first: 120_000, count: EACH };
+        let across = Ids { first: 120_000, count: IDS_PER_CONTAINER };
         assert_eq!(ids.free([across].into_iter()), None);
     }
 

@@ -1,5 +1,4 @@
-//! Ids of files in a container that has user ids of its own: they are a range of the machine's ids, and are
-//! numbered from 0 in the container.
+//! File ownership in a container with a user namespace: a range of host IDs is mapped to container IDs from 0.
 
 use super::bad;
 use nix::unistd::{Gid, Uid, setfsgid, setfsuid};
@@ -9,26 +8,26 @@ use std::io;
 /// The owner that is shown for files of ids outside the range, as in the kernel.
 const NOBODY: u32 = 65534;
 
-/// A range of the machine's ids.
+/// A range of host IDs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ids {
-    /// The machine's id for the container's id 0.
+    /// The host ID for container ID 0.
     pub first: u32,
     /// The number of ids.
     pub count: u32,
 }
 
 impl Ids {
-    /// The container's id for one of the machine's ids.
-    pub(super) fn there(self, id: u32) -> u32 {
+    /// Maps a host ID to a container ID.
+    pub(super) fn container_id(self, id: u32) -> u32 {
         id.checked_sub(self.first).filter(|id| *id < self.count).unwrap_or(NOBODY)
     }
 
-    /// The machine's id for one of the container's ids.
-    pub(crate) fn here(self, id: u32) -> io::Result<u32> {
+    /// Maps a container ID to a host ID.
+    pub(crate) fn host_id(self, id: u32) -> io::Result<u32> {
         match id < self.count {
             true => Ok(self.first + id),
-            false => Err(bad(format!("there is no user or group {id} in the container"))),
+            false => Err(bad(format!("user or group {id} is not mapped in the container"))),
         }
     }
 

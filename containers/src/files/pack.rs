@@ -99,11 +99,11 @@ fn entry(
 }
 
 fn header(stat: &Stat, ids: Option<Ids>) -> Header {
-    let there = |id: u32| ids.map_or(id, |ids| ids.there(id));
+    let to_container = |id: u32| ids.map_or(id, |ids| ids.container_id(id));
     let mut header = Header::new_gnu();
     header.set_mode(stat.st_mode & 0o7777);
-    header.set_uid(there(stat.st_uid).into());
-    header.set_gid(there(stat.st_gid).into());
+    header.set_uid(to_container(stat.st_uid).into());
+    header.set_gid(to_container(stat.st_gid).into());
     header.set_mtime(u64::try_from(stat.st_mtime).unwrap_or(0));
     header.set_size(0);
     header

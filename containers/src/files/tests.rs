@@ -48,7 +48,7 @@ fn copied_files_are_named_as_by_cp() {
     put(to.path(), "/dir", &Target::default(), &file).unwrap();
     for (path, target, archive, words) in [
         ("/new", named("src"), &tree, "is not a directory"),
-        ("/none/", named("file"), &file, "no directory"),
+        ("/none/", named("file"), &file, "no such directory"),
         ("/none/file", named("file"), &file, "/none"),
         ("/none", Target::default(), &file, "not a directory"),
     ] {

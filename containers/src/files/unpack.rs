@@ -14,7 +14,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-/// The place for an archive's files, relative to a path.
+/// Where an archive is unpacked, relative to a path.
 #[derive(Clone, Debug, Default)]
 pub struct Target {
     /// The archive contains a single file or directory, which gets this name if the path is a directory.
@@ -33,7 +33,7 @@ pub struct Target {
 ///
 /// # Errors
 /// If the archive is damaged or contains paths that lead out of the target, if a directory is missing, or if
-/// the system refuses.
+/// a system call fails.
 pub fn unpack(root: &Root, path: &Path, target: &Target, archive: impl Read + Send) -> io::Result<()> {
     let Some(ids) = root.ids else { return put_all(root, path, target, archive) };
     std::thread::scope(|scope| {
@@ -89,18 +89,18 @@ impl Base {
         let (root, ids) = (&root.directory, root.ids);
         let is_directory = entry.kind == Kind::Directory;
         let nameless = matches!(&entry.path[..], b"." | b"./" | b"/");
-        let shown = path.display();
+        let display_path = path.display();
         let as_directory = path.as_os_str().as_bytes().ends_with(b"/");
         let found = match find(root, path, OFlags::empty()) {
             Ok(found) => Some(found),
             Err(Errno::NOENT) => None,
             Err(error) => return Err(error.into()),
         };
-        let there = found.as_ref().map(fstat).transpose()?;
-        let there = there.map(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Directory);
-        match (found, there, &target.name) {
+        let existing = found.as_ref().map(fstat).transpose()?;
+        let existing = existing.map(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Directory);
+        match (found, existing, &target.name) {
             (Some(directory), Some(true), None) => Ok(Self { directory, first: First::Kept, nameless, ids }),
-            (_, _, None) => Err(bad(format!("{shown} is not a directory to unpack an archive in"))),
+            (_, _, None) => Err(bad(format!("cannot unpack the archive: {display_path} is not a directory"))),
             (Some(directory), Some(true), Some(_)) if target.contents => {
                 Ok(Self { directory, first: First::Dropped, nameless, ids })
             }
@@ -108,13 +108,13 @@ impl Base {
                 Ok(Self { directory, first: First::Renamed(name.clone()), nameless, ids })
             }
             (Some(_), _, Some(_)) if is_directory || as_directory => {
-                Err(bad(format!("{shown} is not a directory")))
+                Err(bad(format!("{display_path} is not a directory")))
             }
             (None, _, Some(_)) if as_directory && !is_directory => {
-                Err(bad(format!("there is no directory {shown}")))
+                Err(bad(format!("no such directory: {display_path}")))
             }
             (_, _, Some(_)) => {
-                let name = path.file_name().ok_or_else(|| bad(format!("{shown} names no file")))?;
+                let name = path.file_name().ok_or_else(|| bad(format!("{display_path} has no file name")))?;
                 let parent = path.parent().unwrap_or(Path::new("/"));
                 let directory = find(root, parent, OFlags::DIRECTORY).map_err(|error| {
                     io::Error::new(error.kind(), format!("{}: {error}", parent.display()))
@@ -168,13 +168,13 @@ impl Base {
                 unlinkat(&parent, *name, AtFlags::empty())?;
                 present = None;
             }
-            (Some(FileType::Directory), _) => return Err(bad("a directory is in its place")),
-            (Some(_), Kind::Directory) => return Err(bad("something that is no directory is in its place")),
+            (Some(FileType::Directory), _) => return Err(bad("cannot overwrite a directory with a non-directory")),
+            (Some(_), Kind::Directory) => return Err(bad("cannot overwrite a non-directory with a directory")),
             (Some(_), _) => unlinkat(&parent, *name, AtFlags::empty())?,
         }
         let mode = Mode::from_raw_mode(entry.mode & if archive { 0o7777 } else { 0o777 });
-        let here = |id: u32| self.ids.filter(|_| archive).map_or(Ok(id), |ids| ids.here(id));
-        let (uid, gid) = (Some(Uid::from_raw(here(entry.uid)?)), Some(Gid::from_raw(here(entry.gid)?)));
+        let to_host = |id: u32| self.ids.filter(|_| archive).map_or(Ok(id), |ids| ids.host_id(id));
+        let (uid, gid) = (Some(Uid::from_raw(to_host(entry.uid)?)), Some(Gid::from_raw(to_host(entry.gid)?)));
         match entry.kind {
             Kind::File => {
                 let flags =
@@ -215,7 +215,7 @@ impl Base {
             }
             Kind::HardLink => {
                 let names = self.names(&entry.link)?;
-                let (target, parents) = names.split_last().ok_or_else(|| bad("it is a link to nothing"))?;
+                let (target, parents) = names.split_last().ok_or_else(|| bad("the link has no target"))?;
                 Ok(linkat(&self.parent(parents)?, *target, &parent, *name, AtFlags::empty())?)
             }
             Kind::Fifo => Ok(mknodat(&parent, *name, FileType::Fifo, mode, 0)?),
@@ -258,7 +258,7 @@ fn remove_tree(parent: &OwnedFd, name: &[u8], depth_max: usize) -> io::Result<()
     let depth_max = depth_max.checked_sub(1).ok_or_else(|| bad("its directories are nested too deeply"))?;
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let directory = match openat2(parent, name, flags, Mode::empty(), CONTAINED | ResolveFlags::NO_XDEV) {
-        Err(Errno::XDEV) => return Err(bad("a mount is in its place")),
+        Err(Errno::XDEV) => return Err(bad("cannot overwrite a mount point")),
         opened => opened?,
     };
     for entry in rustix::fs::Dir::read_from(&directory)? {

@@ -1,45 +1,45 @@
-//! Repeats a request to a registry that is overloaded or restarts.
+//! Retries with exponential backoff for requests to a registry that is overloaded or restarting.
 
 use std::time::Duration;
 
-use super::registry::Trouble;
+use super::registry::RequestError;
 
-/// How often a request is sent, and the pause before the first repetition. The pauses double, so a registry
-/// has 3 s to restart.
+/// The maximum number of attempts, and the delay before the first retry. The delay doubles each time, which gives a
+/// registry 3 s to restart.
 const ATTEMPTS: u32 = 5;
-const FIRST_PAUSE: Duration = Duration::from_millis(200);
-/// The longest pause that a registry may ask for. If it wants a longer one, its answer is final.
-const ASKED_MAX: Duration = Duration::from_secs(60);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(200);
+/// The longest `Retry-After` that is honored. A response with a longer one is not retried.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 
 /// The attempts left for a request.
-pub(super) struct Attempts {
+pub(super) struct Backoff {
     left: u32,
-    pause: Duration,
+    delay: Duration,
 }
 
-impl Default for Attempts {
+impl Default for Backoff {
     fn default() -> Self {
-        Self { left: ATTEMPTS - 1, pause: FIRST_PAUSE }
+        Self { left: ATTEMPTS - 1, delay: INITIAL_BACKOFF }
     }
 }
 
-impl Attempts {
-    /// Pauses before the next attempt after `trouble`; `false` if there is none.
-    pub async fn again(&mut self, trouble: &Trouble) -> bool {
-        let Some(pause) = self.pause_after(trouble) else { return false };
-        tokio::time::sleep(pause).await;
+impl Backoff {
+    /// Sleeps before retrying after `error`. Returns `false` if the request should not be retried.
+    pub async fn retry(&mut self, error: &RequestError) -> bool {
+        let Some(delay) = self.next_delay(error) else { return false };
+        tokio::time::sleep(delay).await;
         true
     }
 
-    fn pause_after(&mut self, trouble: &Trouble) -> Option<Duration> {
-        let asked = trouble.after().unwrap_or_default();
-        if self.left == 0 || asked > ASKED_MAX {
+    fn next_delay(&mut self, error: &RequestError) -> Option<Duration> {
+        let retry_after = error.after().unwrap_or_default();
+        if self.left == 0 || retry_after > RETRY_AFTER_MAX {
             return None;
         }
         self.left -= 1;
-        let pause = self.pause.max(asked);
-        self.pause *= 2;
-        Some(pause)
+        let delay = self.delay.max(retry_after);
+        self.delay *= 2;
+        Some(delay)
     }
 }
 
@@ -49,17 +49,17 @@ mod tests {
 
     #[test]
     fn a_registry_chooses_the_pause_within_bounds() {
-        let busy = |seconds: Option<u64>| Trouble::Said {
+        let busy = |seconds: Option<u64>| RequestError::Status {
             status: 429,
             words: String::new(),
             after: seconds.map(Duration::from_secs),
         };
-        let mut attempts = Attempts::default();
-        assert_eq!(attempts.pause_after(&busy(None)), Some(FIRST_PAUSE));
-        assert_eq!(attempts.pause_after(&busy(Some(7))), Some(Duration::from_secs(7)));
-        assert_eq!(attempts.pause_after(&busy(Some(0))), Some(FIRST_PAUSE * 4));
-        assert_eq!(attempts.pause_after(&busy(Some(3600))), None);
-        assert!(attempts.pause_after(&busy(None)).is_some());
-        assert_eq!(attempts.pause_after(&busy(None)), None);
+        let mut attempts = Backoff::default();
+        assert_eq!(attempts.next_delay(&busy(None)), Some(INITIAL_BACKOFF));
+        assert_eq!(attempts.next_delay(&busy(Some(7))), Some(Duration::from_secs(7)));
+        assert_eq!(attempts.next_delay(&busy(Some(0))), Some(INITIAL_BACKOFF * 4));
+        assert_eq!(attempts.next_delay(&busy(Some(3600))), None);
+        assert!(attempts.next_delay(&busy(None)).is_some());
+        assert_eq!(attempts.next_delay(&busy(None)), None);
     }
 }

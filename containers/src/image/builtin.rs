@@ -1,4 +1,4 @@
-//! The image `rswarm/demo`: a small program, embedded in this one, on an otherwise empty root.
+//! The image `rswarm/demo`: a small binary, embedded in rswarm, on an otherwise empty root file system.
 //!
 //! It needs neither registry nor network. The same build gives the same digests on every machine.
 
@@ -7,13 +7,13 @@ use std::sync::LazyLock;
 use serde_json::json;
 
 use super::index::{Index, Layer, Record};
-use super::{Digest, Doing, Error, Image, Reference, Result, Store, unpack};
+use super::{Digest, IoContext, Error, Image, Reference, Result, Store, unpack};
 
 /// The name of the built-in image as users type it.
 pub const BUILTIN: &str = "rswarm/demo";
 
 const REPOSITORY: &str = "docker.io/rswarm/demo";
-/// The tags, and the VERSION that the program reports in each. There is no other difference between them.
+/// The tags, and the VERSION that the binary reports for each. The images are otherwise identical.
 const TAGS: [(&str, &str); 4] = [("latest", "1"), ("1", "1"), ("2", "2"), ("3", "3")];
 static PROGRAM: &[u8] = include_bytes!(env!("RSWARM_DEMO"));
 /// The digest of the layer, and its size in bytes.
@@ -41,7 +41,7 @@ pub fn is_builtin(reference: &Reference) -> bool {
 }
 
 impl Store {
-    /// The built-in image with the tag of `reference`, made if necessary.
+    /// The built-in image with the tag of `reference`, created if necessary.
     pub(super) fn builtin(&self, reference: &Reference) -> Result<Image> {
         let known = TAGS.iter().any(|(tag, _)| reference.tag() == Some(tag));
         if !known && reference.tag().is_some() {
@@ -55,8 +55,8 @@ impl Store {
         let adding = self.adding()?;
         if !self.layer_path(&LAYER.0).is_dir() {
             self.add_layer(|root| {
-                unpack::layer(&layer()[..], root, self.inner.marks, &self.inner.limits)
-                    .doing(|| "make the built-in image".into())
+                unpack::layer(&layer()[..], root, self.inner.xattr_namespace, &self.inner.limits)
+                    .io_context(|| "create the built-in image".into())
             })?;
         }
         let images = TAGS.map(|(tag, version)| self.add_version(tag, version));
@@ -72,7 +72,7 @@ impl Store {
                 index.images.insert(manifest.clone(), record);
                 index.references.insert(name, manifest);
             }
-            // The image of an older program stays only while containers use it.
+            // The image of an older rswarm version is retained only while containers use it.
             for digest in stale {
                 let held = held.values().any(|image| *image == digest);
                 index.forget(&digest, held);
@@ -85,12 +85,12 @@ impl Store {
         match index.find(reference) {
             Some(digest) => Ok(index.image(&digest)),
             None => {
-                Err(Error::NotFound(format!("{} (another version of rswarm made it)", reference.familiar())))
+                Err(Error::NotFound(format!("{} (created by another version of rswarm)", reference.familiar())))
             }
         }
     }
 
-    /// Whether the image has this program, and not an older one.
+    /// Whether the image contains the demo binary of this rswarm version rather than an older one.
     pub(super) fn builtin_is_current(&self, index: &Index, image: &Digest) -> bool {
         let layers = index.images.get(image).map_or(&[][..], |record| &record.layers);
         let own = &LAYER.0;
@@ -160,7 +160,7 @@ fn layer() -> Vec<u8> {
     let mut tar = tar::Builder::new(Vec::new());
     let mut add = |kind, path: &str, mode, bytes: &[u8]| {
         let added = tar.append_data(&mut header(kind, mode, bytes.len()), path, bytes);
-        added.expect("memory takes everything");
+        added.expect("writing to a Vec cannot fail");
     };
     for (path, mode) in DIRECTORIES {
         add(tar::EntryType::Directory, path, mode, &[]);
@@ -169,7 +169,7 @@ fn layer() -> Vec<u8> {
         add(tar::EntryType::Regular, path, 0o644, text.as_bytes());
     }
     add(tar::EntryType::Regular, "rswarm", 0o755, PROGRAM);
-    tar.into_inner().expect("memory takes everything")
+    tar.into_inner().expect("writing to a Vec cannot fail")
 }
 
 #[cfg(test)]

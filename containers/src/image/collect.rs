@@ -1,4 +1,4 @@
-//! Leases on images, the removal of images, and the removal of blobs and layers that belong to no image.
+//! Image leases, image removal, and garbage collection of unreferenced blobs and layers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -6,7 +6,7 @@ use std::io;
 use std::path::PathBuf;
 
 use super::scratch::{discard, names, tree_bytes};
-use super::{Digest, Doing, Error, Image, ImageConfig, Reference, Result, Store, refused, retained};
+use super::{Digest, IoContext, Error, Image, ImageConfig, Reference, Result, Store, refused, retained};
 
 /// The result of a sweep, which removes blobs and layers that belong to no image.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub struct Swept {
 pub struct Pruned {
     /// The images that were removed.
     pub images: Vec<Image>,
-    /// Images that were kept only because services name them, with these services.
+    /// Images that were retained only because services reference them, with those services.
     pub kept: Vec<(Image, Vec<String>)>,
     /// The result of the sweep that followed.
     pub swept: Swept,
@@ -35,8 +35,8 @@ pub struct Pruned {
 impl Store {
     /// Removes a name of an image, and the image with its last name. A digest or id removes all names.
     ///
-    /// An image that containers use or services name is not removed unless `force`d. Then its names are
-    /// removed now, and the image itself with the last container.
+    /// An image that containers use or services reference is removed only with `force`. Its names are then removed
+    /// immediately, and the image itself with the last container.
     ///
     /// # Errors
     /// [`Error::InUse`], [`Error::NotFound`], or [`Error::Ambiguous`] if several ids begin with `name`.
@@ -49,13 +49,13 @@ impl Store {
                 None => index.by_id(name)?.ok_or_else(|| Error::NotFound(name.into()))?,
             };
             // A service may have given the image the same name as a user of this machine.
-            let is_meant = |given: &Reference| match &reference {
-                Some(said) => given == said || given.is_tag_and_digest() && given.without_digest() == *said,
+            let matches_name = |given: &Reference| match &reference {
+                Some(requested) => given == requested || given.is_tag_and_digest() && given.without_digest() == *requested,
                 None => false,
             };
-            let is_name = index.references.iter().any(|(given, image)| *image == digest && is_meant(given));
-            let goes = |given: &Reference, image: &Digest| *image == digest && (!is_name || is_meant(given));
-            let last = index.references.iter().all(|(given, image)| *image != digest || goes(given, image));
+            let is_name = index.references.iter().any(|(given, image)| *image == digest && matches_name(given));
+            let is_removed = |given: &Reference, image: &Digest| *image == digest && (!is_name || matches_name(given));
+            let last = index.references.iter().all(|(given, image)| *image != digest || is_removed(given, image));
             let leases = self.leases()?;
             let held = leases.values().any(|image| *image == digest);
             let holders =
@@ -64,7 +64,7 @@ impl Store {
             if last && !holders.is_empty() && !force {
                 return Err(Error::InUse { image: name.into(), holders: holders.join(", ") });
             }
-            index.references.retain(|given, image| !goes(given, image));
+            index.references.retain(|given, image| !is_removed(given, image));
             if last {
                 index.forget(&digest, held);
             }
@@ -108,11 +108,11 @@ impl Store {
     }
 
     /// Keeps `image` until [`Store::release`]. The lease of `holder`, a container's id, survives a restart of
-    /// this process. It may be lost in a power cut, but then the container has ended, too.
+    /// this process. It may be lost on power failure, but then the container has exited too.
     ///
     /// # Errors
-    /// [`Error::NotFound`] if the image has been removed meanwhile; [`Error::Refused`] if `holder` has other
-    /// characters than letters, digits, `.`, `_` and `-`.
+    /// [`Error::NotFound`] if the image has been removed meanwhile; [`Error::Refused`] if `holder` contains
+    /// anything but letters, digits, `.`, `_` and `-`.
     pub fn lease(&self, holder: &str, image: &Image) -> Result<()> {
         let path = self.lease_path(holder)?;
         self.update(|index| match index.images.contains_key(&image.digest) {
@@ -130,12 +130,12 @@ impl Store {
         index.images.contains_key(&digest).then(|| index.image(&digest))
     }
 
-    /// Ends a lease. A missing lease is no error.
+    /// Releases a lease. A missing lease is not an error.
     pub fn release(&self, holder: &str) -> Result<()> {
         let path = self.lease_path(holder)?;
         match fs::remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(error).doing(|| format!("remove {}", path.display()))
+                Err(error).io_context(|| format!("remove {}", path.display()))
             }
             _ => {
                 if self.index()?.images.values().any(|record| record.condemned) {
@@ -163,7 +163,7 @@ impl Store {
 
     /// Removes blobs and layers that belong to no image, unless an image is being added.
     pub(super) fn sweep(&self) -> Result<Swept> {
-        let Some(_alone) = self.alone()? else { return Ok(Swept { deferred: true, ..Swept::default() }) };
+        let Some(_lock) = self.try_lock_exclusive()? else { return Ok(Swept { deferred: true, ..Swept::default() }) };
         let index = self.update(|index| {
             let held: BTreeSet<Digest> = self.leases()?.into_values().collect();
             index.images.retain(|digest, record| !record.condemned || held.contains(digest));
@@ -183,14 +183,14 @@ impl Store {
         for name in names(&directory)?.iter().filter(|name| !blobs.contains(&***name)) {
             let path = directory.join(name);
             swept.bytes += fs::symlink_metadata(&path).map_or(0, |file| file.len());
-            fs::remove_file(&path).doing(|| format!("remove {}", path.display()))?;
+            fs::remove_file(&path).io_context(|| format!("remove {}", path.display()))?;
             swept.blobs += 1;
         }
         let directory = self.inner.directory.join("layers");
         for name in names(&directory)?.iter().filter(|name| !layers.contains(&***name)) {
             let path = directory.join(name);
             swept.bytes += tree_bytes(&path);
-            fs::rename(&path, self.tmp_path()).doing(|| format!("remove {}", path.display()))?;
+            fs::rename(&path, self.tmp_path()).io_context(|| format!("remove {}", path.display()))?;
             swept.layers += 1;
         }
         self.empty_tmp()?;
@@ -201,7 +201,7 @@ impl Store {
         let directory = self.inner.directory.join("tmp");
         for name in names(&directory)? {
             let path = directory.join(name);
-            discard(&path).doing(|| format!("remove {}", path.display()))?;
+            discard(&path).io_context(|| format!("remove {}", path.display()))?;
         }
         Ok(())
     }
@@ -209,7 +209,7 @@ impl Store {
     fn lease_path(&self, holder: &str) -> Result<PathBuf> {
         let word = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
         if !(1..=128).contains(&holder.len()) || holder.starts_with('.') || !holder.bytes().all(word) {
-            return refused("a lease", format!("`{holder}` cannot be its name"));
+            return refused("image lease", format!("invalid holder name `{holder}`"));
         }
         Ok(self.inner.directory.join("leases").join(holder))
     }

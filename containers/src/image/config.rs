@@ -1,4 +1,4 @@
-//! An image's configuration for running its program.
+//! The OCI image configuration: the defaults for running a container from an image.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,10 +8,10 @@ use serde::de::DeserializeOwned;
 
 use super::{Digest, Result, refused};
 
-/// An image's settings for its program. A service can override all of them.
+/// An image's defaults for the container process. A service can override all of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ImageConfig {
-    /// The program and its fixed arguments.
+    /// The executable and its fixed arguments.
     pub entrypoint: Vec<String>,
     /// The default arguments, which a service's own replace.
     pub cmd: Vec<String>,
@@ -41,7 +41,7 @@ pub struct ImageConfig {
     pub created: Option<String>,
 }
 
-/// A health check that an image declares. For missing times the orchestrator's defaults apply.
+/// A health check that an image declares. Missing durations take the orchestrator's defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Healthcheck {
     /// `["NONE"]`, `["CMD", program, …]` or `["CMD-SHELL", line]`.
@@ -50,7 +50,7 @@ pub struct Healthcheck {
     pub interval: Option<Duration>,
     /// How long a check may take.
     pub timeout: Option<Duration>,
-    /// The time after the start in which failures do not count.
+    /// The time after the start during which failures are ignored.
     pub start_period: Option<Duration>,
     /// The time between two checks in the start period.
     pub start_interval: Option<Duration>,
@@ -58,7 +58,7 @@ pub struct Healthcheck {
     pub retries: Option<u32>,
 }
 
-/// Programs write an empty list as `[]`, as `null` or not at all.
+/// Image builders write an empty list as `[]` or `null`, or omit it.
 fn or_default<'de, D: serde::Deserializer<'de>, T: DeserializeOwned + Default>(
     from: D,
 ) -> Result<T, D::Error> {

@@ -1,5 +1,5 @@
-//! Credentials for registries: first those that came with a request, then those of `rswarm login`, those in Docker's
-//! `config.json` and its helpers, and at last those that the cluster keeps for all nodes.
+//! Registry credentials, in order of precedence: those sent with the request, those from `rswarm login`, those in
+//! Docker's `config.json` and its credential helpers, and those that the cluster stores for all nodes.
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
@@ -12,13 +12,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
-use super::{Doing as _, Registries, Result, refused};
+use super::{IoContext as _, Registries, Result, refused};
 
 /// How long a credential helper may take.
 const HELPER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How much is read of a helper's answer, in bytes.
-const HELPER_ANSWER_MAX: u64 = 64 << 10;
-/// How much is read of a configuration file, in bytes.
+/// The maximum size of a credential helper's output, in bytes.
+const HELPER_OUTPUT_MAX: u64 = 64 << 10;
+/// The maximum size of a configuration file, in bytes.
 const FILE_MAX: u64 = 4 << 20;
 
 /// Credentials for a registry.
@@ -28,24 +28,24 @@ pub enum Credentials {
     /// No credentials.
     #[default]
     None,
-    /// A name and a password.
+    /// A username and a password.
     Basic { username: String, password: String },
-    /// A token that a token server exchanges for others.
+    /// An identity token, which a token server exchanges for access tokens.
     Token(String),
 }
 
 impl Credentials {
-    /// Reads the credentials that a cluster keeps: an entry of Docker's `config.json`, with `username` and `password`,
+    /// Parses the credentials that a cluster stores: an entry of Docker's `config.json`, with `username` and `password`,
     /// or with `identitytoken`.
     ///
     /// # Errors
-    /// If the bytes are no such entry. The message has nothing of them.
+    /// If the bytes are not such an entry. The error message never includes them.
     pub fn from_json(bytes: &[u8]) -> Result<Self> {
         let read = serde_json::from_slice(bytes).ok().and_then(|auth: Auth| auth.credentials());
         match read {
             Some(credentials) => Ok(credentials),
             None => {
-                refused("the cluster's credentials", "they are neither a name and a password nor a token")
+                refused("cluster registry credentials", "expected a username and password, or a token")
             }
         }
     }
@@ -73,31 +73,30 @@ impl std::fmt::Debug for Credentials {
     }
 }
 
-/// The credentials for `registry`. If a file or helper cannot be used, that is logged, and it counts as
-/// having none.
+/// The credentials for `registry`. An unusable file or credential helper is logged and skipped.
 ///
 /// Blocks while a helper runs.
 pub fn find(registries: &Registries, registry: &str) -> Credentials {
     find_all(registries, registry).into_iter().next().unwrap_or_default()
 }
 
-/// All credentials for `registry`, in the order in which they are tried. Those of a request stand alone.
+/// All credentials for `registry`, in the order in which they are tried. Those sent with a request exclude all others.
 ///
 /// Blocks while a helper runs.
 pub fn find_all(registries: &Registries, registry: &str) -> Vec<Credentials> {
     if let Some((key, credentials)) = &registries.given
-        && same(key, registry)
+        && is_same_registry(key, registry)
     {
         return vec![credentials.clone()];
     }
-    let own = registries.logins.as_deref().map(Config::read).and_then(|config| config.kept(registry));
+    let own = registries.logins.as_deref().map(Config::read).and_then(|config| config.stored(registry));
     let docker = registries.credentials.as_deref().map(Config::read).and_then(|config| {
         config
             .helper(registry)
-            .and_then(|helper| ask(&helper, server(registry)))
-            .or_else(|| config.kept(registry))
+            .and_then(|helper| query_helper(&helper, server(registry)))
+            .or_else(|| config.stored(registry))
     });
-    let shared = registries.shared.iter().find(|(key, _)| same(key, registry));
+    let shared = registries.shared.iter().find(|(key, _)| is_same_registry(key, registry));
     let mut all = Vec::new();
     for credentials in own.into_iter().chain(docker).chain(shared.map(|(_, found)| found.clone())) {
         if !all.contains(&credentials) {
@@ -107,10 +106,10 @@ pub fn find_all(registries: &Registries, registry: &str) -> Vec<Credentials> {
     all
 }
 
-/// Stores a name and a password for `registry` in `file`, which only its owner can read.
+/// Stores a username and password for `registry` in `file`, which only its owner can read.
 ///
 /// # Errors
-/// If the disk refuses, or the file has another content.
+/// On an I/O error, or if the file is not a credentials file.
 pub fn keep(file: &Path, registry: &str, username: &str, password: &str) -> Result<()> {
     let auth = Some(STANDARD.encode(format!("{username}:{password}")));
     change(file, |auths| drop(auths.insert(registry.to_owned(), Auth { auth, ..Auth::default() })))
@@ -118,19 +117,19 @@ pub fn keep(file: &Path, registry: &str, username: &str, password: &str) -> Resu
 
 /// Removes the credentials for `registry`. Returns whether there were any.
 pub fn forget(file: &Path, registry: &str) -> Result<bool> {
-    let mut known = false;
-    change(file, |auths| known = auths.remove(registry).is_some())?;
-    Ok(known)
+    let mut existed = false;
+    change(file, |auths| existed = auths.remove(registry).is_some())?;
+    Ok(existed)
 }
 
 fn change(file: &Path, change: impl FnOnce(&mut BTreeMap<String, Auth>)) -> Result<()> {
     let mut config = match std::fs::read(file) {
         Ok(bytes) => match serde_json::from_slice::<Config>(&bytes) {
             Ok(config) => config,
-            Err(error) => return refused(file.display().to_string(), format!("it is damaged: {error}")),
+            Err(error) => return refused(file.display().to_string(), format!("the file is corrupt: {error}")),
         },
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Config::default(),
-        Err(error) => return Err(error).doing(|| format!("read {}", file.display())),
+        Err(error) => return Err(error).io_context(|| format!("read {}", file.display())),
     };
     change(&mut config.auths);
     let write = || {
@@ -142,7 +141,7 @@ fn change(file: &Path, change: impl FnOnce(&mut BTreeMap<String, Auth>)) -> Resu
         out.sync_all()?;
         std::fs::rename(&new, file)
     };
-    write().doing(|| format!("write {}", file.display()))
+    write().io_context(|| format!("write {}", file.display()))
 }
 
 /// The relevant parts of Docker's `config.json`.
@@ -196,26 +195,26 @@ impl Config {
             return Self::default();
         }
         serde_json::from_slice(&bytes).unwrap_or_else(|error| {
-            tracing::warn!("{} is no docker configuration: {error}", path.display());
+            tracing::warn!("{} is not a valid Docker config file: {error}", path.display());
             Self::default()
         })
     }
 
     /// The credentials in the file itself.
-    fn kept(&self, registry: &str) -> Option<Credentials> {
-        self.auths.iter().find(|(key, _)| same(key, registry))?.1.credentials()
+    fn stored(&self, registry: &str) -> Option<Credentials> {
+        self.auths.iter().find(|(key, _)| is_same_registry(key, registry))?.1.credentials()
     }
 
     /// The name of the helper for a registry's credentials.
     fn helper(&self, registry: &str) -> Option<String> {
-        let own = self.helpers.iter().find(|(key, _)| same(key, registry)).map(|(_, helper)| helper);
+        let own = self.helpers.iter().find(|(key, _)| is_same_registry(key, registry)).map(|(_, helper)| helper);
         own.or(Some(&self.store)).filter(|name| !name.is_empty()).cloned()
     }
 }
 
 /// Whether an entry of the configuration belongs to a registry. Docker stores the credentials for its own
 /// registry under an old address.
-fn same(key: &str, registry: &str) -> bool {
+fn is_same_registry(key: &str, registry: &str) -> bool {
     let is_hub = |host: &str| matches!(host, "docker.io" | "index.docker.io" | "registry-1.docker.io");
     let key = key.trim_start_matches("https://").trim_start_matches("http://");
     let host = key.split('/').next().unwrap_or_default();
@@ -229,29 +228,29 @@ fn server(registry: &str) -> &str {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Answer {
+struct HelperOutput {
     username: String,
     secret: String,
 }
 
-fn ask(name: &str, server: &str) -> Option<Credentials> {
-    let sound = name.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'));
-    if !sound {
-        tracing::warn!("`{name}` cannot be the name of a credential helper");
+fn query_helper(name: &str, server: &str) -> Option<Credentials> {
+    let is_valid = name.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'));
+    if !is_valid {
+        tracing::warn!("invalid credential helper name `{name}`");
         return None;
     }
     let (program, server) = (format!("docker-credential-{name}"), server.to_owned());
     // On a thread of its own, as for all code that starts processes.
-    let asked = std::thread::spawn(move || run(&program, &server).map_err(|error| (program, error)));
-    let answer = match asked.join() {
-        Ok(Ok(answer)) => answer?,
+    let thread = std::thread::spawn(move || run(&program, &server).map_err(|error| (program, error)));
+    let response = match thread.join() {
+        Ok(Ok(response)) => response?,
         Ok(Err((program, error))) => {
-            tracing::warn!("{program} does not help: {error}");
+            tracing::warn!("credential helper {program} failed: {error}");
             return None;
         }
         Err(_) => return None,
     };
-    let Answer { username, secret } = serde_json::from_slice(&answer).ok()?;
+    let HelperOutput { username, secret } = serde_json::from_slice(&response).ok()?;
     Some(match &*username {
         "<token>" => Credentials::Token(secret),
         _ => Credentials::Basic { username, password: secret },
@@ -268,12 +267,12 @@ fn run(program: &str, server: &str) -> std::io::Result<Option<Vec<u8>>> {
         .spawn()?;
     let (stdin, stdout) = (child.stdin.take(), child.stdout.take());
     if let Some(mut stdin) = stdin {
-        // Fails if the helper has ended without reading its input, which is no error.
+        // Fails if the helper has exited without reading its input, which is not an error.
         let _ = stdin.write_all(server.as_bytes());
     }
     let reader = std::thread::spawn(move || {
         let mut bytes = Vec::new();
-        stdout.map_or(Ok(0), |out| out.take(HELPER_ANSWER_MAX).read_to_end(&mut bytes)).map(|_| bytes)
+        stdout.map_or(Ok(0), |out| out.take(HELPER_OUTPUT_MAX).read_to_end(&mut bytes)).map(|_| bytes)
     });
     let deadline = Instant::now() + HELPER_TIMEOUT;
     let status = loop {
@@ -282,13 +281,13 @@ fn run(program: &str, server: &str) -> std::io::Result<Option<Vec<u8>>> {
             None if Instant::now() > deadline => {
                 child.kill()?;
                 child.wait()?;
-                return Err(std::io::Error::new(std::io::ErrorKind::TimedOut, "it does not answer"));
+                return Err(std::io::Error::new(std::io::ErrorKind::TimedOut, "timed out"));
             }
             None => std::thread::sleep(Duration::from_millis(5)),
         }
     };
-    let answer = reader.join().map_err(|_| std::io::Error::other("its answer cannot be read"))??;
-    Ok(status.success().then_some(answer))
+    let response = reader.join().map_err(|_| std::io::Error::other("cannot read its output"))??;
+    Ok(status.success().then_some(response))
 }
 
 #[cfg(test)]
@@ -307,11 +306,11 @@ mod tests {
                 "empty": {}}, "credsStore": "x", "credHelpers": {"gcr.io": "gcloud"}}"#,
         )
         .unwrap();
-        assert_eq!(config.kept("docker.io"), basic("user", "pass:word"));
-        assert_eq!(config.kept("lan:5000"), basic("u", "p"));
-        assert_eq!(config.kept("azure"), Some(Credentials::Token("t".into())));
+        assert_eq!(config.stored("docker.io"), basic("user", "pass:word"));
+        assert_eq!(config.stored("lan:5000"), basic("u", "p"));
+        assert_eq!(config.stored("azure"), Some(Credentials::Token("t".into())));
         for registry in ["empty", "lan", "elsewhere"] {
-            assert_eq!(config.kept(registry), None);
+            assert_eq!(config.stored(registry), None);
         }
         assert_eq!(config.helper("gcr.io").as_deref(), Some("gcloud"));
         assert_eq!(config.helper("lan:5000").as_deref(), Some("x"));

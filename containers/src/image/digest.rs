@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 #[serde(try_from = "String", into = "String")]
 pub struct Digest(String);
 
-/// The error for a text that is no SHA-256 digest.
+/// The error for a string that is not a SHA-256 digest.
 #[derive(Debug, thiserror::Error)]
 #[error("`{0}` is not a sha256 digest (sha256: and 64 hexadecimal digits)")]
 pub struct NotADigest(String);
@@ -140,7 +140,7 @@ impl<R: Read> Read for Metered<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let n = self.inner.read(buffer)?;
         self.left =
-            self.left.checked_sub(n as u64).ok_or_else(|| io::Error::other("it is larger than allowed"))?;
+            self.left.checked_sub(n as u64).ok_or_else(|| io::Error::other("size limit exceeded"))?;
         self.hasher.update(&buffer[..n]);
         Ok(n)
     }

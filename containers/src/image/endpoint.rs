@@ -1,4 +1,4 @@
-//! How users write registries: as a host, as a URL, or as a network of hosts.
+//! Parses registry addresses given as a host, a URL or a CIDR range.
 
 use std::net::IpAddr;
 
@@ -23,7 +23,7 @@ impl Endpoint {
         let (tls, standard, host) = match lower.split_once("://") {
             Some(("https", host)) => (Some(true), ":443", host),
             Some(("http", host)) => (Some(false), ":80", host),
-            Some(_) => return refused(format!("`{text}`"), "its scheme is neither https nor http"),
+            Some(_) => return refused(format!("`{text}`"), "the scheme must be https or http"),
             None => (None, "", &*lower),
         };
         let host = host.trim_end_matches('/');
@@ -31,7 +31,7 @@ impl Endpoint {
         if host.is_empty() || host.contains(['/', '?', '#', '@', ' ', '"']) {
             return refused(
                 format!("`{text}`"),
-                "write HOST, HOST:PORT or https://HOST:PORT, without a path",
+                "expected HOST, HOST:PORT or https://HOST:PORT, without a path",
             );
         }
         Ok(Self { host: host.to_owned(), tls })
@@ -46,7 +46,7 @@ pub(super) fn without_port(registry: &str) -> &str {
     }
 }
 
-/// Whether an address lies in a network, written `10.0.0.0/8`.
+/// Whether an address is in a CIDR range such as `10.0.0.0/8`.
 pub(super) fn covers(network: &str, address: IpAddr) -> bool {
     let parse = || {
         let (base, length) = network.split_once('/')?;

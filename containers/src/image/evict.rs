@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::SystemTime;
 
-use super::retained::means;
+use super::retained::resolves_to;
 use super::{Digest, Image, Reference, Result, Store, Swept, is_builtin};
 
 /// An image that nothing uses, and that came from a registry or another node.
@@ -21,7 +21,7 @@ pub struct Evictable {
 impl Store {
     /// The last image that could not be fetched because the disk was full, if there was one since the previous call.
     pub fn take_unfitting(&self) -> Option<Reference> {
-        self.inner.did_not_fit.swap(None).map(|reference| (*reference).clone())
+        self.inner.last_disk_full.swap(None).map(|reference| (*reference).clone())
     }
 
     /// The images that no container uses and that are not `needed`, oldest first. Images that were only ever loaded are
@@ -31,7 +31,7 @@ impl Store {
         let leased: BTreeSet<Digest> = self.leases()?.into_values().collect();
         let mut found = Vec::new();
         for (digest, record) in &index.images {
-            let is_needed = leased.contains(digest) || needed.iter().any(|name| means(&index, name, digest));
+            let is_needed = leased.contains(digest) || needed.iter().any(|name| resolves_to(&index, name, digest));
             let names = index.references.iter().filter(|(_, image)| *image == digest).map(|(name, _)| name);
             let user_names: Vec<Reference> = names.filter(|name| name.digest().is_none()).cloned().collect();
             if is_needed

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use super::load::Manifest;
 use super::registry::auth;
-use super::unpack::{self, Marks};
+use super::unpack::{self, XattrNamespace};
 use super::{Digest, Limits, Platform, Reference, config};
 
 /// Unpacks a layer in `dir`, which is empty before and afterwards.
@@ -15,24 +15,24 @@ pub fn layer(dir: &Path, bytes: &[u8]) {
     let limits = Limits { layer_bytes: 1 << 20, layer_entries: 1_000, ..Limits::default() };
     // A target for links that lead out of the layer.
     let outside = dir.join("outside");
-    fs::create_dir(&outside).expect("the fuzzer has room");
-    fs::write(outside.join("file"), "as it was").expect("the fuzzer has room");
+    fs::create_dir(&outside).expect("the fuzz directory is writable");
+    fs::write(outside.join("file"), "as it was").expect("the fuzz directory is writable");
     let unpacked = ["one", "two"].map(|name| {
         let root = dir.join(name);
-        fs::create_dir(&root).expect("the fuzzer has room");
-        unpack::layer(bytes, &root, Marks::User, &limits).ok()
+        fs::create_dir(&root).expect("the fuzz directory is writable");
+        unpack::layer(bytes, &root, XattrNamespace::User, &limits).ok()
     });
     assert_eq!(unpacked[0], unpacked[1], "the same bytes are the same layer");
-    let names = |place: &Path| -> Vec<_> {
-        let entries = fs::read_dir(place).expect("it is there").flatten();
+    let names = |directory: &Path| -> Vec<_> {
+        let entries = fs::read_dir(directory).expect("the directory exists").flatten();
         entries.map(|entry| entry.file_name()).collect()
     };
     assert_eq!(
         (names(dir).len(), names(&outside)),
         (3, vec!["file".into()]),
-        "something is beside the layer"
+        "a file was written outside the layer"
     );
-    let untouched = fs::read(outside.join("file")).expect("it is there");
+    let untouched = fs::read(outside.join("file")).expect("the file exists");
     assert_eq!(untouched, b"as it was");
     for name in names(dir) {
         fs::remove_dir_all(dir.join(name)).expect("what was unpacked can be removed");
@@ -42,7 +42,7 @@ pub fn layer(dir: &Path, bytes: &[u8]) {
 /// Parses a manifest, an index of manifests, or an image's configuration.
 pub fn document(bytes: &[u8]) {
     if let Ok(manifest) = Manifest::parse("it", bytes) {
-        let _ = manifest.for_machine("it", &Platform::default());
+        let _ = manifest.for_platform("it", &Platform::default());
     }
     let _ = config::parse(&Digest::of(bytes), bytes);
 }
@@ -55,13 +55,13 @@ pub fn reference(bytes: &[u8]) {
     }
 }
 
-/// Parses a registry's request for credentials, and a token server's answer.
+/// Parses a `WWW-Authenticate` challenge and a token server's response.
 pub fn challenge(bytes: &[u8]) {
     let _ = auth::token(bytes);
     let Ok(header) = str::from_utf8(bytes) else { return };
     let found = auth::challenges(header);
-    let words: usize = found.iter().map(|challenge| 1 + challenge.params.len()).sum();
-    assert!(words <= header.len(), "more was read than was said");
+    let tokens: usize = found.iter().map(|challenge| 1 + challenge.params.len()).sum();
+    assert!(tokens <= header.len(), "parsed more tokens than the header has bytes");
 }
 
 #[cfg(test)]

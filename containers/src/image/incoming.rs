@@ -34,68 +34,68 @@ pub struct IncomingBlob {
 /// The blobs that a store is receiving. If the same blob arrives twice at once, only the first is visible.
 #[derive(Default)]
 pub(super) struct IncomingBlobs {
-    places: Mutex<BTreeMap<Digest, Place>>,
+    downloads: Mutex<BTreeMap<Digest, Download>>,
     /// Notified whenever a blob is added.
-    news: watch::Sender<()>,
+    added: watch::Sender<()>,
 }
 
-struct Place {
+struct Download {
     path: PathBuf,
     so_far: watch::Receiver<SoFar>,
 }
 
-/// Makes a blob's progress visible to others, until this is dropped.
-pub(super) struct Shown {
-    arrivals: Arc<IncomingBlobs>,
+/// Publishes a blob's progress to readers until it is dropped.
+pub(super) struct ProgressPublisher {
+    incoming_blobs: Arc<IncomingBlobs>,
     digest: Digest,
     so_far: watch::Sender<SoFar>,
 }
 
 impl IncomingBlobs {
-    /// Makes the blob that is being written to `path` visible. None: another copy of it is visible already.
-    pub fn show(self: &Arc<Self>, digest: &Digest, path: PathBuf, bytes: u64) -> Option<Shown> {
-        let mut places = self.places.lock().unwrap_or_else(PoisonError::into_inner);
-        if places.contains_key(digest) {
+    /// Publishes the blob that is being written to `path`. Returns `None` if another copy is already published.
+    pub fn announce(self: &Arc<Self>, digest: &Digest, path: PathBuf, bytes: u64) -> Option<ProgressPublisher> {
+        let mut downloads = self.downloads.lock().unwrap_or_else(PoisonError::into_inner);
+        if downloads.contains_key(digest) {
             return None;
         }
         let (sender, so_far) = watch::channel(SoFar { bytes, whole: false });
-        places.insert(digest.clone(), Place { path, so_far });
-        drop(places);
-        self.news.send_replace(());
-        Some(Shown { arrivals: self.clone(), digest: digest.clone(), so_far: sender })
+        downloads.insert(digest.clone(), Download { path, so_far });
+        drop(downloads);
+        self.added.send_replace(());
+        Some(ProgressPublisher { incoming_blobs: self.clone(), digest: digest.clone(), so_far: sender })
     }
 }
 
-impl Shown {
-    pub fn tell(&self, bytes: u64, whole: bool) {
+impl ProgressPublisher {
+    pub fn set_progress(&self, bytes: u64, whole: bool) {
         self.so_far.send_replace(SoFar { bytes, whole });
     }
 }
 
-impl Drop for Shown {
+impl Drop for ProgressPublisher {
     fn drop(&mut self) {
-        self.arrivals.places.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.digest);
+        self.incoming_blobs.downloads.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.digest);
     }
 }
 
 impl Store {
     /// The blob, if it is being received and not complete yet.
     pub fn arriving(&self, digest: &Digest) -> Option<IncomingBlob> {
-        let places = self.inner.arrivals.places.lock().unwrap_or_else(PoisonError::into_inner);
-        let Place { path, so_far } = places.get(digest)?;
+        let downloads = self.inner.incoming_blobs.downloads.lock().unwrap_or_else(PoisonError::into_inner);
+        let Download { path, so_far } = downloads.get(digest)?;
         // A blob that has just become complete has been moved, and the caller finds it in the store.
         Some(IncomingBlob { file: File::open(path).ok()?, so_far: so_far.clone() })
     }
 
     /// Waits until the store begins to receive the blob.
-    pub(super) async fn comes(&self, digest: &Digest) -> IncomingBlob {
-        let mut news = self.inner.arrivals.news.subscribe();
+    pub(super) async fn wait_for_incoming(&self, digest: &Digest) -> IncomingBlob {
+        let mut added = self.inner.incoming_blobs.added.subscribe();
         loop {
-            news.borrow_and_update();
+            added.borrow_and_update();
             if let Some(arriving) = self.arriving(digest) {
                 return arriving;
             }
-            if news.changed().await.is_err() {
+            if added.changed().await.is_err() {
                 std::future::pending().await
             }
         }
@@ -120,22 +120,22 @@ impl Follower {
     ///
     /// # Errors
     /// If the digest is wrong, or the transfer has failed.
-    pub fn until_whole(&mut self) -> io::Result<()> {
+    pub fn wait_complete(&mut self) -> io::Result<()> {
         self.until(|so_far| so_far.whole).map(drop)
     }
 
     fn until(&mut self, enough: impl FnMut(&SoFar) -> bool) -> io::Result<SoFar> {
-        let there = self.runtime.block_on(self.arriving.so_far.wait_for(enough));
-        let broken = |_| io::Error::new(io::ErrorKind::BrokenPipe, "it did not come to its end");
-        there.map(|there| *there).map_err(broken)
+        let progress = self.runtime.block_on(self.arriving.so_far.wait_for(enough));
+        let broken = |_| io::Error::new(io::ErrorKind::BrokenPipe, "the download was interrupted");
+        progress.map(|progress| *progress).map_err(broken)
     }
 }
 
 impl Read for Follower {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let at = self.at;
-        let there = self.until(|so_far| so_far.whole || so_far.bytes > at)?;
-        let length = buffer.len().min(usize::try_from(there.bytes - at).unwrap_or(usize::MAX));
+        let progress = self.until(|so_far| so_far.whole || so_far.bytes > at)?;
+        let length = buffer.len().min(usize::try_from(progress.bytes - at).unwrap_or(usize::MAX));
         let read = self.arriving.file.read_at(&mut buffer[..length], at)?;
         self.at += read as u64;
         Ok(read)
@@ -155,10 +155,10 @@ mod tests {
         assert!(store.arriving(&digest).is_none());
         let mut ingest = store.ingest(100).unwrap();
         ingest.write_all(b"one ").unwrap();
-        ingest.show(&digest);
+        ingest.announce(&digest);
         // A second copy of the same blob is not visible, and its end does not affect the first.
         let mut other = store.ingest(100).unwrap();
-        other.show(&digest);
+        other.announce(&digest);
         drop(other);
         let IncomingBlob { mut file, so_far } = store.arriving(&digest).unwrap();
         assert_eq!(*so_far.borrow(), SoFar { bytes: 4, whole: false });
@@ -178,12 +178,12 @@ mod tests {
         let store = Store::open(dir.path()).unwrap();
         let digest = Digest::of(b"right");
         let mut ingest = store.ingest(100).unwrap();
-        ingest.show(&digest);
+        ingest.announce(&digest);
         ingest.write_all(b"wr").unwrap();
         let first = store.arriving(&digest).unwrap().so_far;
         ingest.restart().unwrap();
         assert!(first.has_changed().is_err() && !first.borrow().whole);
-        ingest.show(&digest);
+        ingest.announce(&digest);
         ingest.write_all(b"wrong").unwrap();
         let second = store.arriving(&digest).unwrap().so_far;
         ingest.commit(Some(&digest)).unwrap_err();
@@ -197,15 +197,15 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let store = Store::open(dir.path()).unwrap();
             let digest = Digest::of(b"all right");
-            let comes = store.comes(&digest);
+            let wait_for_incoming = store.wait_for_incoming(&digest);
             let mut ingest = store.ingest(100).unwrap();
             ingest.write_all(b"all ").unwrap();
-            ingest.show(&digest);
-            let mut follower = Follower::new(comes.await, Handle::current());
+            ingest.announce(&digest);
+            let mut follower = Follower::new(wait_for_incoming.await, Handle::current());
             let reading = tokio::task::spawn_blocking(move || {
                 let mut text = String::new();
                 follower.read_to_string(&mut text)?;
-                follower.until_whole().map(|()| text)
+                follower.wait_complete().map(|()| text)
             });
             ingest.write_all(last).unwrap();
             assert_eq!(ingest.commit(Some(&digest)).is_ok(), right);

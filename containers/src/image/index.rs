@@ -58,9 +58,9 @@ impl Index {
     /// The image for a tag that no user of this machine has assigned: the one that a service last used under
     /// it. Services name images by tag and digest, and the index lists them under both.
     fn by_service(&self, name: &Reference) -> Option<&Digest> {
-        let asked = |pinned: &Reference| pinned.is_tag_and_digest() && pinned.without_digest() == *name;
-        let images = self.references.iter().filter(|(pinned, _)| asked(pinned)).map(|(_, image)| image);
-        // Earlier versions of this program kept several images for a tag.
+        let matches_tag = |pinned: &Reference| pinned.is_tag_and_digest() && pinned.without_digest() == *name;
+        let images = self.references.iter().filter(|(pinned, _)| matches_tag(pinned)).map(|(_, image)| image);
+        // Earlier versions of rswarm stored several images per tag.
         images.max_by_key(|image| (self.images.get(image).map(|record| &record.created), *image))
     }
 
@@ -74,7 +74,7 @@ impl Index {
     }
 
     /// The name of an image as users can type it.
-    fn shown(&self, reference: &Reference, image: &Digest) -> Reference {
+    fn display_name(&self, reference: &Reference, image: &Digest) -> Reference {
         match reference.digest().filter(|_| reference.is_tag_and_digest()) {
             Some(_) if self.find(&reference.without_digest()).as_ref() == Some(image) => {
                 reference.without_digest()
@@ -85,7 +85,7 @@ impl Index {
         }
     }
 
-    /// The manifest digest for a digest, an id or the beginning of one.
+    /// The manifest digest for a digest, an ID or an ID prefix.
     pub fn by_id(&self, text: &str) -> Result<Option<Digest>> {
         let id = text.strip_prefix("sha256:").unwrap_or(text).to_ascii_lowercase();
         if !(4..=64).contains(&id.len()) || !id.bytes().all(|b| b.is_ascii_hexdigit()) {
@@ -118,7 +118,7 @@ impl Index {
         let record = self.images.get(digest).expect("references lead to images");
         let named = self.references.iter().filter(|(_, image)| *image == digest);
         let references: BTreeSet<Reference> =
-            named.map(|(reference, _)| self.shown(reference, digest)).collect();
+            named.map(|(reference, _)| self.display_name(reference, digest)).collect();
         Image {
             digest: digest.clone(),
             id: record.config.clone(),

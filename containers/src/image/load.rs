@@ -8,14 +8,14 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::index::{Layer, Record};
-use super::scratch::{Adding, Ingest, is_disk};
+use super::scratch::{AddLock, Ingest, is_disk_error};
 use super::tarball::{Kind, Reader};
 use super::unpack::{Compression, decompress, plain};
-use super::{Digest, Doing, Error, Image, Platform, Reference, Result, Store, config, refused};
+use super::{Digest, IoContext, Error, Image, Platform, Reference, Result, Store, config, refused};
 
-/// The most blobs and links in an archive.
+/// The maximum number of blobs and links in an archive.
 const FILES_MAX: usize = 20_000;
-/// The most images in an archive.
+/// The maximum number of images in an archive.
 const IMAGES_MAX: usize = 1000;
 /// The number of threads that unpack layers. More gain nothing, because the disk and decompression are the
 /// limit.
@@ -60,11 +60,11 @@ pub(super) struct Manifest {
 
 impl Manifest {
     pub fn parse(what: &str, bytes: &[u8]) -> Result<Self> {
-        serde_json::from_slice(bytes).or_else(|error| refused(what, format!("it is no manifest: {error}")))
+        serde_json::from_slice(bytes).or_else(|error| refused(what, format!("invalid manifest: {error}")))
     }
 
     /// The index's entry for a platform.
-    pub fn for_machine(&self, what: &str, wanted: &Platform) -> Result<&Descriptor> {
+    pub fn for_platform(&self, what: &str, wanted: &Platform) -> Result<&Descriptor> {
         // Attestations and the like are listed as manifests for an unknown platform.
         let real =
             |entry: &&Descriptor| entry.platform.as_ref().is_none_or(|platform| platform.os != "unknown");
@@ -75,19 +75,19 @@ impl Manifest {
             (Some(best), _) => Ok(best),
             (None, [only]) if only.platform.is_none() => Ok(only),
             (None, []) => {
-                refused(what, "it lists no image; if it has Docker's old format, schema 1, push it again")
+                refused(what, "the manifest lists no images; if it uses Docker's deprecated schema 1, push the image again")
             }
             (None, _) => {
                 let platform = |entry: &&Descriptor| entry.platform.clone().unwrap_or_default().to_string();
                 let offered: Vec<String> = offers.iter().map(platform).take(20).collect();
-                let why = format!("it has no image for {wanted}, only for {}", offered.join(", "));
+                let why = format!("no matching manifest for {wanted} (available: {})", offered.join(", "));
                 refused(what, why)
             }
         }
     }
 }
 
-/// The media types of manifests and indices. An index may point to anything else, which is then no image.
+/// The media types of manifests and indexes. Index entries of other types are not images.
 const MANIFESTS: [&str; 4] = [
     "application/vnd.oci.image.manifest.v1+json",
     "application/vnd.oci.image.index.v1+json",
@@ -117,7 +117,7 @@ struct Contents {
 
 impl Contents {
     fn find(&self, path: &str) -> Option<&(Digest, u64)> {
-        let path = normal("", path)?;
+        let path = normalize("", path)?;
         // Links to links do not occur in archives.
         self.files.get(&path).or_else(|| self.files.get(self.links.get(&path)?))
     }
@@ -142,7 +142,7 @@ impl Store {
         Ok(loaded)
     }
 
-    fn load_all(&self, archive: impl Read, adding: &Adding) -> Result<Vec<Loaded>> {
+    fn load_all(&self, archive: impl Read, adding: &AddLock) -> Result<Vec<Loaded>> {
         let contents = self.spool(archive)?;
         let images = match (contents.find("manifest.json"), contents.find("oci-layout")) {
             // If the archive has both formats, the OCI one is used, because it keeps the images' manifests,
@@ -155,7 +155,7 @@ impl Store {
             (None, _) => self.oci_images(&contents)?,
         };
         if images.is_empty() {
-            return refused("the archive", "there is no image in it");
+            return refused("the archive", "no images found");
         }
         let mut loaded = Vec::new();
         for (manifest, references) in images {
@@ -183,10 +183,10 @@ impl Store {
         let read = |error: io::Error| Error::Refused { what: WHAT.into(), why: plain(&error) };
         while let Some(entry) = reader.next().map_err(read)? {
             if contents.files.len() + contents.links.len() >= FILES_MAX {
-                return refused(WHAT, format!("it has more than {FILES_MAX} files"));
+                return refused(WHAT, format!("too many files (maximum {FILES_MAX})"));
             }
-            let Some(path) = std::str::from_utf8(&entry.path).ok().and_then(|path| normal("", path)) else {
-                return refused(WHAT, format!("entry `{}` lies outside of it", entry.name()));
+            let Some(path) = std::str::from_utf8(&entry.path).ok().and_then(|path| normalize("", path)) else {
+                return refused(WHAT, format!("entry `{}` points outside the archive", entry.name()));
             };
             match entry.kind {
                 Kind::File => {
@@ -205,7 +205,7 @@ impl Store {
                         ""
                     };
                     if let Some(target) =
-                        std::str::from_utf8(&entry.link).ok().and_then(|link| normal(from, link))
+                        std::str::from_utf8(&entry.link).ok().and_then(|link| normalize(from, link))
                     {
                         contents.links.insert(path, target);
                     }
@@ -245,7 +245,7 @@ impl Store {
             Err(error) => return refused(SAVED, error.to_string()),
         };
         if saved.len() > IMAGES_MAX {
-            return refused(SAVED, format!("it lists more than {IMAGES_MAX} images"));
+            return refused(SAVED, format!("too many images (maximum {IMAGES_MAX})"));
         }
         Ok(saved)
     }
@@ -288,10 +288,10 @@ impl Store {
         self.put_document(manifest.to_string().as_bytes())
     }
 
-    /// The ending of a layer's media type, from its first bytes.
+    /// The suffix of a layer's media type, detected from its magic bytes.
     fn suffix(&self, blob: &Digest) -> Result<&'static str> {
         let mut magic = Vec::new();
-        self.open_blob(blob)?.take(4).read_to_end(&mut magic).doing(|| format!("read blob {blob}"))?;
+        self.open_blob(blob)?.take(4).read_to_end(&mut magic).io_context(|| format!("read blob {blob}"))?;
         Ok(match Compression::of(&magic) {
             Compression::Gzip => "+gzip",
             Compression::Zstd => "+zstd",
@@ -307,7 +307,7 @@ impl Store {
         let what = "index.json of the archive";
         let index = Manifest::parse(what, &self.document(digest)?)?;
         if index.manifests.len() > IMAGES_MAX {
-            return refused(what, format!("it lists more than {IMAGES_MAX} images"));
+            return refused(what, format!("too many images (maximum {IMAGES_MAX})"));
         }
         let mut images: Vec<(Digest, Vec<Reference>)> = Vec::new();
         let (several, ours) = (index.manifests.len() > 1, Platform::ours());
@@ -316,7 +316,7 @@ impl Store {
             if several && entry.platform.as_ref().is_some_and(|platform| ours.fit(platform).is_none()) {
                 continue;
             }
-            // Signatures, lists of contents and the like may lie beside the image.
+            // Signatures, SBOMs and other artifacts may accompany the image.
             if several && !self.is_image(entry)? {
                 continue;
             }
@@ -328,7 +328,7 @@ impl Store {
             }
         }
         if images.is_empty() {
-            index.for_machine(what, &ours)?;
+            index.for_platform(what, &ours)?;
         }
         Ok(images)
     }
@@ -339,12 +339,12 @@ impl Store {
             return Ok(false);
         }
         if !self.has_blob(&entry.digest) {
-            // The caller says what is missing.
+            // The caller reports the missing blob.
             return Ok(true);
         }
         let manifest =
             Manifest::parse(&format!("manifest {}", entry.digest), &self.document(&entry.digest)?)?;
-        // Signatures look like images, but for the types of their layers.
+        // Signatures differ from images only in the media types of their layers.
         Ok(manifest
             .layers
             .iter()
@@ -355,17 +355,17 @@ impl Store {
     fn follow(&self, entry: &Descriptor) -> Result<Digest> {
         let what = format!("manifest {}", entry.digest);
         if !self.has_blob(&entry.digest) {
-            return refused(what, "it is not in the archive");
+            return refused(what, "not found in the archive");
         }
         let manifest = Manifest::parse(&what, &self.document(&entry.digest)?)?;
         match manifest.config {
             Some(_) => Ok(entry.digest.clone()),
-            None => Ok(manifest.for_machine(&what, &Platform::ours())?.digest.clone()),
+            None => Ok(manifest.for_platform(&what, &Platform::ours())?.digest.clone()),
         }
     }
 
     /// Checks that all blobs of an image are present, and unpacks its layers.
-    pub(super) fn complete(&self, manifest: &Digest, _adding: &Adding) -> Result<Record> {
+    pub(super) fn complete(&self, manifest: &Digest, _adding: &AddLock) -> Result<Record> {
         let what = format!("manifest {manifest}");
         if !self.has_blob(manifest) {
             return refused(what, "it is missing");
@@ -382,7 +382,7 @@ impl Store {
         what: &str,
         manifest: &Manifest,
     ) -> Result<(Record, Vec<(Digest, Digest)>)> {
-        let Some(config) = &manifest.config else { return refused(what, "it is not an image's manifest") };
+        let Some(config) = &manifest.config else { return refused(what, "not an image manifest") };
         for blob in manifest.layers.iter().chain([config]) {
             if !self.has_blob(&blob.digest) {
                 return refused(what, format!("blob {} is missing", blob.digest));
@@ -391,7 +391,7 @@ impl Store {
         let (details, diff_ids) = config::parse(&config.digest, &self.document(&config.digest)?)?;
         if diff_ids.len() != manifest.layers.len() {
             let why =
-                format!("it has {} layers, its configuration {}", manifest.layers.len(), diff_ids.len());
+                format!("the manifest has {} layers, but the image configuration has {}", manifest.layers.len(), diff_ids.len());
             return refused(what, why);
         }
         let layers: Vec<(Digest, Digest)> =
@@ -419,7 +419,7 @@ fn name(annotations: &BTreeMap<String, String>) -> Option<Reference> {
     full.or(or_tag.filter(|name| name.contains([':', '/'])))?.parse().ok()
 }
 
-/// Unpacks layers in parallel. Returns the first error once all threads have ended.
+/// Unpacks layers in parallel. Returns the first error once all threads have finished.
 fn unpack_all(store: &Store, layers: &[(Digest, Digest)]) -> Result<()> {
     let next = std::sync::atomic::AtomicUsize::new(0);
     let work = || -> Result<()> {
@@ -452,13 +452,13 @@ pub(super) fn distinct<T>(
 fn copy(from: &mut impl Read, blob: &mut Ingest, path: &str) -> Result<()> {
     match io::copy(from, blob) {
         Ok(_) => Ok(()),
-        Err(error) if is_disk(&error) => Err(error).doing(|| format!("store `{path}`")),
+        Err(error) if is_disk_error(&error) => Err(error).io_context(|| format!("store `{path}`")),
         Err(error) => refused(format!("`{path}` in the archive"), plain(&error)),
     }
 }
 
 /// Resolves `path` relative to `directory`, without `.` and `..`; `None` if it leads outside.
-fn normal(directory: &str, path: &str) -> Option<String> {
+fn normalize(directory: &str, path: &str) -> Option<String> {
     let mut parts: Vec<&str> = directory.split('/').filter(|part| !part.is_empty()).collect();
     for part in path.split('/') {
         match part {
@@ -478,14 +478,14 @@ mod tests {
     fn a_manifest_in_the_old_format_is_refused_with_the_cure() {
         let old = br#"{"schemaVersion":1,"name":"x","fsLayers":[{"blobSum":"sha256:0"}]}"#;
         let manifest = Manifest::parse("manifest", old).unwrap();
-        let error = manifest.for_machine("image `x`", &Platform::ours()).unwrap_err().to_string();
-        assert!(error.contains("schema 1, push it again"), "{error}");
+        let error = manifest.for_platform("image `x`", &Platform::ours()).unwrap_err().to_string();
+        assert!(error.contains("schema 1, push the image again"), "{error}");
     }
 
     #[test]
     fn paths_in_archives_are_normalised_or_refused() {
-        assert_eq!(normal("", "./a//b").as_deref(), Some("a/b"));
-        assert_eq!(normal("x/y", "../z/layer.tar").as_deref(), Some("x/z/layer.tar"));
-        assert_eq!(normal("", "../a"), None);
+        assert_eq!(normalize("", "./a//b").as_deref(), Some("a/b"));
+        assert_eq!(normalize("x/y", "../z/layer.tar").as_deref(), Some("x/z/layer.tar"));
+        assert_eq!(normalize("", "../a"), None);
     }
 }

@@ -1,5 +1,5 @@
-//! Resolves an image name at its registry. Mirrors are asked first, and all waits are bounded. A registry
-//! that has failed slowly is not asked again for a minute.
+//! Resolves an image reference to a digest. Mirrors are tried first, and every request has a timeout. A registry
+//! that was slow to fail is skipped for a minute.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,19 +9,19 @@ use futures_util::future::BoxFuture;
 use rswarm_control::model;
 
 use super::pull::{Source, Workers};
-use super::registry::Trouble;
+use super::registry::RequestError;
 use super::{Digest, Reference, Registries, Store};
 
-/// How long a registry may take to resolve a name, and a mirror, after which the next host is asked.
-const ANSWER: Duration = Duration::from_secs(3);
-const ANSWER_OF_MIRROR: Duration = Duration::from_secs(1);
-/// How long a registry may take to name the image's platforms. Without an answer, the nodes find them out.
-const DETAILS: Duration = Duration::from_secs(2);
-/// A registry that fails within this time delays nobody, and is asked each time.
-const PROMPT: Duration = Duration::from_millis(500);
-/// How long a registry that failed slowly is not asked again, and how many such registries are remembered.
-const REST: Duration = Duration::from_secs(60);
-const SILENT_MAX: usize = 1000;
+/// The timeouts for resolving a reference at a registry and at a mirror. After a timeout, the next host is tried.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(3);
+const MIRROR_RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout for listing the image's platforms. Without the list, each node checks the platform itself.
+const PLATFORMS_TIMEOUT: Duration = Duration::from_secs(2);
+/// A registry that fails within this time causes no delay, so it is never skipped.
+const SLOW_FAILURE_THRESHOLD: Duration = Duration::from_millis(500);
+/// How long a registry that was slow to fail is skipped, and how many such registries are tracked.
+const SKIP_DURATION: Duration = Duration::from_secs(60);
+const UNRESPONSIVE_MAX: usize = 1000;
 
 /// An image name, resolved at its registry.
 #[derive(Clone, Debug)]
@@ -30,7 +30,7 @@ pub struct Found {
     pub digest: Digest,
     /// The platforms of the image, in order; empty if they are not known.
     pub platforms: Vec<model::Platform>,
-    /// The registry, or the mirror that answered.
+    /// The registry or mirror that responded.
     pub host: String,
 }
 
@@ -38,24 +38,24 @@ pub struct Found {
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{words}")]
 pub struct NotFound {
-    /// The registry has answered that it has no such image.
+    /// The registry responded that the image does not exist.
     pub lacks: bool,
     /// The error, with the registry's own message.
     pub words: String,
 }
 
-/// Registries that have failed slowly, with the time and the error.
+/// Registries that were slow to fail, with the time and the error.
 #[derive(Clone, Debug, Default)]
-pub struct Silent(Arc<Mutex<BTreeMap<String, (Instant, String)>>>);
+pub struct UnresponsiveHosts(Arc<Mutex<BTreeMap<String, (Instant, String)>>>);
 
-impl Silent {
-    /// The last error of a host that is not to be asked at present.
+impl UnresponsiveHosts {
+    /// The last error of a host that is currently being skipped.
     pub(super) fn words(&self, host: &str) -> Option<String> {
-        let mut silent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        silent.retain(|_, (since, _)| since.elapsed() < REST);
-        silent.get(host).map(|(since, words)| {
+        let mut unresponsive = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        unresponsive.retain(|_, (since, _)| since.elapsed() < SKIP_DURATION);
+        unresponsive.get(host).map(|(since, words)| {
             format!(
-                "{words}; it was asked {} s ago, and is asked again after a minute",
+                "{words} (last attempt {} s ago; retrying after a minute)",
                 since.elapsed().as_secs()
             )
         })
@@ -63,14 +63,14 @@ impl Silent {
 
     /// Records a host's failure, if it took long.
     pub(super) fn failed(&self, host: &str, waited: Duration, words: &str) {
-        let mut silent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if waited >= PROMPT && silent.len() < SILENT_MAX {
-            silent.insert(host.to_owned(), (Instant::now(), words.to_owned()));
+        let mut unresponsive = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if waited >= SLOW_FAILURE_THRESHOLD && unresponsive.len() < UNRESPONSIVE_MAX {
+            unresponsive.insert(host.to_owned(), (Instant::now(), words.to_owned()));
         }
     }
 
-    /// Records that a host has answered.
-    pub(super) fn answered(&self, host: &str) {
+    /// Records that a host has responded.
+    pub(super) fn record_success(&self, host: &str) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(host);
     }
 }
@@ -80,13 +80,13 @@ impl Store {
     /// can run the same image.
     ///
     /// # Errors
-    /// [`NotFound`] if the registry does not have the image, refuses it, or does not answer in time.
+    /// [`NotFound`] if the registry does not have the image, denies access, or times out.
     pub fn look_up<'a>(
         &'a self,
         reference: &'a Reference,
         registries: &'a Registries,
     ) -> BoxFuture<'a, Result<Found, NotFound>> {
-        // The future is boxed, so that this crate compiles it, and not each one that awaits it.
+        // Boxed, so that the future is compiled once here instead of in every crate that awaits it.
         Box::pin(self.look_up_at_any(reference, registries))
     }
 
@@ -96,19 +96,19 @@ impl Store {
         registries: &Registries,
     ) -> Result<Found, NotFound> {
         let hosts = registries.hosts(reference.registry());
-        let mut why = NotFound { lacks: false, words: "no registry was asked".into() };
+        let mut why = NotFound { lacks: false, words: "no registry was contacted".into() };
         for host in &hosts {
             let is_mirror = host != reference.registry();
-            if let Some(words) = registries.silent.words(host) {
+            if let Some(words) = registries.unresponsive.words(host) {
                 why = NotFound { lacks: false, words };
                 continue;
             }
             match self
-                .look_up_at(host, reference, registries, if is_mirror { ANSWER_OF_MIRROR } else { ANSWER })
+                .look_up_at(host, reference, registries, if is_mirror { MIRROR_RESOLVE_TIMEOUT } else { RESOLVE_TIMEOUT })
                 .await
             {
                 Ok(found) => return Ok(found),
-                Err(error) if is_mirror => tracing::info!("mirror {host} did not help: {error}"),
+                Err(error) if is_mirror => tracing::info!("mirror {host} failed: {error}"),
                 Err(error) => why = error,
             }
         }
@@ -120,30 +120,30 @@ impl Store {
         host: &str,
         reference: &Reference,
         registries: &Registries,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Found, NotFound> {
         let workers = Workers::default();
-        let asked = async {
+        let request = async {
             let source = Source::connect(self, host, reference, registries, &workers).await;
             let source = source.map_err(|error| NotFound { lacks: false, words: error.to_string() })?;
             match source.remote.digest(&source.name()).await {
                 Ok(digest) => Ok((source, digest)),
-                Err(trouble) => {
-                    let lacks = matches!(trouble, Trouble::Said { status: 404, .. });
-                    Err(NotFound { lacks, words: source.failed(&trouble).to_string() })
+                Err(request_error) => {
+                    let lacks = matches!(request_error, RequestError::Status { status: 404, .. });
+                    Err(NotFound { lacks, words: source.failed(&request_error).to_string() })
                 }
             }
         };
-        let Ok(answer) = tokio::time::timeout(patience, asked).await else {
-            let (name, seconds) = (reference.familiar(), patience.as_secs());
-            let words = format!("{host} does not say within {seconds} s what `{name}` is");
-            registries.silent.failed(host, patience, &words);
+        let Ok(response) = tokio::time::timeout(timeout, request).await else {
+            let (name, seconds) = (reference.familiar(), timeout.as_secs());
+            let words = format!("timed out after {seconds} s resolving `{name}` at {host}");
+            registries.unresponsive.failed(host, timeout, &words);
             return Err(NotFound { lacks: false, words });
         };
-        let (source, digest) = answer?;
-        registries.silent.answered(host);
-        // Without an answer, each node finds out whether it can run the image.
-        let platforms = tokio::time::timeout(DETAILS, source.platforms(&digest)).await;
+        let (source, digest) = response?;
+        registries.unresponsive.record_success(host);
+        // Without the platform list, each node checks whether it can run the image.
+        let platforms = tokio::time::timeout(PLATFORMS_TIMEOUT, source.platforms(&digest)).await;
         let platforms = platforms.ok().and_then(Result::ok).unwrap_or_default();
         Ok(Found { digest, platforms, host: host.to_owned() })
     }
@@ -155,12 +155,12 @@ mod tests {
 
     #[test]
     fn only_a_registry_that_failed_slowly_is_not_asked_again() {
-        let silent = Silent::default();
-        silent.failed("fast", Duration::from_millis(3), "refused");
-        silent.failed("slow", ANSWER, "it does not answer");
-        assert_eq!(silent.words("fast"), None);
-        assert!(silent.clone().words("slow").is_some_and(|words| words.starts_with("it does not answer; ")));
-        silent.answered("slow");
-        assert_eq!(silent.words("slow"), None);
+        let unresponsive = UnresponsiveHosts::default();
+        unresponsive.failed("fast", Duration::from_millis(3), "refused");
+        unresponsive.failed("slow", RESOLVE_TIMEOUT, "it does not answer");
+        assert_eq!(unresponsive.words("fast"), None);
+        assert!(unresponsive.clone().words("slow").is_some_and(|words| words.starts_with("it does not answer (")));
+        unresponsive.record_success("slow");
+        assert_eq!(unresponsive.words("slow"), None);
     }
 }

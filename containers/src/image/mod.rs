@@ -39,7 +39,7 @@ pub use digest::Digest;
 pub use evict::Evictable;
 pub use incoming::{IncomingBlob, SoFar};
 pub use load::Loaded;
-pub use lookup::{Found, NotFound, Silent};
+pub use lookup::{Found, NotFound, UnresponsiveHosts};
 pub use neighbours::{Neighbours, NodeAddress, Pieces, Turn};
 pub use platform::{NotAPlatform, Platform};
 pub use pull::Progress;
@@ -57,12 +57,12 @@ use std::io;
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the names and types say it")]
 pub enum Error {
-    /// The text is no image name.
+    /// The string is not a valid image reference.
     #[error(transparent)]
     Reference(#[from] ReferenceError),
-    #[error("no image `{0}` on this machine: fetch it with `rswarm image pull` or `rswarm image load`")]
+    #[error("no image `{0}` on this node: get it with `rswarm image pull` or `rswarm image load`")]
     NotFound(String),
-    #[error("`{0}` is the beginning of several image ids: give more of it")]
+    #[error("image ID prefix `{0}` is ambiguous: use a longer prefix")]
     Ambiguous(String),
     #[error("image `{image}` is used by {holders}: remove them first, or force the removal")]
     InUse {
@@ -71,10 +71,10 @@ pub enum Error {
         /// The containers that use it, comma separated.
         holders: String,
     },
-    /// The bytes are damaged, malicious or do not match their digest.
+    /// The data is corrupt, malicious or does not match its digest.
     #[error("{what}: {why}")]
     Refused { what: String, why: String },
-    /// The registry could not be reached, or refused the request.
+    /// The registry could not be reached, or rejected the request.
     #[error("cannot {act} {registry}: {why}")]
     Registry {
         /// The attempted operation, for example: pull `nginx` from.
@@ -91,13 +91,13 @@ pub enum Error {
 /// A result of this module.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Adds the attempted operation to an error of the operating system.
-trait Doing<T> {
-    fn doing(self, what: impl FnOnce() -> String) -> Result<T>;
+/// Adds the attempted operation to an I/O error.
+trait IoContext<T> {
+    fn io_context(self, what: impl FnOnce() -> String) -> Result<T>;
 }
 
-impl<T, E: Into<io::Error>> Doing<T> for std::result::Result<T, E> {
-    fn doing(self, what: impl FnOnce() -> String) -> Result<T> {
+impl<T, E: Into<io::Error>> IoContext<T> for std::result::Result<T, E> {
+    fn io_context(self, what: impl FnOnce() -> String) -> Result<T> {
         self.map_err(|error| Error::Io { what: what(), source: error.into() })
     }
 }

@@ -1,5 +1,5 @@
-//! Copies blobs from other nodes before a registry is asked. Their bytes are accepted only if the digest is
-//! right; a node that sends anything else is avoided for some time.
+//! Fetches blobs from peer nodes before falling back to a registry. A blob is accepted only if its digest matches;
+//! a peer that sends anything else is avoided for some time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -13,31 +13,31 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 
 use super::pull::{Progress, Report, Workers};
-use super::scratch::is_disk;
+use super::scratch::is_disk_error;
 use super::store::DOCUMENT_MAX;
-use super::{Digest, Doing, Result, Store};
+use super::{Digest, IoContext, Result, Store};
 
 /// How long a node that has sent wrong bytes is avoided.
-const AVOID: Duration = Duration::from_secs(600);
-/// The most such nodes that are remembered.
+const AVOID_DURATION: Duration = Duration::from_secs(600);
+/// The maximum number of avoided nodes that are tracked.
 const AVOIDED_MAX: usize = 1000;
-/// How long to wait for a turn while other nodes fetch a blob: this time, and a second more for each so many
-/// bytes.
-const WAIT: Duration = Duration::from_secs(20);
-const WAIT_BYTES_A_SECOND: u64 = 1 << 20;
-/// A node that sends nothing for this long is given up.
-const SILENCE: Duration = Duration::from_secs(10);
-/// How often a turn is requested again, after none of the suggested nodes could send the blob.
-const TURNS: usize = 4;
+/// How long to wait for a download permit while other nodes fetch a blob: the base timeout, plus the time that the
+/// blob takes at this rate.
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(20);
+const DOWNLOAD_RATE_MIN: u64 = 1 << 20;
+/// A transfer is aborted if the peer sends nothing for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How many permits are requested while none of the suggested peers can send the blob.
+const PERMIT_ATTEMPTS: usize = 4;
 
 /// The connections to other nodes.
 pub trait Neighbours: Send + Sync + 'static {
-    /// Waits for this node's turn to fetch a blob. None: no manager gives turns. The nodes in `except` could
-    /// not send the blob.
+    /// Waits for a permit to download a blob. Returns `None` if no manager issues permits. The nodes in `except`
+    /// failed to send the blob.
     fn turn<'a>(&'a self, digest: &'a Digest, except: &'a BTreeSet<String>) -> BoxFuture<'a, Option<Turn>>;
 
     /// Requests a blob from a node.
-    fn fetch<'a>(&'a self, place: &'a NodeAddress, digest: &'a Digest) -> BoxFuture<'a, io::Result<Pieces>>;
+    fn fetch<'a>(&'a self, peer: &'a NodeAddress, digest: &'a Digest) -> BoxFuture<'a, io::Result<Pieces>>;
 }
 
 /// A node and its address.
@@ -45,24 +45,24 @@ pub type NodeAddress = (String, String);
 /// The bytes of a blob as they arrive.
 pub type Pieces = BoxStream<'static, io::Result<Bytes>>;
 
-/// This node's turn to fetch a blob. It ends when this is dropped.
+/// This node's permit to download a blob. Dropping it releases the permit.
 pub struct Turn {
-    /// Nodes that have the blob, in the order in which they should be asked.
-    pub places: Vec<NodeAddress>,
+    /// Nodes that have the blob, in the order in which they should be tried.
+    pub holders: Vec<NodeAddress>,
     coming: Option<Box<dyn FnOnce() + Send + Sync>>,
     fetched: Box<dyn FnOnce() + Send + Sync>,
 }
 
 impl Turn {
-    /// `fetched` reports that this node has the whole blob, by means of `held`, which is kept until then.
-    /// `coming` reports that it has the beginning, and passes on the rest as it arrives.
+    /// `fetched` reports that this node has the complete blob; it receives `held`, which is retained until then.
+    /// `coming` reports that the download has started, so this node can relay the blob as it arrives.
     pub fn new<H: Send + Sync + 'static>(
-        places: Vec<NodeAddress>,
+        holders: Vec<NodeAddress>,
         held: H,
         coming: impl FnOnce() + Send + Sync + 'static,
         fetched: impl FnOnce(H) + Send + Sync + 'static,
     ) -> Self {
-        Self { places, coming: Some(Box::new(coming)), fetched: Box::new(move || fetched(held)) }
+        Self { holders, coming: Some(Box::new(coming)), fetched: Box::new(move || fetched(held)) }
     }
 
     /// Reports that the first bytes have arrived and can be read from the store. Only the first call has an
@@ -79,110 +79,110 @@ impl Turn {
 }
 
 /// The result of looking for a blob on other nodes.
-pub(super) enum Brought {
+pub(super) enum PeerFetch {
     /// The blob is in the store.
     Here,
-    /// No node has the blob. If there is a turn, other nodes wait for this one to fetch it.
+    /// No peer has the blob. If there is a permit, other nodes are waiting for this one to fetch it.
     Not(Option<Turn>),
 }
 
 /// The connections to other nodes, with those to avoid.
-pub(super) struct Neighbourhood {
+pub(super) struct PeerFetcher {
     neighbours: Arc<dyn Neighbours>,
     avoided: Mutex<BTreeMap<String, Instant>>,
 }
 
 /// The reason why a node did not send a blob.
-enum Failed {
-    /// The node sent other bytes.
-    Wrong(String),
+enum PeerError {
+    /// The node sent data that does not match the digest or size.
+    Corrupt(String),
     /// The transfer was interrupted, or the node does not have the blob.
-    Gone(io::Error),
+    Unavailable(io::Error),
 }
 
-impl Neighbourhood {
+impl PeerFetcher {
     pub fn new(neighbours: Arc<dyn Neighbours>) -> Self {
         Self { neighbours, avoided: Mutex::default() }
     }
 
     /// Copies a blob of `size` bytes, or a document of unknown size, into the store.
-    pub async fn bring(
+    pub async fn fetch_blob(
         &self,
         store: &Store,
         workers: &Workers,
         digest: &Digest,
         size: Option<u64>,
         report: Option<Report<'_>>,
-    ) -> Result<Brought> {
+    ) -> Result<PeerFetch> {
         if store.has_blob(digest) {
-            return Ok(Brought::Here);
+            return Ok(PeerFetch::Here);
         }
         let mut except = self.avoided();
-        for _ in 0..TURNS {
-            let Some(mut turn) = patient(size, self.neighbours.turn(digest, &except)).await else { break };
+        for _ in 0..PERMIT_ATTEMPTS {
+            let Some(mut permit) = with_permit_timeout(size, self.neighbours.turn(digest, &except)).await else { break };
             // Another pull on this node may have fetched the blob meanwhile.
             if store.has_blob(digest) {
-                turn.fetched();
-                return Ok(Brought::Here);
+                permit.fetched();
+                return Ok(PeerFetch::Here);
             }
-            if turn.places.is_empty() {
-                return Ok(Brought::Not(Some(turn)));
+            if permit.holders.is_empty() {
+                return Ok(PeerFetch::Not(Some(permit)));
             }
-            for place in std::mem::take(&mut turn.places) {
-                let node = &place.0;
-                match self.bring_from(store, workers, &place, &mut turn, digest, (size, report)).await? {
+            for peer in std::mem::take(&mut permit.holders) {
+                let node = &peer.0;
+                match self.fetch_from_peer(store, workers, &peer, &mut permit, digest, (size, report)).await? {
                     Ok(()) => {
-                        turn.fetched();
-                        return Ok(Brought::Here);
+                        permit.fetched();
+                        return Ok(PeerFetch::Here);
                     }
-                    Err(Failed::Gone(error)) => tracing::debug!(node, %digest, %error, "node sent no blob"),
-                    Err(Failed::Wrong(what)) => {
-                        tracing::warn!(node, %digest, what, "a node has damaged blobs and is not asked any more");
+                    Err(PeerError::Unavailable(error)) => tracing::debug!(node, %digest, %error, "node sent no blob"),
+                    Err(PeerError::Corrupt(what)) => {
+                        tracing::warn!(node, %digest, what, "peer sent a corrupt blob; no longer fetching from it");
                         self.avoid(node);
                     }
                 }
                 except.insert(node.clone());
             }
         }
-        Ok(Brought::Not(None))
+        Ok(PeerFetch::Not(None))
     }
 
-    async fn bring_from(
+    async fn fetch_from_peer(
         &self,
         store: &Store,
         workers: &Workers,
-        place: &NodeAddress,
-        turn: &mut Turn,
+        peer: &NodeAddress,
+        permit: &mut Turn,
         digest: &Digest,
         (size, report): (Option<u64>, Option<Report<'_>>),
-    ) -> Result<Result<(), Failed>> {
+    ) -> Result<Result<(), PeerError>> {
         let mut ingest = store.ingest(size.unwrap_or(DOCUMENT_MAX))?;
-        let opened = in_time(self.neighbours.fetch(place, digest)).await;
-        let mut pieces = match opened {
-            Ok(pieces) => pieces,
-            Err(error) => return Ok(Err(Failed::Gone(error))),
+        let opened = with_idle_timeout(self.neighbours.fetch(peer, digest)).await;
+        let mut chunks = match opened {
+            Ok(chunks) => chunks,
+            Err(error) => return Ok(Err(PeerError::Unavailable(error))),
         };
         let mut since = Instant::now();
-        while let Some(piece) = in_time(async { pieces.next().await.transpose() }).await.transpose() {
-            let piece = match piece {
-                Ok(piece) if piece.is_empty() && since.elapsed() > WAIT => {
-                    let waited = io::Error::new(io::ErrorKind::TimedOut, "nothing comes to it, either");
-                    return Ok(Err(Failed::Gone(waited)));
+        while let Some(chunk) = with_idle_timeout(async { chunks.next().await.transpose() }).await.transpose() {
+            let chunk = match chunk {
+                Ok(chunk) if chunk.is_empty() && since.elapsed() > PERMIT_TIMEOUT => {
+                    let waited = io::Error::new(io::ErrorKind::TimedOut, "the peer's own download has stalled");
+                    return Ok(Err(PeerError::Unavailable(waited)));
                 }
-                Ok(piece) if piece.is_empty() => continue,
-                Ok(piece) => piece,
-                Err(error) => return Ok(Err(Failed::Gone(error))),
+                Ok(chunk) if chunk.is_empty() => continue,
+                Ok(chunk) => chunk,
+                Err(error) => return Ok(Err(PeerError::Unavailable(error))),
             };
             since = Instant::now();
-            match ingest.write_all(&piece) {
+            match ingest.write_all(&chunk) {
                 Ok(()) => {
-                    ingest.show(digest);
-                    turn.coming();
+                    ingest.announce(digest);
+                    permit.coming();
                 }
-                Err(error) if is_disk(&error) => {
-                    return Err(error).doing(|| format!("store blob {digest}"));
+                Err(error) if is_disk_error(&error) => {
+                    return Err(error).io_context(|| format!("store blob {digest}"));
                 }
-                Err(error) => return Ok(Err(Failed::Wrong(error.to_string()))),
+                Err(error) => return Ok(Err(PeerError::Corrupt(error.to_string()))),
             }
             if let (Some(report), Some(total)) = (report, size) {
                 report(Progress::Downloading { layer: digest.clone(), done: ingest.size(), total });
@@ -191,14 +191,14 @@ impl Neighbourhood {
         let expected = digest.clone();
         match workers.run(move || ingest.commit(Some(&expected))).await {
             Ok(_) => Ok(Ok(())),
-            Err(super::Error::Refused { why, .. }) => Ok(Err(Failed::Wrong(why))),
+            Err(super::Error::Refused { why, .. }) => Ok(Err(PeerError::Corrupt(why))),
             Err(error) => Err(error),
         }
     }
 
     fn avoided(&self) -> BTreeSet<String> {
         let mut avoided = self.avoided.lock().unwrap_or_else(PoisonError::into_inner);
-        avoided.retain(|_, since| since.elapsed() < AVOID);
+        avoided.retain(|_, since| since.elapsed() < AVOID_DURATION);
         avoided.keys().cloned().collect()
     }
 
@@ -210,14 +210,14 @@ impl Neighbourhood {
     }
 }
 
-/// Limits the wait for a turn. The node that fetches the blob first may have failed or be slow on purpose,
-/// and the registry can still be asked.
-async fn patient(size: Option<u64>, turn: impl Future<Output = Option<Turn>>) -> Option<Turn> {
-    let more = size.unwrap_or(DOCUMENT_MAX) / WAIT_BYTES_A_SECOND;
-    tokio::time::timeout(WAIT + Duration::from_secs(more), turn).await.ok().flatten()
+/// Limits the wait for a download permit. The node that fetches the blob first may have failed or be deliberately
+/// slow, and the registry is still available as a fallback.
+async fn with_permit_timeout(size: Option<u64>, permit: impl Future<Output = Option<Turn>>) -> Option<Turn> {
+    let more = size.unwrap_or(DOCUMENT_MAX) / DOWNLOAD_RATE_MIN;
+    tokio::time::timeout(PERMIT_TIMEOUT + Duration::from_secs(more), permit).await.ok().flatten()
 }
 
-async fn in_time<T>(work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    let silent = || io::Error::new(io::ErrorKind::TimedOut, "it sends nothing");
-    tokio::time::timeout(SILENCE, work).await.unwrap_or_else(|_| Err(silent()))
+async fn with_idle_timeout<T>(work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let silent = || io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for data from the peer");
+    tokio::time::timeout(IDLE_TIMEOUT, work).await.unwrap_or_else(|_| Err(silent()))
 }

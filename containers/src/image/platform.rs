@@ -1,4 +1,4 @@
-//! The platforms that images are made for.
+//! Image platforms: operating system, architecture and variant.
 
 use std::fmt;
 use std::str::FromStr;
@@ -21,9 +21,9 @@ pub struct Platform {
     pub variant: String,
 }
 
-/// The error for a text that names no platform.
+/// The error for a string that is not a platform.
 #[derive(Debug, thiserror::Error)]
-#[error("`{0}` is not a platform; write for example linux/amd64 or linux/arm/v7")]
+#[error("`{0}` is not a platform; expected for example linux/amd64 or linux/arm/v7")]
 pub struct NotAPlatform(String);
 
 impl Platform {
@@ -38,9 +38,9 @@ impl Platform {
             return None;
         }
         // Some indices give arm64 the variant v8, others none: there is no other variant yet.
-        let plain = |variant: &str| variant.is_empty() || self.architecture == "arm64" && variant == "v8";
+        let is_default = |variant: &str| variant.is_empty() || self.architecture == "arm64" && variant == "v8";
         match (&*self.variant, &*offered.variant) {
-            (ours, theirs) if ours == theirs || plain(ours) && plain(theirs) => Some(0),
+            (ours, theirs) if ours == theirs || is_default(ours) && is_default(theirs) => Some(0),
             (_, "") => Some(1),
             // Every machine runs the first variant of amd64; for a later one it may be too old.
             ("", theirs) if self.architecture == "amd64" => Some(level(theirs).saturating_sub(1)),
@@ -67,8 +67,8 @@ impl FromStr for Platform {
         let mut parts = text.split('/').map(str::to_ascii_lowercase);
         let mut next = || {
             let part = parts.next()?;
-            let sound = !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
-            Some(if sound { Ok(part) } else { Err(error()) })
+            let is_valid = !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
+            Some(if is_valid { Ok(part) } else { Err(error()) })
         };
         let (Some(os), Some(architecture), variant, None) = (next(), next(), next(), next()) else {
             return Err(error());

@@ -15,27 +15,27 @@ use tokio_util::task::TaskTracker;
 
 use rswarm_control::model;
 
-use super::attempts::Attempts;
+use super::attempts::Backoff;
 use super::incoming::Follower;
 use super::load::{Descriptor, Manifest, UNPACKERS, distinct};
-use super::lookup::Silent;
-use super::neighbours::{Brought, Neighbourhood, Turn};
-use super::registry::{Remote, Trouble};
-use super::scratch::{Adding, Ingest, is_disk};
+use super::lookup::UnresponsiveHosts;
+use super::neighbours::{PeerFetch, PeerFetcher, Turn};
+use super::registry::{Remote, RequestError};
+use super::scratch::{AddLock, Ingest, is_disk_error};
 use super::store::DOCUMENT_MAX;
 use super::{
-    Digest, Doing, Error, Image, Platform, Reference, Registries, Result, Store, credentials, refused,
+    Digest, IoContext, Error, Image, Platform, Reference, Registries, Result, Store, credentials, refused,
 };
 
-/// Blobs fetched at the same time; the number is Docker's.
+/// The number of concurrent blob downloads, which matches Docker's default.
 pub(super) const DOWNLOADS: usize = 3;
-const FIRST_PAUSE: Duration = Duration::from_millis(200);
-/// How long a node that the registry refuses, or does not answer, waits for other nodes to fetch the image:
-/// from the beginning, and since another node last sent it a blob.
-const OTHERS_BEGIN: Duration = Duration::from_secs(5);
-const OTHERS_GO_ON: Duration = Duration::from_secs(20);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// The most layers of an image, more than overlayfs can stack.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(200);
+/// How long a node waits for peers to fetch the image when the registry denies it access or is unreachable: from the
+/// start of the pull, and since a peer last sent it a blob.
+const PEER_START_TIMEOUT: Duration = Duration::from_secs(5);
+const PEER_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
+/// The maximum number of layers in an image, which is more than overlayfs can stack.
 const LAYERS_MAX: usize = 500;
 
 /// The progress of a pull.
@@ -67,7 +67,7 @@ pub enum Progress {
 
 pub(super) type Report<'a> = &'a (dyn Fn(Progress) + Send + Sync);
 
-/// The most platforms of an image that are recorded.
+/// The maximum number of platforms recorded for an image.
 const PLATFORMS_MAX: usize = 32;
 
 impl Store {
@@ -77,7 +77,7 @@ impl Store {
     /// the future is dropped, complete blobs stay until the next sweep.
     ///
     /// # Errors
-    /// [`Error::Registry`] if the registry cannot be reached, does not have the image or refuses it;
+    /// [`Error::Registry`] if the registry is unreachable, does not have the image or denies access;
     /// [`Error::Refused`] if its bytes do not match their digest.
     pub async fn pull(
         &self,
@@ -116,16 +116,16 @@ impl Store {
         self.fetch(platform, reference, registries, true, &report).await
     }
 
-    /// The future is boxed, so that this crate compiles it, and not each one that awaits it, for each kind of `report`.
+    /// Boxed, so that the future is compiled once here instead of in every caller and for every type of `report`.
     fn fetch<'a>(
         &'a self,
         platform: &'a Platform,
         reference: &'a Reference,
         registries: &'a Registries,
-        only_near: bool,
+        peers_only: bool,
         report: Report<'a>,
     ) -> BoxFuture<'a, Result<Image>> {
-        Box::pin(self.fetch_from_any(platform, reference, registries, only_near, report))
+        Box::pin(self.fetch_from_any(platform, reference, registries, peers_only, report))
     }
 
     async fn fetch_from_any(
@@ -133,33 +133,33 @@ impl Store {
         platform: &Platform,
         reference: &Reference,
         registries: &Registries,
-        only_near: bool,
+        peers_only: bool,
         report: Report<'_>,
     ) -> Result<Image> {
         if super::is_builtin(reference) {
             let (store, reference) = (self.clone(), reference.clone());
             return Workers::default().run(move || store.builtin(&reference)).await;
         }
-        let turn = self.turn(reference);
-        let _turn = turn.lock().await;
+        let lock = self.pull_lock(reference);
+        let _guard = lock.lock().await;
         let workers = Workers::adding(self).await?;
         let mut result = Err(Error::NotFound(reference.to_string()));
         for host in registries.hosts(reference.registry()) {
-            if host != reference.registry() && registries.silent.words(&host).is_some() {
+            if host != reference.registry() && registries.unresponsive.words(&host).is_some() {
                 continue;
             }
             let source = Source::connect(self, &host, reference, registries, &workers).await;
             result = match source {
                 Ok(mut source) => {
-                    source.neighbourhood = self.inner.neighbourhood.load_full();
-                    source.only_near = only_near;
+                    source.peer_fetcher = self.inner.peer_fetcher.load_full();
+                    source.peers_only = peers_only;
                     self.pull_from(&source, platform, report).await
                 }
                 Err(error) => Err(error),
             };
             match &result {
                 Err(error) if host != reference.registry() => {
-                    tracing::info!("mirror {host} did not help: {error}")
+                    tracing::info!("mirror {host} failed: {error}")
                 }
                 _ => break,
             }
@@ -167,7 +167,7 @@ impl Store {
         workers.finish().await;
         if matches!(&result, Err(Error::Io { source, .. }) if source.kind() == std::io::ErrorKind::StorageFull)
         {
-            self.inner.did_not_fit.store(Some(Arc::new(reference.clone())));
+            self.inner.last_disk_full.store(Some(Arc::new(reference.clone())));
         }
         if result.is_err() {
             let store = self.clone();
@@ -177,15 +177,15 @@ impl Store {
     }
 
     /// The lock that allows one pull of a name at a time.
-    fn turn(&self, reference: &Reference) -> Arc<tokio::sync::Mutex<()>> {
+    fn pull_lock(&self, reference: &Reference) -> Arc<tokio::sync::Mutex<()>> {
         let mut pulls = self.inner.pulls.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        pulls.retain(|_, turn| turn.strong_count() > 0);
-        if let Some(turn) = pulls.get(reference).and_then(std::sync::Weak::upgrade) {
-            return turn;
+        pulls.retain(|_, lock| lock.strong_count() > 0);
+        if let Some(lock) = pulls.get(reference).and_then(std::sync::Weak::upgrade) {
+            return lock;
         }
-        let turn = Arc::default();
-        pulls.insert(reference.clone(), Arc::downgrade(&turn));
-        turn
+        let lock = Arc::default();
+        pulls.insert(reference.clone(), Arc::downgrade(&lock));
+        lock
     }
 
     async fn pull_from(&self, source: &Source<'_>, platform: &Platform, report: Report<'_>) -> Result<Image> {
@@ -194,14 +194,14 @@ impl Store {
         let mut digest = top.clone();
         if manifest.config.is_none() {
             let what = format!("image `{}`", reference.familiar());
-            digest = manifest.for_machine(&what, platform)?.digest.clone();
+            digest = manifest.for_platform(&what, platform)?.digest.clone();
             (_, manifest) = source.manifest(Some(&digest)).await?;
         }
         let Some(config) = manifest.config.clone() else {
-            return refused(format!("manifest {digest}"), "it is not an image's manifest");
+            return refused(format!("manifest {digest}"), "not an image manifest");
         };
         if manifest.layers.len() > LAYERS_MAX {
-            return refused(format!("manifest {digest}"), format!("it has more than {LAYERS_MAX} layers"));
+            return refused(format!("manifest {digest}"), format!("too many layers (maximum {LAYERS_MAX})"));
         }
         report(Progress::Resolved {
             digest: top.clone(),
@@ -219,7 +219,7 @@ impl Store {
             .await?;
         if diff_ids.len() != manifest.layers.len() {
             let why =
-                format!("it has {} layers, its configuration {}", manifest.layers.len(), diff_ids.len());
+                format!("the manifest has {} layers, but the image configuration has {}", manifest.layers.len(), diff_ids.len());
             return refused(format!("manifest {digest}"), why);
         }
 
@@ -241,11 +241,11 @@ impl Store {
         let mut layers = distinct(manifest.layers.clone().into_iter().zip(diff_ids), |(layer, diff_id)| {
             (layer.digest.clone(), diff_id.clone())
         });
-        if source.neighbourhood.is_some() {
+        if source.peer_fetcher.is_some() {
             // In a different order on each node, so that nodes that pull the same image at once can copy from
             // each other.
-            let chance = RandomState::new();
-            layers.sort_by_cached_key(|(layer, _)| chance.hash_one(layer.digest.as_str()));
+            let random_state = RandomState::new();
+            layers.sort_by_cached_key(|(layer, _)| random_state.hash_one(layer.digest.as_str()));
         }
         futures_util::stream::iter(layers.into_iter().map(fetch))
             .buffer_unordered(DOWNLOADS.min(UNPACKERS))
@@ -273,12 +273,12 @@ impl Store {
         diff_id: &Digest,
         report: Report<'_>,
     ) -> Result<bool> {
-        let (begun, workers) = (AtomicBool::new(false), source.workers);
+        let (started, workers) = (AtomicBool::new(false), source.workers);
         let mut early = pin!(async {
-            let coming = Follower::new(self.comes(&layer.digest).await, Handle::current());
-            begun.store(true, Ordering::Relaxed);
+            let coming = Follower::new(self.wait_for_incoming(&layer.digest).await, Handle::current());
+            started.store(true, Ordering::Relaxed);
             let (store, blob, diff_id) = (self.clone(), layer.digest.clone(), diff_id.clone());
-            workers.run(move || store.unpack_as_it_comes(coming, &blob, &diff_id)).await
+            workers.run(move || store.unpack_streaming(coming, &blob, &diff_id)).await
         });
         let mut fetched = pin!(source.blob(layer, self.inner.limits.blob_bytes, Some(report)));
         let mut done = None;
@@ -294,7 +294,7 @@ impl Store {
         report(Progress::Unpacking(layer.digest.clone()));
         let done = match done {
             Some(done) => done,
-            None if begun.load(Ordering::Relaxed) => early.await,
+            None if started.load(Ordering::Relaxed) => early.await,
             None => return Ok(false),
         };
         // On an error, the caller unpacks the complete blob again, and reports what is wrong.
@@ -302,11 +302,11 @@ impl Store {
     }
 }
 
-/// Runs blocking work on the disk. The right to add to the store is held until all work has ended, even if
-/// the pull is dropped meanwhile.
+/// Runs blocking disk I/O. The store's shared lock is held until all work has finished, even if the pull is
+/// dropped meanwhile.
 #[derive(Default)]
 pub(super) struct Workers {
-    adding: Option<Arc<Adding>>,
+    adding: Option<Arc<AddLock>>,
     tracker: TaskTracker,
 }
 
@@ -337,13 +337,13 @@ impl Workers {
             Err(error) => match error.try_into_panic() {
                 Ok(panic) => std::panic::resume_unwind(panic),
                 Err(_) => {
-                    Err(std::io::Error::other("this program is shutting down")).doing(|| "finish".into())
+                    Err(std::io::Error::other("rswarm is shutting down")).io_context(|| "finish".into())
                 }
             },
         }
     }
 
-    /// Waits for work that goes on after a failure, then gives up the right to add.
+    /// Waits for work that is still running after a failure, then releases the store's shared lock.
     pub async fn finish(self) {
         self.tracker.close();
         self.tracker.wait().await;
@@ -357,13 +357,13 @@ pub(super) struct Source<'a> {
     pub remote: Remote,
     host: &'a str,
     workers: &'a Workers,
-    neighbourhood: Option<Arc<Neighbourhood>>,
-    /// Only other nodes are asked, and not the registry.
-    only_near: bool,
-    silent: Silent,
-    begun: Instant,
+    peer_fetcher: Option<Arc<PeerFetcher>>,
+    /// Fetch only from peers, never from the registry.
+    peers_only: bool,
+    unresponsive: UnresponsiveHosts,
+    started: Instant,
     /// The time at which another node last sent a part of the image.
-    helped: Mutex<Option<Instant>>,
+    last_peer_blob: Mutex<Option<Instant>>,
 }
 
 impl<'a> Source<'a> {
@@ -378,9 +378,9 @@ impl<'a> Source<'a> {
         // A credential helper may take long.
         let credentials = workers.run(move || Ok(credentials::find_all(&settings, &registry))).await?;
         let remote = Remote::new(host, reference.repository(), "pull", registries, credentials)?;
-        let (silent, begun, helped) = (registries.silent.clone(), Instant::now(), Mutex::default());
-        let (neighbourhood, only_near) = (None, false);
-        Ok(Self { store, reference, remote, host, workers, neighbourhood, only_near, silent, begun, helped })
+        let (unresponsive, started, last_peer_blob) = (registries.unresponsive.clone(), Instant::now(), Mutex::default());
+        let (peer_fetcher, peers_only) = (None, false);
+        Ok(Self { store, reference, remote, host, workers, peer_fetcher, peers_only, unresponsive, started, last_peer_blob })
     }
 
     /// The image's tag or digest within its repository.
@@ -391,58 +391,58 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// The error for the user. A registry that has failed slowly is not asked again for a while.
-    pub fn failed(&self, trouble: &Trouble) -> Error {
+    /// Converts a request error for the user. A registry that was slow to fail is skipped for a while.
+    pub fn failed(&self, request_error: &RequestError) -> Error {
         let error = Error::Registry {
             act: format!("pull `{}` from", self.reference.familiar()),
             registry: self.host.into(),
-            why: words(trouble, self.host),
+            why: words(request_error, self.host),
         };
-        if matches!(trouble, Trouble::Unreachable { .. } | Trouble::Broken(_)) {
-            self.silent.failed(self.host, self.begun.elapsed(), &error.to_string());
+        if matches!(request_error, RequestError::Unreachable { .. } | RequestError::Interrupted(_)) {
+            self.unresponsive.failed(self.host, self.started.elapsed(), &error.to_string());
         }
         error
     }
 
     /// Whether another node, which may have credentials or a route to the registry, could be fetching the
     /// blobs that this one needs.
-    fn others_may(&self) -> bool {
-        let helped = *self.helped.lock().unwrap_or_else(PoisonError::into_inner);
-        self.neighbourhood.is_some()
-            && match helped {
-                Some(at) => at.elapsed() < OTHERS_GO_ON,
-                None => self.begun.elapsed() < OTHERS_BEGIN,
+    fn peers_may_fetch(&self) -> bool {
+        let last_peer_blob = *self.last_peer_blob.lock().unwrap_or_else(PoisonError::into_inner);
+        self.peer_fetcher.is_some()
+            && match last_peer_blob {
+                Some(at) => at.elapsed() < PEER_IDLE_TIMEOUT,
+                None => self.started.elapsed() < PEER_START_TIMEOUT,
             }
     }
 
-    /// Whether to leave a blob to other nodes, because the registry refuses or does not answer this one.
-    /// `trouble` is the registry's error; none before it is asked. The caller then gives up its turn, pauses,
-    /// and asks the other nodes again.
-    fn is_for_others(&self, trouble: Option<&Trouble>) -> bool {
-        let ours_alone = match trouble {
-            Some(trouble) => matches!(trouble, Trouble::Denied { .. } | Trouble::Unreachable { .. }),
-            None => self.silent.words(self.host).is_some(),
+    /// Whether to leave a blob to peers, because the registry denies this node access or is unreachable from it.
+    /// `error` is the registry's error, or `None` before the first request. The caller then releases its permit,
+    /// backs off, and tries the peers again.
+    fn should_defer_to_peers(&self, error: Option<&RequestError>) -> bool {
+        let is_local_failure = match error {
+            Some(error) => matches!(error, RequestError::Denied { .. } | RequestError::Unreachable { .. }),
+            None => self.unresponsive.words(self.host).is_some(),
         };
-        // After a mirror has failed, the registry itself is asked.
-        ours_alone && self.host == self.reference.registry() && self.others_may()
+        // When a mirror fails, the registry itself is tried next.
+        is_local_failure && self.host == self.reference.registry() && self.peers_may_fetch()
     }
 
-    /// Whether to repeat the request for a manifest. A mirror that cannot be reached is not waited for, because
-    /// the registry is asked next. If the digest is known, other nodes may have the manifest.
-    fn is_worth_a_wait(&self, trouble: &Trouble, is_known: bool) -> bool {
+    /// Whether to retry a manifest request. An unreachable mirror is not retried, because the registry is tried
+    /// next. If the digest is known, peers may have the manifest.
+    fn should_retry(&self, error: &RequestError, has_digest: bool) -> bool {
         let is_mirror = self.host != self.reference.registry();
-        let is_next_asked = is_mirror && matches!(trouble, Trouble::Unreachable { .. });
-        trouble.may_pass() && !is_next_asked && !(is_known && self.is_for_others(Some(trouble)))
+        let has_fallback = is_mirror && matches!(error, RequestError::Unreachable { .. });
+        error.is_transient() && !has_fallback && !(has_digest && self.should_defer_to_peers(Some(error)))
     }
 
     /// Fetches and stores the manifest for the reference, or the one with the given digest.
     async fn manifest(&self, digest: Option<&Digest>) -> Result<(Digest, Manifest)> {
         let name = digest.map_or_else(|| self.name(), ToString::to_string);
-        let mut pause = FIRST_PAUSE;
-        let (bytes, turn) = loop {
-            let turn = match digest.or(self.reference.digest()) {
-                Some(digest) => match self.near(digest, None, None).await? {
-                    Brought::Here => {
+        let mut pause = INITIAL_BACKOFF;
+        let (bytes, permit) = loop {
+            let permit = match digest.or(self.reference.digest()) {
+                Some(digest) => match self.fetch_from_peers(digest, None, None).await? {
+                    PeerFetch::Here => {
                         let (store, digest) = (self.store.clone(), digest.clone());
                         let read = move || {
                             let manifest =
@@ -451,66 +451,66 @@ impl<'a> Source<'a> {
                         };
                         return self.workers.run(read).await;
                     }
-                    Brought::Not(turn) => turn,
+                    PeerFetch::Not(permit) => permit,
                 },
                 None => None,
             };
-            let is_known = digest.or(self.reference.digest()).is_some();
-            if !(is_known && self.is_for_others(None)) {
-                match self.manifest_there(&name, is_known).await {
-                    Ok(bytes) => break (bytes, turn),
-                    Err(trouble) if is_known && self.is_for_others(Some(&trouble)) => {}
-                    Err(trouble) => return Err(self.failed(&trouble)),
+            let has_digest = digest.or(self.reference.digest()).is_some();
+            if !(has_digest && self.should_defer_to_peers(None)) {
+                match self.manifest_from_registry(&name, has_digest).await {
+                    Ok(bytes) => break (bytes, permit),
+                    Err(error) if has_digest && self.should_defer_to_peers(Some(&error)) => {}
+                    Err(error) => return Err(self.failed(&error)),
                 }
             }
-            drop(turn);
+            drop(permit);
             wait(&mut pause).await;
         };
         let got = Digest::of(&bytes);
         if let Some(expected) = digest.or(self.reference.digest()).filter(|expected| **expected != got) {
             return refused(
                 format!("manifest {expected}"),
-                format!("the registry sent one with another digest ({got})"),
+                format!("digest mismatch: the registry sent {got}"),
             );
         }
         let manifest = Manifest::parse(&format!("manifest {got}"), &bytes)?;
         let store = self.store.clone();
         self.workers.run(move || store.put_document(&bytes)).await?;
-        if let Some(turn) = turn {
-            turn.fetched();
+        if let Some(permit) = permit {
+            permit.fetched();
         }
         Ok((got, manifest))
     }
 
     /// Fetches a manifest from the registry.
-    async fn manifest_there(&self, name: &str, is_known: bool) -> Result<Vec<u8>, Trouble> {
-        let mut attempts = Attempts::default();
+    async fn manifest_from_registry(&self, name: &str, has_digest: bool) -> Result<Vec<u8>, RequestError> {
+        let mut attempts = Backoff::default();
         loop {
             match self.remote.manifest(name).await {
-                Err(trouble)
-                    if self.is_worth_a_wait(&trouble, is_known) && attempts.again(&trouble).await => {}
-                answer => return answer,
+                Err(error)
+                    if self.should_retry(&error, has_digest) && attempts.retry(&error).await => {}
+                response => return response,
             }
         }
     }
 
     /// Copies a blob from another node, if one has it.
-    async fn near(&self, digest: &Digest, size: Option<u64>, report: Option<Report<'_>>) -> Result<Brought> {
-        let Some(at) = &self.neighbourhood else { return Ok(Brought::Not(None)) };
-        let brought = at.bring(self.store, self.workers, digest, size, report).await?;
-        if self.only_near && matches!(brought, Brought::Not(_)) {
+    async fn fetch_from_peers(&self, digest: &Digest, size: Option<u64>, report: Option<Report<'_>>) -> Result<PeerFetch> {
+        let Some(at) = &self.peer_fetcher else { return Ok(PeerFetch::Not(None)) };
+        let outcome = at.fetch_blob(self.store, self.workers, digest, size, report).await?;
+        if self.peers_only && matches!(outcome, PeerFetch::Not(_)) {
             return Err(Error::NotFound(digest.to_string()));
         }
-        if matches!(brought, Brought::Here) {
-            *self.helped.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        if matches!(outcome, PeerFetch::Here) {
+            *self.last_peer_blob.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
         }
-        Ok(brought)
+        Ok(outcome)
     }
 
     /// The platforms of an image, in order, from its index or its only configuration.
     pub async fn platforms(&self, digest: &Digest) -> Result<Vec<model::Platform>> {
         let (_, manifest) = self.manifest(Some(digest)).await?;
-        let said: Vec<Platform> = match manifest.config {
+        let listed: Vec<Platform> = match manifest.config {
             None => manifest.manifests.into_iter().filter_map(|entry| entry.platform).collect(),
             Some(config) => {
                 self.blob(&config, DOCUMENT_MAX, None).await?;
@@ -522,7 +522,7 @@ impl<'a> Source<'a> {
         let real = |platform: &Platform| {
             !platform.os.is_empty() && !platform.architecture.is_empty() && platform.os != "unknown"
         };
-        let mut platforms: Vec<model::Platform> = said
+        let mut platforms: Vec<model::Platform> = listed
             .into_iter()
             .filter(real)
             .map(|platform| model::Platform { os: platform.os, arch: platform.architecture })
@@ -540,19 +540,19 @@ impl<'a> Source<'a> {
         }
         let what = || format!("blob {}", blob.digest);
         if blob.size > max {
-            return refused(what(), format!("it has {} bytes, more than {max}", blob.size));
+            return refused(what(), format!("too large: {} bytes (maximum {max})", blob.size));
         }
-        let mut pause = FIRST_PAUSE;
+        let mut pause = INITIAL_BACKOFF;
         loop {
-            let Brought::Not(turn) = self.near(&blob.digest, Some(blob.size), report).await? else {
+            let PeerFetch::Not(permit) = self.fetch_from_peers(&blob.digest, Some(blob.size), report).await? else {
                 return Ok(());
             };
-            if self.is_for_others(None) {
-                drop(turn);
+            if self.should_defer_to_peers(None) {
+                drop(permit);
             } else {
-                match self.blob_there(blob, turn, report).await? {
-                    Err(trouble) if self.is_for_others(Some(&trouble)) => {}
-                    Err(trouble) => return Err(self.failed(&trouble)),
+                match self.blob_from_registry(blob, permit, report).await? {
+                    Err(error) if self.should_defer_to_peers(Some(&error)) => {}
+                    Err(error) => return Err(self.failed(&error)),
                     Ok(()) => return Ok(()),
                 }
             }
@@ -560,41 +560,41 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Fetches a blob from the registry during this node's turn. The outer error is final; after the inner
+    /// Fetches a blob from the registry under this node's permit. The outer error is final; after the inner
     /// one, another node may still succeed.
-    async fn blob_there(
+    async fn blob_from_registry(
         &self,
         blob: &Descriptor,
-        mut turn: Option<Turn>,
+        mut permit: Option<Turn>,
         report: Option<Report<'_>>,
-    ) -> Result<Result<(), Trouble>> {
+    ) -> Result<Result<(), RequestError>> {
         let what = || format!("blob {}", blob.digest);
         let mut ingest = self.store.ingest(blob.size)?;
-        let mut attempts = Attempts::default();
+        let mut attempts = Backoff::default();
         loop {
             let before = ingest.size();
-            let trouble = match self.transfer(blob, &mut ingest, turn.as_mut(), report).await? {
+            let error = match self.transfer(blob, &mut ingest, permit.as_mut(), report).await? {
                 Ok(()) => break,
-                Err(trouble) => trouble,
+                Err(error) => error,
             };
             if ingest.size() > before {
                 // A slow transfer may continue as long as it makes progress.
-                attempts = Attempts::default();
+                attempts = Backoff::default();
             }
-            tracing::info!("{} was interrupted at {} bytes: {trouble}", what(), ingest.size());
-            // The registry was there a moment ago, so any failure to connect may pass.
-            let may_pass = trouble.may_pass() || matches!(trouble, Trouble::Unreachable { .. });
-            if !may_pass || self.is_for_others(Some(&trouble)) || !attempts.again(&trouble).await {
-                return Ok(Err(trouble));
+            tracing::info!("{} was interrupted at {} bytes: {error}", what(), ingest.size());
+            // The registry was reachable a moment ago, so any connection failure may be transient.
+            let is_transient = error.is_transient() || matches!(error, RequestError::Unreachable { .. });
+            if !is_transient || self.should_defer_to_peers(Some(&error)) || !attempts.retry(&error).await {
+                return Ok(Err(error));
             }
         }
         if ingest.size() != blob.size {
-            return refused(what(), format!("it has {} bytes instead of {}", ingest.size(), blob.size));
+            return refused(what(), format!("size mismatch: got {} bytes, expected {}", ingest.size(), blob.size));
         }
         let digest = blob.digest.clone();
         self.workers.run(move || ingest.commit(Some(&digest))).await?;
-        if let Some(turn) = turn {
-            turn.fetched();
+        if let Some(permit) = permit {
+            permit.fetched();
         }
         Ok(Ok(()))
     }
@@ -605,36 +605,36 @@ impl<'a> Source<'a> {
         &self,
         blob: &Descriptor,
         ingest: &mut Ingest,
-        mut turn: Option<&mut Turn>,
+        mut permit: Option<&mut Turn>,
         report: Option<Report<'_>>,
-    ) -> Result<Result<(), Trouble>> {
+    ) -> Result<Result<(), RequestError>> {
         let mut stream = match self.remote.blob(&blob.digest, ingest.size()).await {
             Ok(stream) => stream,
-            Err(trouble) => return Ok(Err(trouble)),
+            Err(request_error) => return Ok(Err(request_error)),
         };
         if stream.from != ingest.size() {
-            ingest.restart().doing(|| "restart a blob".into())?;
+            ingest.restart().io_context(|| "restart a blob".into())?;
         }
         loop {
             let chunk = match self.remote.next(&mut stream).await {
                 Ok(Some(chunk)) => chunk,
                 Ok(None) => return Ok(Ok(())),
-                Err(trouble) => return Ok(Err(trouble)),
+                Err(request_error) => return Ok(Err(request_error)),
             };
             match ingest.write_all(&chunk) {
                 Ok(()) => {
-                    ingest.show(&blob.digest);
-                    if let Some(turn) = turn.as_mut() {
-                        turn.coming();
+                    ingest.announce(&blob.digest);
+                    if let Some(permit) = permit.as_mut() {
+                        permit.coming();
                     }
                 }
-                Err(error) if is_disk(&error) => {
-                    return Err(error).doing(|| format!("store blob {}", blob.digest));
+                Err(error) if is_disk_error(&error) => {
+                    return Err(error).io_context(|| format!("store blob {}", blob.digest));
                 }
                 Err(_) => {
                     return refused(
                         format!("blob {}", blob.digest),
-                        format!("it has more than the {} bytes it should", blob.size),
+                        format!("larger than its declared size of {} bytes", blob.size),
                     );
                 }
             }
@@ -649,16 +649,16 @@ impl<'a> Source<'a> {
     }
 }
 
-/// A registry's error, with the cure for the user.
-pub(super) fn words(trouble: &Trouble, host: &str) -> String {
-    match trouble {
-        Trouble::Denied { .. } => format!("{trouble} (`rswarm login {host}` on this node keeps them)"),
+/// Formats a registry error, with a hint on how to fix it.
+pub(super) fn words(error: &RequestError, host: &str) -> String {
+    match error {
+        RequestError::Denied { .. } => format!("{error} (run `rswarm login {host}` on this node)"),
         other => other.to_string(),
     }
 }
 
-/// Pauses, and doubles the pause for the next time.
+/// Sleeps for the backoff delay, and doubles it.
 async fn wait(pause: &mut Duration) {
     tokio::time::sleep(*pause).await;
-    *pause = (*pause * 2).min(PAUSE_MAX);
+    *pause = (*pause * 2).min(BACKOFF_MAX);
 }

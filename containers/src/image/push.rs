@@ -5,10 +5,10 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 
-use super::attempts::Attempts;
+use super::attempts::Backoff;
 use super::load::{Descriptor, Manifest};
 use super::pull::{DOWNLOADS, Workers, words};
-use super::registry::{Remote, Trouble};
+use super::registry::{Remote, RequestError};
 use super::{
     Digest, Error, Image, Progress, Reference, Registries, Result, Store, credentials, is_builtin, refused,
 };
@@ -29,7 +29,7 @@ impl Store {
     ///
     /// # Errors
     /// [`Error::NotFound`] if there is no such image on this machine; [`Error::Registry`] if the registry
-    /// cannot be reached or refuses the image.
+    /// is unreachable or rejects the image.
     pub async fn push(
         &self,
         reference: &Reference,
@@ -39,7 +39,7 @@ impl Store {
         self.push_boxed(reference, registries, Arc::new(report)).await
     }
 
-    /// The future is boxed, so that this crate compiles it, and not each one that awaits it.
+    /// Boxed, so that the future is compiled once here instead of in every crate that awaits it.
     fn push_boxed<'a>(
         &'a self,
         reference: &'a Reference,
@@ -56,12 +56,12 @@ impl Store {
         report: Arc<dyn Fn(Progress) + Send + Sync>,
     ) -> Result<Pushed> {
         let Some(tag) = reference.tag() else {
-            return refused(format!("image `{}`", reference.familiar()), "a push needs a tag, not a digest");
+            return refused(format!("image `{}`", reference.familiar()), "cannot push by digest; specify a tag");
         };
         if is_builtin(reference) {
             return refused(
                 format!("image `{}`", reference.familiar()),
-                "it is part of rswarm, on every node",
+                "the image is built into rswarm and available on every node",
             );
         }
         // The image cannot be removed while it is being sent.
@@ -79,16 +79,16 @@ impl Store {
         let remote =
             Remote::new(reference.registry(), reference.repository(), "pull,push", registries, credentials)?;
         let push = Push { store: self, reference, remote, report };
-        push.everything(&image, tag, &bytes).await?;
+        push.push_all(&image, tag, &bytes).await?;
         let pinned = reference.by_digest(image.digest.clone());
         let (store, digest) = (self.clone(), image.digest.clone());
-        workers.run(move || store.known_by(&digest, pinned)).await?;
+        workers.run(move || store.add_repo_digest(&digest, pinned)).await?;
         workers.finish().await;
         Ok(Pushed { digest: image.digest, size: bytes.len() })
     }
 
     /// Records that a registry has the image under this digest.
-    fn known_by(&self, digest: &Digest, pinned: Reference) -> Result<()> {
+    fn add_repo_digest(&self, digest: &Digest, pinned: Reference) -> Result<()> {
         self.update(|index| {
             if let Some(record) = index.images.get_mut(digest) {
                 record.repo_digests.insert(pinned);
@@ -106,17 +106,17 @@ struct Push<'a> {
 }
 
 impl Push<'_> {
-    async fn everything(&self, image: &Image, tag: &str, bytes: &[u8]) -> Result<()> {
+    async fn push_all(&self, image: &Image, tag: &str, bytes: &[u8]) -> Result<()> {
         let what = format!("manifest {}", image.digest);
         let manifest = Manifest::parse(&what, bytes)?;
-        let Some(config) = &manifest.config else { return refused(what, "it is not an image's manifest") };
+        let Some(config) = &manifest.config else { return refused(what, "not an image manifest") };
         (self.report)(Progress::Resolved {
             digest: image.digest.clone(),
             layers: manifest.layers.iter().map(|layer| (layer.digest.clone(), layer.size)).collect(),
         });
-        // This request comes first because its refusal has a message; the answers to the following HEAD
-        // requests have none.
-        self.persist(|| self.remote.enter().boxed()).await?;
+        // This request comes first because its error response has a body; responses to the HEAD requests that
+        // follow have none.
+        self.with_retries(|| self.remote.ping().boxed()).await?;
         let mut seen = std::collections::BTreeSet::new();
         let layers = manifest.layers.iter().filter(|layer| seen.insert(&layer.digest));
         futures_util::stream::iter(layers.map(|layer| self.blob(layer, true).boxed()).collect::<Vec<_>>())
@@ -126,48 +126,48 @@ impl Push<'_> {
         self.blob(config, false).await?;
         let kind = match &*manifest.media_type {
             "" => "application/vnd.oci.image.manifest.v1+json",
-            said => said,
+            declared => declared,
         };
-        self.persist(|| self.remote.send_manifest(tag, kind, bytes).boxed()).await
+        self.with_retries(|| self.remote.send_manifest(tag, kind, bytes).boxed()).await
     }
 
-    async fn blob(&self, blob: &Descriptor, told: bool) -> Result<()> {
-        let tell = |progress| {
-            if told {
+    async fn blob(&self, blob: &Descriptor, reports_progress: bool) -> Result<()> {
+        let notify = |progress| {
+            if reports_progress {
                 (self.report)(progress)
             }
         };
-        if self.persist(|| self.remote.has_blob(&blob.digest).boxed()).await? {
-            tell(Progress::Exists(blob.digest.clone()));
+        if self.with_retries(|| self.remote.has_blob(&blob.digest).boxed()).await? {
+            notify(Progress::Exists(blob.digest.clone()));
             return Ok(());
         }
         let path = self.store.blob_path(&blob.digest);
         let (report, digest, total) = (self.report.clone(), blob.digest.clone(), blob.size);
         let sent = move |done| {
-            if told {
+            if reports_progress {
                 report(Progress::Downloading { layer: digest.clone(), done, total });
             }
         };
-        self.persist(|| self.remote.send_blob(&blob.digest, &path, blob.size, sent.clone()).boxed()).await?;
-        tell(Progress::Ready(blob.digest.clone()));
+        self.with_retries(|| self.remote.send_blob(&blob.digest, &path, blob.size, sent.clone()).boxed()).await?;
+        notify(Progress::Ready(blob.digest.clone()));
         Ok(())
     }
 
-    /// Repeats a request if its failure may be temporary.
-    async fn persist<'a, T>(
+    /// Retries a request on transient errors.
+    async fn with_retries<'a, T>(
         &self,
-        ask: impl Fn() -> BoxFuture<'a, Result<T, Trouble>> + Send + Sync,
+        request: impl Fn() -> BoxFuture<'a, Result<T, RequestError>> + Send + Sync,
     ) -> Result<T> {
-        let mut attempts = Attempts::default();
+        let mut attempts = Backoff::default();
         loop {
-            match ask().await {
-                Ok(answer) => return Ok(answer),
-                Err(trouble) if trouble.may_pass() && attempts.again(&trouble).await => {}
-                Err(trouble) => {
+            match request().await {
+                Ok(response) => return Ok(response),
+                Err(error) if error.is_transient() && attempts.retry(&error).await => {}
+                Err(error) => {
                     return Err(Error::Registry {
                         act: format!("push `{}` to", self.reference.familiar()),
                         registry: self.reference.registry().into(),
-                        why: words(&trouble, self.reference.registry()),
+                        why: words(&error, self.reference.registry()),
                     });
                 }
             }

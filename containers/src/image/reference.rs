@@ -23,7 +23,7 @@ pub struct Reference {
     digest: Option<Digest>,
 }
 
-/// The reason why a text is no image name.
+/// The reason why a string is not a valid image reference.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{text}` is not an image name: {why}")]
 pub struct ReferenceError {
@@ -106,7 +106,7 @@ impl FromStr for Reference {
         let (rest, digest) = match text.split_once('@') {
             Some((rest, digest)) => {
                 let digest =
-                    digest.parse().map_err(|_| error("after `@` comes sha256: and 64 hexadecimal digits"))?;
+                    digest.parse().map_err(|_| error("`@` must be followed by sha256: and 64 hexadecimal digits"))?;
                 (rest, Some(digest))
             }
             None => (text, None),
@@ -117,7 +117,7 @@ impl FromStr for Reference {
         };
         if tag.is_some_and(|tag| !is_tag(tag)) {
             return Err(error(
-                "a tag has up to 128 letters, digits, `_`, `.` and `-`, and starts with none of the last two",
+                "a tag must have up to 128 letters, digits, `_`, `.` and `-`, and cannot start with `.` or `-`",
             ));
         }
         let (registry, path) = match name.split_once('/') {
@@ -128,14 +128,14 @@ impl FromStr for Reference {
         };
         let registry = if registry == "index.docker.io" { DOCKER_HUB } else { registry };
         if !is_host(registry) {
-            return Err(error("the part before the first `/` is not a host name with an optional port"));
+            return Err(error("the part before the first `/` must be a hostname with an optional port"));
         }
         if has_upper(path) {
             return Err(error("the name must be lower case"));
         }
         if !path.split('/').all(is_component) {
             return Err(error(
-                "each part of the name has lower-case letters and digits, with single `.`, `_`, `__` or dashes between",
+                "each path component must be lowercase letters and digits, separated by `.`, `_`, `__` or dashes",
             ));
         }
         let repository = if registry == DOCKER_HUB && !path.contains('/') {
@@ -262,13 +262,13 @@ mod tests {
             ("nginx:",               "tag"),
             ("nginx:.x",             "tag"),
             ("nginx:a b",            "tag"),
-            ("a//b",                 "each part"),
-            ("a/-b",                 "each part"),
-            ("a/b___c",              "each part"),
-            ("a/b..c",               "each part"),
-            ("/a",                   "each part"),
-            ("nginx@sha256:12",      "after `@`"),
-            ("nginx@md5:12",         "after `@`"),
+            ("a//b",                 "each path component"),
+            ("a/-b",                 "each path component"),
+            ("a/b___c",              "each path component"),
+            ("a/b..c",               "each path component"),
+            ("/a",                   "each path component"),
+            ("nginx@sha256:12",      "`@` must be followed"),
+            ("nginx@md5:12",         "`@` must be followed"),
             ("host:99999/a",         "host"),
             ("ho_st.x/a",            "host"),
             ("http://x/y",           "host"),

@@ -9,25 +9,25 @@ use serde_json::json;
 
 use super::credentials::{self, Credentials};
 use super::endpoint::{Endpoint, covers, without_port};
-use super::lookup::Silent;
-use super::registry::{Remote, Trouble};
+use super::lookup::UnresponsiveHosts;
+use super::registry::{Remote, RequestError};
 use super::{Error, Reference, Result};
 
-/// A registry that sends nothing for this long is given up.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// A request is aborted if the registry sends nothing for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The settings of all registries.
 #[derive(Clone, Debug)]
 pub struct Registries {
-    /// Hosts, with their ports if not standard, and networks that are used by plain HTTP. So are `localhost`
-    /// and 127.0.0.0/8, unless there is a certificate for them in `roots`.
+    /// Hosts (with the port, if not the default) and CIDR ranges that are accessed over plain HTTP. So are `localhost`
+    /// and 127.0.0.0/8, unless `roots` has a certificate for them.
     pub insecure: Vec<String>,
-    /// Hosts that are used by TLS wherever they are.
+    /// Hosts that are always accessed over TLS, whatever their address.
     pub secure: BTreeSet<String>,
-    /// Mirrors to ask, in this order, before the registry that is the key: `docker.io` →
+    /// Mirrors to try, in this order, before the registry that is the key: `docker.io` →
     /// `["mirror.lan:5000"]`.
     pub mirrors: BTreeMap<String, Vec<String>>,
-    /// Certificates (PEM) of authorities for one host, in addition to those the machine trusts.
+    /// Per-host CA certificates (PEM), in addition to the system's trust store.
     pub roots: BTreeMap<String, PathBuf>,
     /// The file with the credentials of `rswarm login`; `None` for none.
     pub logins: Option<PathBuf>,
@@ -37,10 +37,10 @@ pub struct Registries {
     pub shared: BTreeMap<String, Credentials>,
     /// Credentials that came with a request, and their registry. They are used before all others.
     pub given: Option<(String, Credentials)>,
-    /// How long a registry may be silent in the middle of an answer.
-    pub patience: Duration,
-    /// Registries that are not asked for a while, because they have failed slowly.
-    pub silent: Silent,
+    /// The idle timeout for a registry's response.
+    pub idle_timeout: Duration,
+    /// Registries that are temporarily skipped because they were slow to fail.
+    pub unresponsive: UnresponsiveHosts,
 }
 
 impl Default for Registries {
@@ -54,8 +54,8 @@ impl Default for Registries {
             credentials: None,
             shared: BTreeMap::new(),
             given: None,
-            patience: PATIENCE,
-            silent: Silent::default(),
+            idle_timeout: IDLE_TIMEOUT,
+            unresponsive: UnresponsiveHosts::default(),
         }
     }
 }
@@ -94,15 +94,15 @@ impl Registries {
     pub async fn login(&self, registry: &str, username: &str, password: &str) -> Result<String> {
         let host = host_of(registry)?;
         if username.is_empty() || password.is_empty() || username.contains(':') {
-            return Err(failed(&host, "a user name without `:`, and a password, are needed"));
+            return Err(failed(&host, "a username (without `:`) and a password are required"));
         }
         let given = Credentials::Basic { username: username.into(), password: password.into() };
         let remote = Remote::new(&host, "", "", self, vec![given])?;
-        remote.enter().await.map_err(|trouble| match trouble {
-            Trouble::Denied { words, .. } => failed(&host, &format!("it says: {words}")),
+        remote.ping().await.map_err(|error| match error {
+            RequestError::Denied { words, .. } => failed(&host, &format!("registry error: {words}")),
             other => failed(&host, &other.to_string()),
         })?;
-        let Some(file) = &self.logins else { return Err(failed(&host, "there is no place to keep them")) };
+        let Some(file) = &self.logins else { return Err(failed(&host, "no credentials file is configured")) };
         credentials::keep(file, &host, username, password)?;
         Ok(host)
     }
@@ -111,15 +111,15 @@ impl Registries {
     /// any.
     ///
     /// # Errors
-    /// If `registry` is no host name, or the disk refuses.
+    /// If `registry` is not a hostname, or on an I/O error.
     pub fn logout(&self, registry: &str) -> Result<(String, bool)> {
         let host = host_of(registry)?;
-        let known = self.logins.as_deref().map_or(Ok(false), |file| credentials::forget(file, &host))?;
-        Ok((host, known))
+        let existed = self.logins.as_deref().map_or(Ok(false), |file| credentials::forget(file, &host))?;
+        Ok((host, existed))
     }
 
     /// The credentials for `registry` in the form in which the cluster stores them, if there are any. Blocks while a
-    /// helper program runs.
+    /// credential helper runs.
     pub fn stored_login(&self, registry: &str) -> Option<Vec<u8>> {
         let form = match credentials::find(self, registry) {
             Credentials::None => return None,
@@ -131,15 +131,15 @@ impl Registries {
         Some(form.to_string().into_bytes())
     }
 
-    /// Adds a registry that is used by plain HTTP: a host, a URL or a network.
+    /// Adds a registry that is accessed over plain HTTP: a host, a URL or a CIDR range.
     pub fn add_plain_http(&mut self, registry: &str) {
-        // A network has a slash, so it is no endpoint.
+        // A CIDR range contains a slash, so it does not parse as an endpoint.
         let host = Endpoint::parse(registry).map_or_else(|_| registry.to_owned(), |endpoint| endpoint.host);
         self.insecure.push(host);
     }
 
-    /// Adds a mirror, which is asked after those that `registry` has already. It may be a URL; then its scheme
-    /// counts.
+    /// Adds a mirror, which is tried after the existing mirrors of `registry`. If it is a URL, its scheme decides
+    /// whether TLS is used.
     ///
     /// # Errors
     /// If it is neither a host nor a URL without a path.
@@ -156,14 +156,14 @@ impl Registries {
         Ok(())
     }
 
-    /// The hosts to ask for a registry's images, in this order: its mirrors, and the registry itself.
+    /// The hosts to try for a registry's images, in order: its mirrors, then the registry itself.
     pub(super) fn hosts(&self, registry: &str) -> Vec<String> {
         let mut hosts = self.mirrors.get(registry).cloned().unwrap_or_default();
         hosts.push(registry.to_owned());
         hosts
     }
 
-    /// Whether `host[:port]` is used by plain HTTP.
+    /// Whether `host[:port]` is accessed over plain HTTP.
     pub(super) fn is_insecure(&self, registry: &str) -> bool {
         if self.roots.contains_key(registry) || self.secure.contains(registry) {
             return false;
@@ -191,7 +191,7 @@ fn host_of(registry: &str) -> Result<String> {
     let reference: Reference = format!("{host}/x").parse()?;
     match reference.registry() == host {
         true => Ok(host.to_owned()),
-        false => Err(failed(host, "it is not a host name with a dot or a port")),
+        false => Err(failed(host, "expected a hostname with a dot or a port")),
     }
 }
 

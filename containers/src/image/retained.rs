@@ -1,12 +1,11 @@
-//! Images that services name. A manager keeps them during a prune, and knows them by the services' names for
-//! them.
+//! Images that services reference. A manager retains them during a prune, and resolves them by those references.
 
 use std::collections::BTreeSet;
 
 use super::index::Index;
 use super::{Digest, Reference, Result, Store};
 
-/// An image that services name.
+/// An image that services reference.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Named {
     /// The services' name for the image, with its digest if that is known.
@@ -15,16 +14,16 @@ pub struct Named {
     pub services: BTreeSet<String>,
 }
 
-/// A function that returns the images that services name at present.
+/// A function that returns the images that services currently reference.
 pub(super) struct Services(Box<dyn Fn() -> Vec<Named> + Send + Sync>);
 
 impl Store {
-    /// From now on keeps the images that `services` returns, unless their removal is forced.
+    /// Retains the images that `services` returns from now on, unless their removal is forced.
     pub fn keep_for(&self, services: Option<Box<dyn Fn() -> Vec<Named> + Send + Sync>>) {
         self.inner.services.store(services.map(|services| std::sync::Arc::new(Services(services))));
     }
 
-    /// The images that services name at present.
+    /// The images that services currently reference.
     pub(super) fn named(&self) -> Vec<Named> {
         self.inner.services.load_full().map_or_else(Vec::new, |services| (services.0)())
     }
@@ -34,7 +33,7 @@ impl Store {
     pub fn missing(&self, wanted: &[(Reference, bool)]) -> Result<Vec<Reference>> {
         let index = self.index()?;
         let here =
-            |reference: &Reference| index.images.keys().find(|digest| means(&index, reference, digest));
+            |reference: &Reference| index.images.keys().find(|digest| resolves_to(&index, reference, digest));
         let (mut missing, mut unnamed) = (Vec::new(), Vec::new());
         for (reference, has_name) in wanted {
             match here(reference) {
@@ -59,13 +58,13 @@ impl Store {
 }
 
 pub(super) fn services(index: &Index, named: &[Named], digest: &Digest) -> Vec<String> {
-    let of_it = named.iter().filter(|named| means(index, &named.reference, digest));
+    let of_it = named.iter().filter(|named| resolves_to(index, &named.reference, digest));
     let services: BTreeSet<&String> = of_it.flat_map(|named| &named.services).collect();
     services.into_iter().map(|service| format!("service {service}")).collect()
 }
 
-/// Whether a service that names `reference` would run the image with this digest on this machine.
-pub(super) fn means(index: &Index, reference: &Reference, digest: &Digest) -> bool {
+/// Whether `reference` resolves to the image with this digest on this machine.
+pub(super) fn resolves_to(index: &Index, reference: &Reference, digest: &Digest) -> bool {
     let Some(pinned) = reference.digest() else { return index.find(reference).as_ref() == Some(digest) };
     let record = index.images.get(digest);
     digest == pinned || record.is_some_and(|it| it.repo_digests.iter().any(|at| at.digest() == Some(pinned)))

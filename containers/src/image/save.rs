@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::digest::Hasher;
 use super::load::Manifest;
-use super::{Digest, Doing, Error, Image, Reference, Result, Store, refused};
+use super::{Digest, IoContext, Error, Image, Reference, Result, Store, refused};
 
 /// One layer of an image.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,7 +65,7 @@ impl Store {
         for name in names {
             let image = self.resolve(name)?;
             if image.references.iter().any(super::is_builtin) {
-                return refused(format!("image `{name}`"), "it is part of rswarm, on every node");
+                return refused(format!("image `{name}`"), "the image is built into rswarm and available on every node");
             }
             let reference = name.parse::<Reference>().ok().filter(|name| image.references.contains(name));
             images.entry(image.digest.clone()).or_insert((image, BTreeSet::new())).1.extend(reference);
@@ -77,7 +77,7 @@ impl Store {
             let bytes = self.document(digest)?;
             let manifest = Manifest::parse(&format!("manifest {digest}"), &bytes)?;
             let Some(config) = &manifest.config else {
-                return refused(format!("manifest {digest}"), "it is not an image's manifest");
+                return refused(format!("manifest {digest}"), "not an image manifest");
             };
             for layer in &manifest.layers {
                 archive.blob(self, &layer.digest)?;
@@ -137,7 +137,7 @@ impl<W: Write> Archive<W> {
 
     fn document(&mut self, path: &str, document: &Value) -> Result<()> {
         let bytes = document.to_string().into_bytes();
-        self.append(path, bytes.len() as u64, &bytes[..]).doing(|| format!("write {path} of the archive"))
+        self.append(path, bytes.len() as u64, &bytes[..]).io_context(|| format!("write {path} of the archive"))
     }
 
     fn blob(&mut self, store: &Store, digest: &Digest) -> Result<()> {
@@ -147,20 +147,20 @@ impl<W: Write> Archive<W> {
         let what = || format!("write blob {digest} of the archive");
         let file = store.open_blob(digest).map_err(|_| Error::Refused {
             what: format!("blob {digest}"),
-            why: "it is missing from the store: remove the image and pull it again".into(),
+            why: "missing from the image store: remove the image and pull it again".into(),
         })?;
-        let size = file.metadata().doing(what)?.len();
+        let size = file.metadata().io_context(what)?.len();
         let mut data = Hashed { inner: file, hasher: Hasher::default() };
-        self.append(&format!("blobs/sha256/{}", digest.hex()), size, &mut data).doing(what)?;
+        self.append(&format!("blobs/sha256/{}", digest.hex()), size, &mut data).io_context(what)?;
         match data.hasher.finish() == *digest {
             true => Ok(()),
-            false => refused(format!("blob {digest}"), "it is damaged: remove the image and pull it again"),
+            false => refused(format!("blob {digest}"), "the data is corrupt: remove the image and pull it again"),
         }
     }
 
     fn end(self) -> Result<()> {
         let flush = || self.tar.into_inner()?.flush();
-        flush().doing(|| "write the end of the archive".into())
+        flush().io_context(|| "write the end of the archive".into())
     }
 }
 

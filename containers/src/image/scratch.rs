@@ -10,14 +10,14 @@ use rustix::fs::{FlockOperation, flock, syncfs};
 use rustix::io::Errno;
 
 use super::digest::Hasher;
-use super::incoming::Shown;
-use super::{Digest, Doing, Result, Store, refused};
+use super::incoming::ProgressPublisher;
+use super::{Digest, IoContext, Result, Store, refused};
 
-/// The most files in a tree that are synced one by one.
+/// The maximum number of files in a tree that are synced individually.
 const SYNCED_ONE_BY_ONE_MAX: usize = 64;
 
 /// Held while something is added to the store, which prevents a sweep.
-pub(super) type Adding = Lock;
+pub(super) type AddLock = Lock;
 
 /// A held `flock`. It is released explicitly, because a process that is being started may share the
 /// descriptor for a moment.
@@ -27,13 +27,13 @@ impl Lock {
     /// Takes the lock. Returns `None` if `how` does not wait and the lock is taken.
     pub fn take(path: &Path, how: FlockOperation) -> Result<Option<Self>> {
         let file = File::options().create(true).truncate(false).write(true).open(path);
-        let file = file.doing(|| format!("open {}", path.display()))?;
+        let file = file.io_context(|| format!("open {}", path.display()))?;
         loop {
             match flock(&file, how) {
                 Ok(()) => return Ok(Some(Self(file))),
                 Err(Errno::WOULDBLOCK) => return Ok(None),
                 Err(Errno::INTR) => {}
-                Err(error) => return Err(error).doing(|| format!("lock {}", path.display())),
+                Err(error) => return Err(error).io_context(|| format!("lock {}", path.display())),
             }
         }
     }
@@ -48,7 +48,7 @@ impl Drop for Lock {
 /// A blob that is being written. It is hashed meanwhile, and removed unless it is committed.
 pub(super) struct Ingest {
     /// The first field, so that it is dropped before the file is removed: a visible blob must have a path.
-    shown: Option<Shown>,
+    publisher: Option<ProgressPublisher>,
     store: Store,
     scratch: Scratch,
     file: File,
@@ -62,8 +62,8 @@ impl Ingest {
     pub fn new(store: &Store, max: u64) -> Result<Self> {
         let scratch = Scratch(store.tmp_path());
         let file = File::options().read(true).write(true).create_new(true).open(&scratch.0);
-        let file = file.doing(|| format!("create {}", scratch.0.display()))?;
-        Ok(Self { store: store.clone(), scratch, file, hasher: Hasher::default(), size: 0, max, shown: None })
+        let file = file.io_context(|| format!("create {}", scratch.0.display()))?;
+        Ok(Self { store: store.clone(), scratch, file, hasher: Hasher::default(), size: 0, max, publisher: None })
     }
 
     /// Bytes written so far.
@@ -72,15 +72,15 @@ impl Ingest {
     }
 
     /// Makes the blob `digest` visible to others while it is being written.
-    pub fn show(&mut self, digest: &Digest) {
-        if self.shown.is_none() {
-            self.shown = self.store.inner.arrivals.show(digest, self.scratch.0.clone(), self.size);
+    pub fn announce(&mut self, digest: &Digest) {
+        if self.publisher.is_none() {
+            self.publisher = self.store.inner.incoming_blobs.announce(digest, self.scratch.0.clone(), self.size);
         }
     }
 
     /// Discards all bytes. Readers of the unfinished blob have to start again, too.
     pub fn restart(&mut self) -> io::Result<()> {
-        self.shown = None;
+        self.publisher = None;
         self.file.set_len(0)?;
         io::Seek::rewind(&mut self.file)?;
         self.hasher = Hasher::default();
@@ -88,26 +88,26 @@ impl Ingest {
         Ok(())
     }
 
-    /// Moves the blob to its place, if its digest is the `expected` one.
+    /// Moves the blob into the store, if its digest matches `expected`.
     pub fn commit(self, expected: Option<&Digest>) -> Result<Digest> {
         let digest = self.hasher.clone().finish();
         if let Some(expected) = expected.filter(|expected| **expected != digest) {
             return refused(
                 format!("blob {expected}"),
-                format!("its content is damaged (it has digest {digest})"),
+                format!("digest mismatch: got {digest}"),
             );
         }
         let path = self.store.blob_path(&digest);
         if !path.is_file() {
-            let place = || {
+            let publish = || {
                 self.file.sync_all()?;
                 fs::rename(&self.scratch.0, &path)?;
-                sync_directory(path.parent().expect("a blob lies in a directory"))
+                sync_directory(path.parent().expect("a blob path has a parent"))
             };
-            place().doing(|| format!("create {}", path.display()))?;
+            publish().io_context(|| format!("create {}", path.display()))?;
         }
-        if let Some(shown) = &self.shown {
-            shown.tell(self.size, true);
+        if let Some(publisher) = &self.publisher {
+            publisher.set_progress(self.size, true);
         }
         Ok(digest)
     }
@@ -118,14 +118,14 @@ impl Write for Ingest {
         if self.size + bytes.len() as u64 > self.max {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                format!("it is larger than {} bytes", self.max),
+                format!("larger than {} bytes", self.max),
             ));
         }
         let n = self.file.write(bytes)?;
         self.hasher.update(&bytes[..n]);
         self.size += n as u64;
-        if let Some(shown) = &self.shown {
-            shown.tell(self.size, false);
+        if let Some(publisher) = &self.publisher {
+            publisher.set_progress(self.size, false);
         }
         Ok(n)
     }
@@ -156,7 +156,7 @@ pub(super) fn discard(path: &Path) -> io::Result<()> {
 }
 
 /// Whether an error was caused by this machine's disk and not by the unpacked bytes.
-pub(super) fn is_disk(error: &io::Error) -> bool {
+pub(super) fn is_disk_error(error: &io::Error) -> bool {
     use io::ErrorKind::{PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     matches!(error.kind(), PermissionDenied | QuotaExceeded | ReadOnlyFilesystem | StorageFull)
 }
@@ -215,7 +215,7 @@ pub(super) fn tree_bytes(root: &Path) -> u64 {
     bytes
 }
 
-/// The names in a directory that are valid text; the store makes no others.
+/// The names in a directory that are valid UTF-8; the store creates no others.
 pub(super) fn names(directory: &Path) -> Result<Vec<String>> {
     let list = || -> io::Result<Vec<String>> {
         let entries = fs::read_dir(directory)?;
@@ -223,7 +223,7 @@ pub(super) fn names(directory: &Path) -> Result<Vec<String>> {
             .filter_map(|entry| entry.map(|entry| entry.file_name().into_string().ok()).transpose())
             .collect()
     };
-    list().doing(|| format!("list {}", directory.display()))
+    list().io_context(|| format!("list {}", directory.display()))
 }
 
 /// A unique name, also among several processes.
@@ -240,7 +240,7 @@ pub(super) fn unique() -> String {
 /// Removes a directory tree without following links. Directories found inside are first moved to the top, so
 /// that no more than two are open, however deep the tree is.
 fn remove_tree(path: &Path) -> io::Result<()> {
-    let parent = path.parent().ok_or_else(|| io::Error::other("the root directory is not removed"))?;
+    let parent = path.parent().ok_or_else(|| io::Error::other("cannot remove the root directory"))?;
     let (unique, mut serial) = (unique(), 0_u64);
     let mut waiting = vec![path.to_path_buf()];
     while let Some(directory) = waiting.pop() {

@@ -11,16 +11,16 @@ use rustix::fs::{FlockOperation, XattrFlags};
 
 use super::incoming::{Follower, IncomingBlobs};
 use super::index::{Index, Record};
-use super::neighbours::{Neighbourhood, Neighbours};
+use super::neighbours::{PeerFetcher, Neighbours};
 use super::retained::Services;
-use super::scratch::{Adding, Ingest, Lock, Scratch, is_disk, sync_directory, sync_tree, unique};
-use super::unpack::{self, Marks};
-use super::{Digest, Doing, Error, ImageConfig, Reference, Result, builtin, config, refused};
+use super::scratch::{AddLock, Ingest, Lock, Scratch, is_disk_error, sync_directory, sync_tree, unique};
+use super::unpack::{self, XattrNamespace};
+use super::{Digest, IoContext, Error, ImageConfig, Reference, Result, builtin, config, refused};
 
 /// The largest configuration, manifest or index, in bytes.
 pub(super) const DOCUMENT_MAX: u64 = 4 << 20;
 const FORMAT: u32 = 1;
-/// For a service, a shorter text is always taken for a name. Docker shows this many characters of an id.
+/// The shortest image ID prefix for a service; anything shorter is a name. Docker shows this many characters.
 const ID_MIN: usize = 12;
 
 /// Limits on the size of images. The disk sets a lower one; these stop archives that claim or unpack to more
@@ -37,13 +37,13 @@ pub struct Limits {
     pub archive_bytes: u64,
 }
 
-/// How many times its own size a blob may always unpack to. Programs and text are packed to a fifth at best.
-const UNPACKED_PER_BYTE: u64 = 20;
+/// The compression ratio that is always allowed. Binaries and text compress to a fifth at best.
+const COMPRESSION_RATIO_MAX: u64 = 20;
 
 impl Limits {
     /// The limits for a layer whose blob has this size.
     fn for_blob(self, bytes: u64) -> Self {
-        Self { layer_bytes: self.layer_bytes.max(bytes.saturating_mul(UNPACKED_PER_BYTE)), ..self }
+        Self { layer_bytes: self.layer_bytes.max(bytes.saturating_mul(COMPRESSION_RATIO_MAX)), ..self }
     }
 }
 
@@ -93,15 +93,15 @@ pub struct Store {
 pub(super) struct Inner {
     pub(super) directory: PathBuf,
     pub(super) limits: Limits,
-    pub(super) marks: Marks,
+    pub(super) xattr_namespace: XattrNamespace,
     /// One pull for each name at a time; a second one then finds the image in the store.
     pub(super) pulls: Mutex<BTreeMap<Reference, std::sync::Weak<tokio::sync::Mutex<()>>>>,
     builtin: Mutex<()>,
-    pub(super) neighbourhood: ArcSwapOption<Neighbourhood>,
+    pub(super) peer_fetcher: ArcSwapOption<PeerFetcher>,
     pub(super) services: ArcSwapOption<Services>,
-    pub(super) arrivals: Arc<IncomingBlobs>,
+    pub(super) incoming_blobs: Arc<IncomingBlobs>,
     /// The last image that could not be fetched because the disk was full.
-    pub(super) did_not_fit: ArcSwapOption<Reference>,
+    pub(super) last_disk_full: ArcSwapOption<Reference>,
 }
 
 /// An image that this store has under a name.
@@ -134,24 +134,24 @@ impl Store {
         let directory = directory.as_ref().to_path_buf();
         for part in ["blobs/sha256", "layers", "leases", "tmp", "empty"] {
             let path = directory.join(part);
-            fs::create_dir_all(&path).doing(|| format!("create {}", path.display()))?;
+            fs::create_dir_all(&path).io_context(|| format!("create {}", path.display()))?;
         }
         let probe = directory.join("tmp");
-        let marks = match rustix::fs::setxattr(&probe, "trusted.rswarm.probe", b"", XattrFlags::empty()) {
-            Ok(()) => Marks::Trusted,
-            Err(_) => Marks::User,
+        let xattr_namespace = match rustix::fs::setxattr(&probe, "trusted.rswarm.probe", b"", XattrFlags::empty()) {
+            Ok(()) => XattrNamespace::Trusted,
+            Err(_) => XattrNamespace::User,
         };
         let store = Self {
             inner: Arc::new(Inner {
                 directory,
                 limits,
-                marks,
+                xattr_namespace,
                 pulls: Mutex::default(),
                 builtin: Mutex::default(),
-                neighbourhood: ArcSwapOption::empty(),
+                peer_fetcher: ArcSwapOption::empty(),
                 services: ArcSwapOption::empty(),
-                arrivals: Arc::default(),
-                did_not_fit: ArcSwapOption::empty(),
+                incoming_blobs: Arc::default(),
+                last_disk_full: ArcSwapOption::empty(),
             }),
         };
         store.sweep()?;
@@ -165,12 +165,12 @@ impl Store {
 
     /// Whether overlay mounts of these layers need the option `userxattr` (in a user namespace they do).
     pub fn userxattr(&self) -> bool {
-        self.inner.marks == Marks::User
+        self.inner.xattr_namespace == XattrNamespace::User
     }
 
-    /// The image that `name` stands for: a reference, a digest, an id or the beginning of one.
+    /// Resolves `name`: a reference, a digest, an ID or an ID prefix.
     ///
-    /// The built-in image is made when it is first requested.
+    /// The built-in image is created when it is first requested.
     ///
     /// # Errors
     /// [`Error::Reference`] if `name` cannot be a name, [`Error::NotFound`] if there is no such image,
@@ -181,7 +181,7 @@ impl Store {
         if let Ok(reference) = &named
             && let Some(digest) = index.find(reference)
         {
-            // The program in the built-in image may change with an upgrade.
+            // The binary in the built-in image may change with an upgrade.
             if !builtin::is_builtin(reference) || self.builtin_is_current(&index, &digest) {
                 return Ok(index.image(&digest));
             }
@@ -216,9 +216,9 @@ impl Store {
         Some(Known { digest, os: config.os, architecture: config.architecture, by_service })
     }
 
-    /// From now on asks these nodes for blobs before a registry.
+    /// Sets the peers from which blobs are fetched before falling back to a registry.
     pub fn ask_first(&self, neighbours: Option<Arc<dyn Neighbours>>) {
-        self.inner.neighbourhood.store(neighbours.map(|at| Arc::new(Neighbourhood::new(at))));
+        self.inner.peer_fetcher.store(neighbours.map(|at| Arc::new(PeerFetcher::new(at))));
     }
 
     /// All images, by name.
@@ -245,7 +245,7 @@ impl Store {
         })
     }
 
-    /// The image's settings for its program.
+    /// The image's configuration.
     ///
     /// # Errors
     /// If the configuration is missing or damaged.
@@ -273,13 +273,13 @@ impl Store {
             if !directory.is_dir() {
                 return refused(
                     format!("layer {diff_id}"),
-                    "it is missing from the store: remove the image and pull it again",
+                    "missing from the image store: remove the image and pull it again",
                 );
             }
             let mut value = [0; 1];
-            let opaque = rustix::fs::getxattr(&directory, self.inner.marks.opaque(), &mut value[..]).is_ok();
+            let opaque = rustix::fs::getxattr(&directory, self.inner.xattr_namespace.opaque(), &mut value[..]).is_ok();
             directories.push(directory);
-            // Overlayfs ignores the mark on a layer's root, so lower layers are left out here.
+            // Overlayfs ignores the opaque attribute on a layer's root, so lower layers are omitted here.
             if opaque {
                 break;
             }
@@ -299,14 +299,14 @@ impl Store {
     }
 
     /// Takes the lock for a sweep; `None` if something is being added.
-    pub(super) fn alone(&self) -> Result<Option<Lock>> {
+    pub(super) fn try_lock_exclusive(&self) -> Result<Option<Lock>> {
         self.lock("lock", FlockOperation::NonBlockingLockExclusive)
     }
 
-    /// Takes the lock for adding to the store; waits for a sweep to end.
-    pub(super) fn adding(&self) -> Result<Adding> {
+    /// Takes the shared lock for adding to the store; waits for a running sweep.
+    pub(super) fn adding(&self) -> Result<AddLock> {
         let lock = self.lock("lock", FlockOperation::LockShared)?;
-        Ok(lock.expect("this operation waits"))
+        Ok(lock.expect("a blocking flock always acquires the lock"))
     }
 
     fn lock(&self, name: &str, how: FlockOperation) -> Result<Option<Lock>> {
@@ -320,18 +320,18 @@ impl Store {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Ok(Index { format: FORMAT, ..Index::default() });
             }
-            Err(error) => return Err(error).doing(|| format!("read {}", path.display())),
+            Err(error) => return Err(error).io_context(|| format!("read {}", path.display())),
         };
         match serde_json::from_slice::<Index>(&bytes) {
             Ok(index) if index.format == FORMAT => Ok(index),
             Ok(index) => refused(
                 path.display().to_string(),
-                format!("it has format {}, this program knows {FORMAT}", index.format),
+                format!("unsupported index format {} (this version of rswarm supports {FORMAT})", index.format),
             ),
             Err(error) => refused(
                 path.display().to_string(),
                 format!(
-                    "it is damaged ({error}): remove the image directory, and images will be fetched again"
+                    "the index is corrupt ({error}): remove the image directory, and images will be pulled again"
                 ),
             ),
         }
@@ -352,7 +352,7 @@ impl Store {
 
     /// Replaces a file of the store. The caller holds the index lock, so the temporary name is not in use. It
     /// is outside of `tmp`, where a concurrent sweep would remove it. Unless `durably` is set, the file may
-    /// be lost in a power cut, and the call does not wait for the disk.
+    /// be lost on power failure, and the call does not sync.
     pub(super) fn write_atomically(&self, path: &Path, bytes: &[u8], durably: bool) -> Result<()> {
         let write = || {
             let new = self.inner.directory.join("index.new");
@@ -365,7 +365,7 @@ impl Store {
             let directory = path.parent().expect("a file of the store has a directory");
             if durably { sync_directory(directory) } else { Ok(()) }
         };
-        write().doing(|| format!("write {}", path.display()))
+        write().io_context(|| format!("write {}", path.display()))
     }
 
     pub(super) fn tmp_path(&self) -> PathBuf {
@@ -389,16 +389,16 @@ impl Store {
         let mut bytes = Vec::new();
         let path = self.blob_path(digest);
         let read = File::open(&path).and_then(|file| file.take(DOCUMENT_MAX).read_to_end(&mut bytes));
-        read.doing(|| format!("read {}", path.display()))?;
+        read.io_context(|| format!("read {}", path.display()))?;
         match Digest::of(&bytes) == *digest {
             true => Ok(bytes),
-            false => refused(format!("blob {digest}"), "it is damaged: remove the image and pull it again"),
+            false => refused(format!("blob {digest}"), "the data is corrupt: remove the image and pull it again"),
         }
     }
 
     pub(super) fn put_document(&self, bytes: &[u8]) -> Result<Digest> {
         let mut ingest = self.ingest(DOCUMENT_MAX)?;
-        ingest.write_all(bytes).doing(|| "write a blob".into())?;
+        ingest.write_all(bytes).io_context(|| "write a blob".into())?;
         ingest.commit(None)
     }
 
@@ -414,17 +414,17 @@ impl Store {
             return Ok(());
         }
         let file = self.open_blob(blob)?;
-        let bytes = file.metadata().doing(|| format!("read blob {blob}"))?.len();
+        let bytes = file.metadata().io_context(|| format!("read blob {blob}"))?.len();
         self.unpack_from(file, blob, diff_id, self.inner.limits.for_blob(bytes), |_| Ok(()))
     }
 
     /// Unpacks a layer while it arrives. The layer becomes visible only after the blob's digest has been
     /// checked. Until then its size is only a claim, so a very large layer has to wait for [`Store::unpack`].
-    pub(super) fn unpack_as_it_comes(&self, coming: Follower, blob: &Digest, diff_id: &Digest) -> Result<()> {
+    pub(super) fn unpack_streaming(&self, coming: Follower, blob: &Digest, diff_id: &Digest) -> Result<()> {
         if self.layer_path(diff_id).is_dir() {
             return Ok(());
         }
-        self.unpack_from(coming, blob, diff_id, self.inner.limits, Follower::until_whole)
+        self.unpack_from(coming, blob, diff_id, self.inner.limits, Follower::wait_complete)
     }
 
     fn unpack_from<R: Read>(
@@ -436,14 +436,14 @@ impl Store {
         end: impl FnOnce(&mut R) -> std::io::Result<()>,
     ) -> Result<()> {
         let filled = self.add_layer(|root| {
-            let got = unpack::layer(&mut from, root, self.inner.marks, &limits);
+            let got = unpack::layer(&mut from, root, self.inner.xattr_namespace, &limits);
             match got.and_then(|got| end(&mut from).map(|()| got)) {
                 Ok(got) if got == *diff_id => Ok(got),
                 Ok(got) => refused(
                     format!("layer {blob}"),
-                    format!("it unpacks to {got}, but the image promises {diff_id}"),
+                    format!("diff ID mismatch: got {got}, expected {diff_id}"),
                 ),
-                Err(error) if is_disk(&error) => Err(error).doing(|| format!("unpack layer {blob}")),
+                Err(error) if is_disk_error(&error) => Err(error).io_context(|| format!("unpack layer {blob}")),
                 Err(error) => refused(format!("layer {blob}"), unpack::plain(&error)),
             }
         });
@@ -455,7 +455,7 @@ impl Store {
     pub(super) fn add_layer(&self, fill: impl FnOnce(&Path) -> Result<Digest>) -> Result<Digest> {
         let scratch = Scratch(self.tmp_path());
         let root = scratch.0.join("fs");
-        fs::create_dir_all(&root).doing(|| format!("create {}", root.display()))?;
+        fs::create_dir_all(&root).io_context(|| format!("create {}", root.display()))?;
         let diff_id = fill(&root)?;
         let target = self.inner.directory.join("layers").join(diff_id.hex());
         let publish = || {
@@ -466,7 +466,7 @@ impl Store {
                 result => result.and_then(|()| sync_directory(&self.inner.directory.join("layers"))),
             }
         };
-        publish().doing(|| format!("create {}", target.display()))?;
+        publish().io_context(|| format!("create {}", target.display()))?;
         Ok(diff_id)
     }
 
@@ -479,11 +479,11 @@ impl Store {
         repo_digest: Option<Reference>,
     ) -> Result<Image> {
         self.update(|index| {
-            let was_loaded = index.images.get(manifest).is_some_and(|known| known.repo_digests.is_empty());
-            let known = index.images.entry(manifest.clone()).or_insert(record);
-            known.is_loaded |= was_loaded || repo_digest.is_none();
-            known.condemned = false;
-            known.repo_digests.extend(repo_digest);
+            let was_loaded = index.images.get(manifest).is_some_and(|stored| stored.repo_digests.is_empty());
+            let stored = index.images.entry(manifest.clone()).or_insert(record);
+            stored.is_loaded |= was_loaded || repo_digest.is_none();
+            stored.condemned = false;
+            stored.repo_digests.extend(repo_digest);
             for reference in references {
                 index.name(reference.clone(), manifest.clone());
             }

@@ -92,7 +92,7 @@ impl<R: Read> Reader<R> {
         loop {
             let Some(header) = self.header()? else {
                 if long_name.is_some() || long_link.is_some() || records.is_some() {
-                    return Err(bad("the archive ends after the header of an entry that never comes"));
+                    return Err(bad("the archive ends after an extended header"));
                 }
                 return Ok(None);
             };
@@ -217,7 +217,7 @@ impl<R: Read> Reader<R> {
             }
         };
         let id = |key: &[u8], field: &[u8]| match decimal(key, field)?.try_into() {
-            Ok(u32::MAX) | Err(_) => Err(bad("an owner's number is out of range")),
+            Ok(u32::MAX) | Err(_) => Err(bad("UID or GID out of range")),
             Ok(id) => Ok(id),
         };
         let size = match kind {
@@ -250,11 +250,11 @@ impl<R: Read> Reader<R> {
 /// Reads the current entry's data. An incomplete archive is an error, and not an early end.
 impl<R: Read> Read for Reader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let most = usize::try_from(self.left).unwrap_or(usize::MAX).min(buffer.len());
-        if most == 0 {
+        let max_bytes = usize::try_from(self.left).unwrap_or(usize::MAX).min(buffer.len());
+        if max_bytes == 0 {
             return Ok(0);
         }
-        let n = self.inner.read(&mut buffer[..most])?;
+        let n = self.inner.read(&mut buffer[..max_bytes])?;
         if n == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
@@ -266,7 +266,7 @@ impl<R: Read> Read for Reader<R> {
 fn set_once<T>(slot: &mut Option<T>, value: T) -> io::Result<()> {
     match slot.replace(value) {
         None => Ok(()),
-        Some(_) => Err(bad("two extended headers of one kind describe the same entry")),
+        Some(_) => Err(bad("duplicate extended header for one entry")),
     }
 }
 
@@ -306,7 +306,7 @@ fn number(field: &[u8]) -> io::Result<i64> {
     }
     let text = std::str::from_utf8(text).ok().filter(|text| !text.starts_with(['+', '-']));
     text.and_then(|text| i64::from_str_radix(text, 8).ok()).ok_or_else(|| {
-        bad("this is not a tar archive, or it is damaged (a header has no number where one belongs)")
+        bad("this is not a tar archive, or it is damaged (invalid numeric field in a header)")
     })
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The kernel resolves every path beneath the layer's directory (`openat2`, `RESOLVE_IN_ROOT`), so no
 //! symbolic link can lead out of the layer. The image format marks deletions with files named `.wh.*`; here
-//! they become overlayfs's own marks: a character device 0:0, or an `opaque` attribute.
+//! they become overlayfs whiteouts: a character device 0:0, or an `opaque` attribute.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -27,22 +27,22 @@ const OPAQUE: &[u8] = b".wh..wh..opq";
 /// How many directories get their original modification time. It is cosmetic, and the list takes memory.
 const DATED_DIRECTORIES_MAX: usize = 100_000;
 /// The buffer size for copying a file, in bytes.
-const COPIED_AT_ONCE: u64 = 1 << 17;
+const COPY_BUFFER_BYTES: u64 = 1 << 17;
 /// The devices null, zero, full, random, urandom and tty.
 const COMMON_DEVICES: [(u32, u32); 6] = [(1, 3), (1, 5), (1, 7), (1, 8), (1, 9), (5, 0)];
 /// The deepest path that is unpacked.
 const DEPTH_MAX: usize = 512;
 
-/// The prefix of overlayfs's attributes on this machine.
+/// The xattr namespace that overlayfs uses on this machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Marks {
+pub enum XattrNamespace {
     /// `trusted.overlay.*`: needs CAP_SYS_ADMIN in the first user namespace.
     Trusted,
     /// `user.overlay.*`: for mounts with the option `userxattr`, in a user namespace.
     User,
 }
 
-impl Marks {
+impl XattrNamespace {
     pub fn opaque(self) -> &'static str {
         match self {
             Self::Trusted => "trusted.overlay.opaque",
@@ -54,14 +54,14 @@ impl Marks {
 /// Unpacks the layer in `blob` into the empty directory `root`. Returns the digest of the uncompressed tar.
 ///
 /// # Errors
-/// An [`io::Error`] that names the refused entry or the place where the data end. `root` is then incomplete:
+/// An [`io::Error`] that names the rejected or truncated entry. `root` is then incomplete:
 /// remove it.
-pub fn layer(blob: impl Read, root: &Path, marks: Marks, limits: &Limits) -> io::Result<Digest> {
-    let mut unpacker = Unpacker::new(root, marks, limits)?;
+pub fn layer(blob: impl Read, root: &Path, xattr_namespace: XattrNamespace, limits: &Limits) -> io::Result<Digest> {
+    let mut unpacker = Unpacker::new(root, xattr_namespace, limits)?;
     // Headers and padding may take more space than the data, but within a limit.
-    let most =
+    let max_bytes =
         limits.layer_bytes.saturating_add(limits.layer_entries.saturating_mul(2048)).saturating_add(1 << 20);
-    let mut reader = Reader::new(Metered::new(decompress(blob)?, most));
+    let mut reader = Reader::new(Metered::new(decompress(blob)?, max_bytes));
     while let Some(entry) = reader.next()? {
         unpacker.entry(&entry, &mut reader).map_err(|error| {
             io::Error::new(error.kind(), format!("entry `{}`: {}", entry.name(), plain(&error)))
@@ -81,11 +81,11 @@ pub enum Compression {
 }
 
 impl Compression {
-    /// Tells the compression from a blob's first bytes.
+    /// Detects the compression from a blob's magic bytes.
     pub fn of(magic: &[u8]) -> Self {
         match magic {
             [0x1f, 0x8b, ..] => Self::Gzip,
-            // The second is a frame to skip, with which parallel compressors begin.
+            // The second is a skippable frame, with which parallel compressors begin.
             [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Self::Zstd,
             [0xfd, b'7', b'z', b'X', b'Z', ..] | [b'B', b'Z', b'h', ..] => Self::Unsupported,
             _ => Self::None,
@@ -113,17 +113,17 @@ fn bad(why: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why.into())
 }
 
-/// A readable text for the most common error of damaged layers.
+/// Formats an error, with a readable message for a truncated layer.
 pub fn plain(error: &io::Error) -> String {
     match error.kind() {
-        io::ErrorKind::UnexpectedEof => "the data ends too early".into(),
+        io::ErrorKind::UnexpectedEof => "unexpected end of data".into(),
         _ => error.to_string(),
     }
 }
 
 struct Unpacker<'a> {
     root: OwnedFd,
-    marks: Marks,
+    xattr_namespace: XattrNamespace,
     limits: &'a Limits,
     entries: u64,
     bytes: u64,
@@ -133,10 +133,10 @@ struct Unpacker<'a> {
 }
 
 impl<'a> Unpacker<'a> {
-    fn new(root: &Path, marks: Marks, limits: &'a Limits) -> io::Result<Self> {
+    fn new(root: &Path, xattr_namespace: XattrNamespace, limits: &'a Limits) -> io::Result<Self> {
         let root = OwnedFd::from(File::open(root)?);
         fchmod(&root, Mode::from_raw_mode(0o755))?;
-        Ok(Self { root, marks, limits, entries: 0, bytes: 0, dated: Vec::new(), last: None })
+        Ok(Self { root, xattr_namespace, limits, entries: 0, bytes: 0, dated: Vec::new(), last: None })
     }
 
     fn entry(&mut self, entry: &Entry, data: &mut impl Read) -> io::Result<()> {
@@ -153,7 +153,7 @@ impl<'a> Unpacker<'a> {
             return Ok(());
         }
         if parents.iter().any(|part| part.starts_with(WHITEOUT)) {
-            return Err(bad("it lies inside a whiteout"));
+            return Err(bad("the path is inside a whiteout"));
         }
         // Each container gets its own /dev over the image's, so devices there can never be opened.
         if entry.kind == Kind::Device && parts[0] == b"dev" && !name.starts_with(WHITEOUT) {
@@ -162,7 +162,7 @@ impl<'a> Unpacker<'a> {
         let parent = self.directory(parents)?;
         if *name == OPAQUE {
             let directory = real_directory(&parent, b".")?;
-            return Ok(fsetxattr(directory, self.marks.opaque(), b"y", XattrFlags::empty())?);
+            return Ok(fsetxattr(directory, self.xattr_namespace.opaque(), b"y", XattrFlags::empty())?);
         }
         if let Some(hidden) = name.strip_prefix(WHITEOUT) {
             return self.whiteout(&parent, hidden);
@@ -213,7 +213,7 @@ impl<'a> Unpacker<'a> {
                         Some(Found::Whiteout) => self.replace_whiteout(&directory, name)?,
                         Some(_) => {
                             return Err(bad(format!(
-                                "`{}` is not a directory, or is a link that leads to none",
+                                "`{}` is not a directory or a symlink to one",
                                 String::from_utf8_lossy(name)
                             )));
                         }
@@ -230,18 +230,18 @@ impl<'a> Unpacker<'a> {
     fn replace_whiteout(&self, parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
         unlinkat(parent, name, AtFlags::empty())?;
         make_directory(parent, name)?;
-        Ok(fsetxattr(real_directory(parent, name)?, self.marks.opaque(), b"y", XattrFlags::empty())?)
+        Ok(fsetxattr(real_directory(parent, name)?, self.xattr_namespace.opaque(), b"y", XattrFlags::empty())?)
     }
 
     /// Hides `name` in the layers below. A file or directory of that name in this layer stays.
     fn whiteout(&self, parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
         if matches!(name, b"" | b"." | b"..") {
-            return Err(bad("it is a whiteout of nothing"));
+            return Err(bad("invalid whiteout name"));
         }
         match kind_of(parent, name)? {
             None => Ok(mknodat(parent, name, FileType::CharacterDevice, Mode::empty(), 0)?),
             Some(Found::Directory) => {
-                Ok(fsetxattr(real_directory(parent, name)?, self.marks.opaque(), b"y", XattrFlags::empty())?)
+                Ok(fsetxattr(real_directory(parent, name)?, self.xattr_namespace.opaque(), b"y", XattrFlags::empty())?)
             }
             Some(Found::Whiteout | Found::Other) => Ok(()),
         }
@@ -264,7 +264,7 @@ impl<'a> Unpacker<'a> {
             (Some(Found::Whiteout), Kind::Directory) => self.replace_whiteout(parent, name)?,
             (Some(Found::Directory), _) => {
                 unlinkat(parent, name, AtFlags::REMOVEDIR)
-                    .map_err(|_| bad("it would replace a directory that is not empty"))?;
+                    .map_err(|_| bad("cannot replace a directory that is not empty"))?;
             }
             (Some(Found::Whiteout | Found::Other), Kind::HardLink)
                 if self.is_itself(entry, parent, name)? =>
@@ -279,7 +279,7 @@ impl<'a> Unpacker<'a> {
             Kind::Directory => self.make_entry_directory(entry, parent, name),
             Kind::Symlink => {
                 if entry.link.is_empty() {
-                    return Err(bad("it is a link without a target"));
+                    return Err(bad("the link has no target"));
                 }
                 symlinkat(&entry.link[..], parent, name)?;
                 self.own_by_name(entry, parent, name)
@@ -301,7 +301,7 @@ impl<'a> Unpacker<'a> {
         let mode = Mode::from_raw_mode(0o600);
         let file = openat2(parent, name, flags, mode, ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS)?;
         // The buffer also determines the size of `copy`'s reads.
-        let mut file = BufWriter::with_capacity(entry.size.min(COPIED_AT_ONCE) as usize, File::from(file));
+        let mut file = BufWriter::with_capacity(entry.size.min(COPY_BUFFER_BYTES) as usize, File::from(file));
         io::copy(data, &mut file)?;
         let file = file.into_inner()?;
         // The owner is set before the mode, because changing it clears setuid.
@@ -315,18 +315,18 @@ impl<'a> Unpacker<'a> {
         let (directory, target) = self.link_target(entry)?;
         match kind_of(&directory, &target)? {
             Some(Found::Other) => {}
-            Some(_) => return Err(bad("it is a hard link to a directory or to a deleted file")),
-            None => return Err(bad("it is a hard link to a file that this layer does not have")),
+            Some(_) => return Err(bad("hard link to a directory or to a deleted file")),
+            None => return Err(bad("hard link to a file that is not in this layer")),
         }
         Ok(linkat(&directory, &target[..], parent, name, AtFlags::empty())?)
     }
 
     fn link_target(&self, entry: &Entry) -> io::Result<(OwnedFd, Vec<u8>)> {
         let parts = parts(&entry.link)?;
-        let (name, parents) = parts.split_last().ok_or_else(|| bad("it is a link without a target"))?;
+        let (name, parents) = parts.split_last().ok_or_else(|| bad("the link has no target"))?;
         let directory = self
             .open_directory(&parents.join(&b'/'))
-            .map_err(|_| bad("it is a hard link to a file that this layer does not have"))?;
+            .map_err(|_| bad("hard link to a file that is not in this layer"))?;
         Ok((directory, name.to_vec()))
     }
 
@@ -354,8 +354,8 @@ impl<'a> Unpacker<'a> {
         Ok(())
     }
 
-    /// Creates a device that every container has, for programs that change their root directory. Others are
-    /// left out, because a container may not open them.
+    /// Creates a device that every container has, for processes that chroot. Other devices are skipped, because a
+    /// container may not open them.
     fn device(&self, entry: &Entry, parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
         let Some((major, minor)) = entry.character_device.filter(|numbers| COMMON_DEVICES.contains(numbers))
         else {
@@ -387,7 +387,7 @@ impl<'a> Unpacker<'a> {
         entry: &Entry,
     ) -> io::Result<()> {
         match chown(Some(Uid::from_raw(entry.uid)), Some(Gid::from_raw(entry.gid))) {
-            Err(Errno::PERM | Errno::INVAL) if self.marks == Marks::User => Ok(()),
+            Err(Errno::PERM | Errno::INVAL) if self.xattr_namespace == XattrNamespace::User => Ok(()),
             result => Ok(result?),
         }
     }

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 use std::ops::Bound;
 
-/// The most bytes in one upload.
+/// The maximum size of an upload, in bytes.
 pub const BYTES_MAX: u64 = 1 << 30;
-/// The most files, directories and links in one upload.
+/// The maximum number of files, directories and links in an upload.
 pub const FILES_MAX: usize = 100_000;
 /// The largest encoded manifest, in bytes.
 pub const MANIFEST_BYTES_MAX: usize = 48 << 20;
@@ -160,7 +160,7 @@ impl Manifest {
     }
 
     /// Takes over what git does not store from the upload of another checkout: the owners and modes of entries that have
-    /// this checkout's `default_owner` or a usual mode. A new entry gets the owner of its directory.
+    /// this checkout's `default_owner` or a default mode. A new entry gets the owner of its directory.
     pub fn inherit(&mut self, former: &Self, default_owner: (u32, u32)) {
         self.checkout.clone_from(&former.checkout);
         for (path, entry) in &mut self.entries {

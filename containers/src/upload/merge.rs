@@ -1,4 +1,4 @@
-//! Merges an upload into a volume. The records lie beside the volume's files, and so move with them:
+//! Merges an upload into a volume. The records are stored next to the volume's files, so they move with them:
 //!
 //! ```text
 //! base      the manifest of the last merge
@@ -24,7 +24,7 @@ const BASE: &str = "base";
 const LAST: &str = "last";
 const JOURNAL: &str = "journal";
 const STAGING: &str = "staging";
-/// The most paths that a message names.
+/// The maximum number of paths that a message lists.
 const PATHS_MAX: usize = 10;
 
 /// A directory that receives uploads.
@@ -45,7 +45,7 @@ struct Last {
     replaces: bool,
 }
 
-/// Some paths of a volume, and the number of all.
+/// The first few of a set of paths, and the total count.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names and types say it")]
 pub struct Paths {

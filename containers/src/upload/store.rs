@@ -97,13 +97,13 @@ impl Store {
         missing.retain(|blob, _| !blobs.join(blob).exists());
         let disk = rustix::fs::statvfs(&self.directory)?;
         let [free, all] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
-        let (needed, room) = (
+        let (needed, available) = (
             missing.values().copied().fold(0, u64::saturating_add),
             free.saturating_sub(RESERVE_BYTES.min(all / 20)),
         );
-        if needed > room {
-            let (needed, room, path) = (needed.div_ceil(1 << 20), room >> 20, self.directory.display());
-            let why = format!("the files need {needed} MiB, and {path} has room for {room} MiB");
+        if needed > available {
+            let (needed, available, path) = (needed.div_ceil(1 << 20), available >> 20, self.directory.display());
+            let why = format!("not enough disk space: the files need {needed} MiB, and {path} has {available} MiB available");
             return Err(io::Error::new(io::ErrorKind::StorageFull, why));
         }
         Ok(missing.into_keys().map(str::to_owned).collect())
@@ -154,8 +154,8 @@ impl Store {
         };
         for (digest, path) in self.list(TREES)? {
             if !mounted.contains(&digest) && !is_recent(&digest) {
-                let going = self.tmp()?;
-                fs::rename(path, &going).and_then(|()| remove(&going))?;
+                let trash = self.tmp()?;
+                fs::rename(path, &trash).and_then(|()| remove(&trash))?;
             }
         }
         let (kept, unused): (Vec<_>, Vec<_>) = self
@@ -186,7 +186,7 @@ impl Store {
     fn path(&self, kind: &str, digest: &str) -> io::Result<PathBuf> {
         match Upload::is_digest(digest) {
             true => Ok(self.directory.join(kind).join(digest)),
-            false => Err(io::Error::new(io::ErrorKind::InvalidInput, "a digest is not a SHA-256")),
+            false => Err(io::Error::new(io::ErrorKind::InvalidInput, "invalid SHA-256 digest")),
         }
     }
 
@@ -205,7 +205,7 @@ impl Receiver {
         self.store.path(BLOBS, digest)?;
         let mut blob = match self.open.take() {
             Some(blob) if blob.digest == digest => blob,
-            Some(_) => return Err(invalid("interrupts another")),
+            Some(_) => return Err(invalid("started before the previous blob was complete")),
             None => {
                 self.received.remove(digest);
                 let file = File::create(self.directory.join(digest))?;

@@ -1,5 +1,5 @@
-//! Volumes without a name: those that an image declares, and mounts that name none. Each belongs to one
-//! container and is removed with it. Its name on this machine follows from the container and the target.
+//! Anonymous volumes: those that an image declares, and mounts without a source. Each belongs to one container and is
+//! removed with it. Its name is derived from the container and the target.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,13 +9,13 @@ use std::sync::{Arc, PoisonError};
 
 use rswarm_control::model::VolumeSpec;
 
-use super::{DATA, Error, Hold, RECORD, Record, Result, Volumes, copy, doing, files, is_made_up, names};
+use super::{DATA, Error, Hold, RECORD, Record, Result, Volumes, copy, io_context, files, is_made_up, names};
 use crate::disk::write_atomically;
 use crate::image::Digest;
 
 /// The number of digits of a name that stand for the container; the others stand for the target.
 const CONTAINER_DIGITS: usize = 32;
-/// The most volumes that an image may declare.
+/// The maximum number of volumes that an image may declare.
 pub(super) const DECLARED_MAX: usize = 100;
 
 fn prefix(container: &str) -> String {
@@ -57,7 +57,7 @@ impl Volumes {
     /// Like [`ready`](Self::ready), for a volume that belongs to this container alone. Also returns its name.
     ///
     /// # Errors
-    /// [`Error::Options`], or an error of the disk, after which no part of the volume is left.
+    /// [`Error::Options`], or an I/O error, after which no part of the volume is left.
     pub fn ready_anonymous(
         self: &Arc<Self>,
         spec: &VolumeSpec,
@@ -66,7 +66,7 @@ impl Volumes {
         now_ms: u64,
     ) -> Result<(String, PathBuf, Hold)> {
         let name = name(container, target);
-        let is_elsewhere = files(&name, spec)?.is_some();
+        let is_external = files(&name, spec)?.is_some();
         let hold = {
             let _changing = self.changing();
             self.hold(&name)
@@ -77,8 +77,8 @@ impl Volumes {
             let made = self.tmp();
             let make = || {
                 fs::create_dir_all(made.join(DATA))?;
-                if let Some(layers) = image.filter(|_| !is_elsewhere) {
-                    self.copy_from_image(layers, target, &made.join(DATA), copy::tree_in_memory)?;
+                if let Some(layers) = image.filter(|_| !is_external) {
+                    self.copy_from_image(layers, target, &made.join(DATA), copy::tree_without_sync)?;
                 }
                 let VolumeSpec { labels, options } = spec.clone();
                 let record =
@@ -87,10 +87,10 @@ impl Volumes {
                 write_atomically(&made.join(RECORD), &bytes).map_err(io::Error::other)?;
                 fs::rename(&made, self.path(&name))
             };
-            let what = format!("make it, with what the image has at {target}");
-            doing(&name, &what, make().inspect_err(|_| drop(fs::remove_dir_all(&made))))?;
+            let what = format!("create it from the image's files at {target}");
+            io_context(&name, &what, make().inspect_err(|_| drop(fs::remove_dir_all(&made))))?;
         }
-        let path = if is_elsewhere { self.place(container, &name)? } else { self.path(&name).join(DATA) };
+        let path = if is_external { self.mount_point(container, &name)? } else { self.path(&name).join(DATA) };
         Ok((name, path, hold))
     }
 
@@ -109,7 +109,7 @@ impl Volumes {
         let mut removed = Vec::new();
         {
             let _changing = self.changing();
-            let mut found = doing("*", "list the volumes", names(&self.directory))?;
+            let mut found = io_context("*", "list the volumes", names(&self.directory))?;
             found.retain(is_anonymous);
             if found.is_empty() {
                 return Ok(());
@@ -118,13 +118,13 @@ impl Volumes {
             let held = self.held.lock().unwrap_or_else(PoisonError::into_inner).clone();
             let in_use = in_use();
             for name in found.into_iter().filter(|name| !held.contains_key(name) && !in_use.contains(name)) {
-                let going = self.tmp();
-                doing(&name, "remove it", fs::rename(self.path(&name), &going))?;
-                removed.push((name, going));
+                let trash = self.tmp();
+                io_context(&name, "remove it", fs::rename(self.path(&name), &trash))?;
+                removed.push((name, trash));
             }
         }
         // The files may be many, and nothing needs to wait for this.
-        removed.into_iter().try_for_each(|(name, going)| doing(&name, "remove it", fs::remove_dir_all(going)))
+        removed.into_iter().try_for_each(|(name, trash)| io_context(&name, "remove it", fs::remove_dir_all(trash)))
     }
 }
 

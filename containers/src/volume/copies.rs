@@ -1,7 +1,7 @@
 //! The copies of a volume on this machine: the active one, stale ones, and those that a move or an import is writing.
 //! Each is a whole volume directory, so that one rename changes its role.
 
-use super::{DATA, Error, RECORD, Record, Result, Volumes, check, doing, names};
+use super::{DATA, Error, RECORD, Record, Result, Volumes, check, io_context, names};
 use crate::disk::write_atomically;
 use crate::host_path::MountTable;
 use rswarm_control::model::{CopyLocation, Labels, MoveStage, VolumeCopy};
@@ -22,7 +22,7 @@ impl Volumes {
         let _changing = self.changing();
         let mut all = BTreeSet::new();
         for directory in ["", STALE, INCOMING, REMOVED] {
-            all.extend(doing("*", "list the volumes", names(&self.directory.join(directory)))?);
+            all.extend(io_context("*", "list the volumes", names(&self.directory.join(directory)))?);
         }
         let (mut found, mounts) = (BTreeMap::new(), MountTable::read());
         for name in all.into_iter().filter(|name| check(name).is_ok()) {
@@ -60,9 +60,9 @@ impl Volumes {
 
     /// The directory of the active copy, if all of it can be read as one tree.
     pub fn movable_path(&self, name: &str) -> Result<PathBuf> {
-        let path = doing(name, "find it", self.path(name).canonicalize())?;
+        let path = io_context(name, "find it", self.path(name).canonicalize())?;
         match MountTable::read().below(&path) {
-            Some(mount) => doing(
+            Some(mount) => io_context(
                 name,
                 "move it",
                 Err(io::Error::other(format!("a file system is mounted on {}", mount.display()))),
@@ -94,26 +94,26 @@ impl Volumes {
             CopyStep::Displace => self.displace(name, now_ms)?,
             CopyStep::Promote(location, generation) => {
                 let from = self.copy_path(name, location, generation);
-                let record = doing(name, "read the record of its copy", read_record(&from))?;
+                let record = io_context(name, "read the record of its copy", read_record(&from))?;
                 if location == CopyLocation::Incoming && record.generation != generation {
-                    return doing(name, "use its new copy", Err(io::Error::other("it is incomplete")));
+                    return io_context(name, "use its new copy", Err(io::Error::other("it is incomplete")));
                 }
                 // A record without files, or a directory without a record, is not an active copy, but in the way.
                 if self.path(name).exists() {
                     self.displace(name, now_ms)?;
                 }
-                doing(name, "update its record", write_record(&from, &Record { generation, ..record }))?;
-                doing(name, "use another copy", rename_durably(&from, &self.path(name)))?;
+                io_context(name, "update its record", write_record(&from, &Record { generation, ..record }))?;
+                io_context(name, "use another copy", rename_durably(&from, &self.path(name)))?;
             }
             CopyStep::Delete(location, generation) => {
                 if location == CopyLocation::Active {
                     self.movable_path(name)?;
                 }
-                let going = garbage.insert(self.tmp());
-                doing(
+                let trash = garbage.insert(self.tmp());
+                io_context(
                     name,
                     "delete a copy",
-                    rename_durably(&self.copy_path(name, location, generation), going),
+                    rename_durably(&self.copy_path(name, location, generation), trash),
                 )?;
             }
         }
@@ -126,7 +126,7 @@ impl Volumes {
         // Deleting many files takes long, and the next start finishes it.
         garbage
             .into_iter()
-            .for_each(|going| drop(std::thread::Builder::new().spawn(move || fs::remove_dir_all(going))));
+            .for_each(|trash| drop(std::thread::Builder::new().spawn(move || fs::remove_dir_all(trash))));
         Ok(true)
     }
 
@@ -144,7 +144,7 @@ impl Volumes {
             fs::create_dir_all(&path)
         };
         self.changes.send_replace(());
-        doing(name, "make a directory for its copy", begun).map(|()| path)
+        io_context(name, "create a directory for its copy", begun).map(|()| path)
     }
 
     /// Marks an incoming copy, which is on disk, as complete.
@@ -173,10 +173,10 @@ impl Volumes {
                     },
                 )
             }),
-            false => Err(io::Error::other("the source has sent no volume")),
+            false => Err(io::Error::other("the source node did not send a valid volume")),
         };
         self.changes.send_replace(());
-        doing(name, "complete its copy", completed)
+        io_context(name, "complete its copy", completed)
     }
 
     /// The directory that receives an import. With `resumes`, it keeps the files of an interrupted one.
@@ -184,9 +184,9 @@ impl Volumes {
         check(name)?;
         let path = self.directory.join(IMPORTS).join(name).join(DATA);
         if !resumes && path.exists() {
-            doing(name, "remove an earlier import", fs::remove_dir_all(&path))?;
+            io_context(name, "remove an earlier import", fs::remove_dir_all(&path))?;
         }
-        doing(name, "make a directory for the import", fs::create_dir_all(&path)).map(|()| path)
+        io_context(name, "create a directory for the import", fs::create_dir_all(&path)).map(|()| path)
     }
 
     /// Makes an import the active copy, or a stale one. Returns its generation.
@@ -211,7 +211,7 @@ impl Volumes {
             unpacked: is_archive,
             ..Record::default()
         };
-        doing(
+        io_context(
             name,
             "store the import",
             write_record(&from, &record).and_then(|()| rename_durably(&from, &to)),
@@ -237,9 +237,9 @@ impl Volumes {
     fn displace(&self, name: &str, now_ms: u64) -> Result<()> {
         let own = self.record(name).ok().flatten().map_or(0, |record| record.generation);
         let generation = self.free_generation(name, if own == 0 { now_ms } else { own });
-        doing(
+        io_context(
             name,
-            "set its copy aside",
+            "mark its copy as stale",
             rename_durably(&self.path(name), &self.copy_path(name, CopyLocation::Stale, generation)),
         )
     }
@@ -279,7 +279,7 @@ impl Volumes {
             (CopyLocation::Incoming, INCOMING),
             (CopyLocation::Removed, REMOVED),
         ] {
-            let entries = doing(name, "list its copies", names(&self.directory.join(directory).join(name)))?;
+            let entries = io_context(name, "list its copies", names(&self.directory.join(directory).join(name)))?;
             for generation in entries.iter().filter_map(|entry| entry.parse().ok()) {
                 let record = || read_record(&self.copy_path(name, location, generation));
                 let is_complete = location == CopyLocation::Incoming

@@ -35,19 +35,19 @@ pub(super) fn directory_flags() -> OFlags {
 /// itself. Devices and sockets are left out.
 ///
 /// # Errors
-/// If the disk refuses, or the tree is too deep. `to` is then incomplete.
+/// On an I/O error, or if the tree is too deep. `to` is then incomplete.
 pub fn tree(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
-    tree_in_memory(from, to)?;
+    tree_without_sync(from, to)?;
     rustix::fs::syncfs(to)?;
     Ok(())
 }
 
-/// The same, without waiting for the disk.
-pub fn tree_in_memory(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
+/// Like [`tree`], without syncing.
+pub fn tree_without_sync(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
     descend(from, to, Path::new(""), &mut Links { root: to, first: HashMap::new() })
 }
 
-/// The first copy of each file that has several names, by its device and inode.
+/// The first copy of each hard-linked file, by its device and inode.
 struct Links<'a> {
     root: &'a OwnedFd,
     first: HashMap<(u64, u64), PathBuf>,
@@ -97,10 +97,10 @@ fn descend(from: &OwnedFd, to: &OwnedFd, path: &Path, links: &mut Links<'_>) -> 
             _ => {}
         }
     }
-    belongings(from, to)
+    copy_metadata(from, to)
 }
 
-/// Gives the file at `first` another name. A container may have changed the tree below `root` meanwhile.
+/// Creates a hard link to the file at `first`. A container may have changed the tree below `root` meanwhile.
 fn link(root: &OwnedFd, first: &Path, to: &OwnedFd, name: &std::ffi::CStr) -> Result<(), Errno> {
     let (parent, how) = (
         Path::new(".").join(first.parent().ok_or(Errno::INVAL)?),
@@ -127,11 +127,11 @@ fn file(from: &OwnedFd, to: &OwnedFd, name: &std::ffi::CStr) -> io::Result<()> {
         let (mut source, mut copy) = (File::from(source.try_clone()?), File::from(copy.try_clone()?));
         io::copy(&mut source, &mut copy)?;
     }
-    belongings(&source, &copy)
+    copy_metadata(&source, &copy)
 }
 
 /// Copies owner, attributes, mode and times, in an order in which no step undoes another.
-fn belongings(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
+fn copy_metadata(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
     let stat = fstat(from)?;
     fchown(to, uid(&stat), gid(&stat))?;
     attributes(from, to)?;
@@ -147,11 +147,11 @@ fn attributes(from: &impl AsFd, to: &impl AsFd) -> io::Result<()> {
         Err(error) => return Err(error.into()),
     };
     for name in names[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
-        let kept = name.starts_with(b"user.") && !name.starts_with(b"user.overlay.")
+        let is_preserved = name.starts_with(b"user.") && !name.starts_with(b"user.overlay.")
             || name == b"security.capability"
             || name.starts_with(b"system.posix_acl_");
         let mut value = vec![0; XATTR_MAX];
-        if kept && let Ok(length) = fgetxattr(from, name, &mut value[..]) {
+        if is_preserved && let Ok(length) = fgetxattr(from, name, &mut value[..]) {
             match fsetxattr(to, name, &value[..length], XattrFlags::empty()) {
                 Ok(()) | Err(Errno::OPNOTSUPP | Errno::PERM) => {}
                 Err(error) => return Err(error.into()),

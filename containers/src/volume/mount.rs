@@ -23,7 +23,7 @@ const FLAGS: [(&str, MsFlags); 9] = [
 const DEFAULTS: [&str; 11] =
     ["rw", "suid", "dev", "exec", "async", "atime", "diratime", "defaults", "strictatime", "bind", "rbind"];
 
-/// Mounts the file system on a directory. If a server does not answer, this blocks as long as the kernel
+/// Mounts the file system on a directory. If a server does not respond, this blocks as long as the kernel
 /// waits, which can be minutes.
 pub fn attach(files: &FileSystem<'_>, at: &Path) -> io::Result<()> {
     let (mut flags, mut data) = (MsFlags::empty(), Vec::new());

@@ -1,6 +1,6 @@
 //! Merges the files of a project into a volume.
 
-use super::{DATA, Error, Result, UPLOAD, Volumes, check, doing};
+use super::{DATA, Error, Result, UPLOAD, Volumes, check, io_context};
 use crate::upload::{Store, Target};
 use rswarm_control::model::{OnConflict, Upload};
 use std::io;
@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::{Arc, PoisonError};
 
 impl Volumes {
-    /// The place for the uploads of a volume. One that was imported from a directory has none.
+    /// The merge target for a volume's uploads. A volume that was imported from a directory has none.
     pub fn upload_target(&self, name: &str) -> Result<Option<Target>> {
         check(name)?;
         let record = self.record(name)?.filter(|record| !record.imported && record.options.is_empty());
@@ -27,12 +27,12 @@ impl Volumes {
             }
             Err(io::Error::other(format!(
                 "it needs {} MiB, and {} MiB are free; delete older ones with `rswarm volume rm --snapshot` on that node, or \
-                 make the files equal with `rswarm cp`",
+                 sync the files with `rswarm cp`",
                 needed.div_ceil(1 << 20),
                 free >> 20
             )))
         };
-        doing(name, "take a snapshot before its files are replaced", check(&self.data_path(name)?))
+        io_context(name, "take a snapshot before its files are replaced", check(&self.data_path(name)?))
     }
 
     /// Merges an upload that `store` has, unless it was merged last.
@@ -46,7 +46,7 @@ impl Volumes {
         };
         let snapshot = || self.snapshot(name, &format!("before-upload-{now_ms}")).map_err(io::Error::other);
         let (policy, merged) = (target.policy(upload), target.merge(store, upload, snapshot));
-        let conflicts = doing(name, &format!("copy {} into it", upload.path), merged)?;
+        let conflicts = io_context(name, &format!("copy {} into it", upload.path), merged)?;
         match (conflicts.count, policy) {
             (0, _) => Ok(()),
             (_, OnConflict::Reject) => Err(Error::conflict(name, upload, &conflicts)),

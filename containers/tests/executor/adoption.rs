@@ -98,7 +98,7 @@ fn a_container_dies_with_its_shim_and_is_known_to_be_lost(bench: &mut Bench) {
         let exit = bench.wait(bench.executor.wait(&id)).unwrap();
         assert_eq!(exit.code, 255);
         let words = rswarm_containers::executor::ending(&exit);
-        assert!(words.starts_with("the process that watched the container is gone"), "{words}");
+        assert!(words.starts_with("the container's shim is gone, so"), "{words}");
         until("the program is dead", dead);
         // The result is the same after another restart.
         bench.reopen();

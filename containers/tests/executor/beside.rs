@@ -90,7 +90,7 @@ fn a_probe_tells_healthy_containers_from_unhealthy_ones(bench: &mut Bench) {
     let ended = probe(&["exit", "0"]);
     assert!(!ended.healthy && ended.output.contains("is not running"), "{ended:?}");
     let unknown = bench.wait(bench.executor.probe("nobody", &missing, PATIENCE));
-    assert!(!unknown.healthy && unknown.output.contains("there is no container nobody"), "{unknown:?}");
+    assert!(!unknown.healthy && unknown.output.contains("no such container: nobody"), "{unknown:?}");
 }
 
 fn a_probe_that_hangs_is_killed_with_its_children(bench: &mut Bench) {
@@ -112,7 +112,7 @@ fn a_probe_that_hangs_is_killed_with_its_children(bench: &mut Bench) {
     let probe = Probe::Exec { args: inside_words(&["brood", "hang"]) };
     let limit = bench.time_to_begin(&id);
     let ill = bench.wait(bench.executor.probe(&id, &probe, limit));
-    assert!(!ill.healthy && ill.output.contains(&format!("no answer within {limit:?}")), "{ill:?}");
+    assert!(!ill.healthy && ill.output.contains(&format!("timed out after {limit:?}")), "{ill:?}");
     assert!(ill.output.contains("hatched"), "what it wrote is kept: {ill:?}");
     alone(bench);
     // A probe that ends by itself leaves no process either.
@@ -152,10 +152,10 @@ fn a_port_is_probed_inside_the_containers_network(bench: &mut Bench) {
     let ill = http("/broken");
     assert!(!ill.healthy && ill.output.starts_with("HTTP 500"), "{ill:?}");
     let ill = http("/nonsense");
-    assert!(!ill.healthy && ill.output.starts_with("no HTTP on port 80"), "{ill:?}");
+    assert!(!ill.healthy && ill.output.starts_with("HTTP request to port 80 failed"), "{ill:?}");
     let hanging = Probe::Http { port: 80, path: "/hang".into() };
     let ill = bench.wait(bench.executor.probe(&id, &hanging, Duration::from_millis(200)));
-    assert_eq!((ill.healthy, ill.output.as_str()), (false, "no answer within 200ms"));
+    assert_eq!((ill.healthy, ill.output.as_str()), (false, "timed out after 200ms"));
     assert!(probe(Probe::Tcp { port: 80 }).healthy);
     let ill = probe(Probe::Tcp { port: 81 });
     assert!(!ill.healthy && ill.output.contains("cannot connect to port 81"), "{ill:?}");
@@ -223,7 +223,7 @@ fn a_blocked_exec_does_not_delay_other_calls(bench: &mut Bench) {
             let beginning = async {
                 match bench.executor.begin(&id, exec, Vec::new()).await {
                     Ok(mut begun) => assert!(begun.wait().await.unwrap().timed_out),
-                    Err(error) => assert!(error.to_string().contains("in time"), "{error}"),
+                    Err(error) => assert!(error.to_string().contains("timed out starting"), "{error}"),
                 }
             };
             let others = async {

@@ -110,7 +110,7 @@ fn every_kind_of_end_is_recorded_and_explained(bench: &mut Bench) {
             |b, id| b.wait(b.executor.kill(id, 9)).unwrap(),
             137,
             Some(9),
-            "ended by signal 9 (SIGKILL)",
+            "killed by signal 9 (SIGKILL)",
         ),
         (
             "usr1",
@@ -174,9 +174,9 @@ fn every_kind_of_end_is_recorded_and_explained(bench: &mut Bench) {
             shim,
             255,
             None,
-            "the process that watched the container is gone, so it is not known how it ended",
+            "the container's shim is gone, so its exit status is unknown",
         ),
-        ("cgroup", &["hang"], no_change, cgroup, 137, Some(9), "ended by signal 9 (SIGKILL)"),
+        ("cgroup", &["hang"], no_change, cgroup, 137, Some(9), "killed by signal 9 (SIGKILL)"),
         (
             "lease",
             &["hang"],

@@ -167,7 +167,7 @@ fn limits_are_changed_while_it_runs(bench: &mut Bench) {
     assert_eq!(limit(), Some(64 << 20));
     // A limit below the memory in use would kill the program, so it is refused, and nothing changes.
     let refused = update(Limits { memory_bytes: Some(16 << 20), ..Limits::default() }).unwrap_err();
-    assert!(refused.to_string().contains("uses more memory than 16 MiB"), "{refused}");
+    assert!(refused.to_string().contains("memory usage exceeds 16 MiB"), "{refused}");
     assert_eq!(limit(), Some(64 << 20));
     assert_eq!(bench.pid(&id), pid, "it goes on");
 }

@@ -135,7 +135,7 @@ fn a_log_may_be_kept_nowhere_or_in_the_journal(bench: &mut Bench) {
     assert_eq!(bench.wait(bench.executor.wait(&id)).unwrap().code, 0);
     assert!(!bench.config.root_dir.join("containers").join(&id).join("log").exists());
     match bench.executor.logs(&id, LogQuery::default()) {
-        Err(Error::Unreadable { message, .. }) => assert!(message.contains("kept nowhere"), "{message}"),
+        Err(Error::Unreadable { message, .. }) => assert!(message.contains("log driver is none"), "{message}"),
         _ => panic!("there is no log"),
     }
     let socket = Path::new("/run/systemd/journal/socket");

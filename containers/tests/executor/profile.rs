@@ -109,7 +109,7 @@ fn a_users_policy_replaces_the_default_one(bench: &mut Bench) {
     assert_eq!(compared(policy("SCMP_ACT_ALLOW")), unfiltered);
     assert_eq!(compared(policy("SCMP_ACT_ERRNO")), (0, "kcmp ENOSYS\n".to_owned()));
     let unknown = "SCMP_ACT_MAYBE";
-    bench.refuses(&|request| request.profile.seccomp = policy(unknown), "no action `SCMP_ACT_MAYBE`");
+    bench.refuses(&|request| request.profile.seccomp = policy(unknown), "unknown action `SCMP_ACT_MAYBE`");
 }
 
 /// Writes a program for i386 that prints `32` and ends with code 7.
@@ -370,7 +370,7 @@ fn invalid_devices_and_settings_of_the_machine_are_refused(bench: &mut Bench) {
         "not an absolute path",
     );
     let sysctl = |name: &str| [(name.to_owned(), "1".to_owned())].into();
-    bench.refuses(&|request| request.profile.sysctls = sysctl("kernel.panic"), "own namespaces");
+    bench.refuses(&|request| request.profile.sysctls = sysctl("kernel.panic"), "not namespaced");
     let mut request = bench.request(&["exit", "0"]);
     request.profile.sysctls = sysctl("net.no.such");
     match bench.start(request) {

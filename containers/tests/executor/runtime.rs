@@ -280,8 +280,8 @@ fn options_that_another_runtime_lacks_are_refused(bench: &mut Bench) {
         change(&mut request);
         match bench.wait(bench.executor.create(request)) {
             Err(Error::Invalid { reason, .. }) => {
-                assert!(reason.contains(flag) && reason.contains("made by runc 1."), "{reason}");
-                assert!(reason.contains("place it on a node without `runtime`"), "{reason}");
+                assert!(reason.contains(flag) && reason.contains("which uses runc 1."), "{reason}");
+                assert!(reason.contains("place the service on a node without `runtime`"), "{reason}");
             }
             other => panic!("{flag}: {other:?}"),
         }
@@ -300,7 +300,7 @@ fn hooks_are_run_by_another_runtime_only(bench: &mut Bench) {
     let mut request = bench.request(&["exit", "0"]);
     request.hooks = vec![hook("createRuntime"), hook("poststop")];
     match bench.wait(bench.executor.create(request.clone())) {
-        Err(Error::Invalid { reason, .. }) => assert!(reason.contains("only another runtime"), "{reason}"),
+        Err(Error::Invalid { reason, .. }) => assert!(reason.contains("require an external runtime"), "{reason}"),
         other => panic!("{other:?}"),
     }
     if by_runc(bench) {
@@ -317,11 +317,11 @@ fn an_unusable_runtime_is_refused_at_once(bench: &mut Bench) {
         path
     };
     let table = [
-        ("runc".into(), "no absolute path"),
-        ("/no/such/runc".into(), "there is no such program"),
+        ("runc".into(), "not an absolute path"),
+        ("/no/such/runc".into(), "no such file"),
         (program("plain", "#!/bin/sh\n", 0o644), "it is not executable"),
-        (program("other", "#!/bin/sh\necho busybox version 1.36\n", 0o755), "none of runc, crun and youki"),
-        (program("failing", "#!/bin/sh\nexit 3\n", 0o755), "ends with exit status: 3"),
+        (program("other", "#!/bin/sh\necho busybox version 1.36\n", 0o755), "unsupported runtime"),
+        (program("failing", "#!/bin/sh\nexit 3\n", 0o755), "failed with exit status: 3"),
         (program("old", "#!/bin/sh\necho runc version 1.0.3\n", 0o755), "runc 1.0 is too old"),
     ];
     let shell = Path::new("/bin/sh").exists();

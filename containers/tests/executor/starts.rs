@@ -68,20 +68,20 @@ fn invalid_requests_are_refused(bench: &mut Bench) {
     let bind = |source: &str, target: &str| {
         vec![Mount::Bind { source: source.into(), target: target.into(), readonly: true }]
     };
-    bench.refuses(&|request| request.id = "../etc".into(), "an id is");
-    bench.refuses(&|request| request.id = String::new(), "an id is");
+    bench.refuses(&|request| request.id = "../etc".into(), "the ID must be");
+    bench.refuses(&|request| request.id = String::new(), "the ID must be");
     bench.refuses(&|request| request.lower.clear(), "no layers");
     bench.refuses(&|request| request.args.clear(), "no command");
     bench.refuses(&|request| request.args.push("a\0b".into()), "NUL");
     bench.refuses(&|request| request.env.push("=x".into()), "not NAME=value");
-    bench.refuses(&|request| request.hostname = "two words".into(), "no host name");
+    bench.refuses(&|request| request.hostname = "two words".into(), "not a valid hostname");
     bench.refuses(&|request| request.workdir = "relative".into(), "not an absolute path");
     bench.refuses(&|request| request.mounts = bind("/etc", "/a/../../b"), "not an absolute path");
     bench.refuses(&|request| request.mounts = bind("/etc", "/"), "below /");
-    bench.refuses(&|request| request.mounts = bind("/etc", "/proc/self"), "belongs to the kernel");
+    bench.refuses(&|request| request.mounts = bind("/etc", "/proc/self"), "reserved for the kernel");
     bench.refuses(&|request| request.mounts = bind("/no/such", "/x"), "bind source /no/such");
-    bench.refuses(&|request| request.stop_signal = 99, "no signal");
-    bench.refuses(&|request| request.profile.cap_add = vec!["FLY".into()], "no capability \"FLY\"");
+    bench.refuses(&|request| request.stop_signal = 99, "invalid stop signal");
+    bench.refuses(&|request| request.profile.cap_add = vec!["FLY".into()], "unknown capability \"FLY\"");
     assert!(bench.executor.list().is_empty());
 }
 

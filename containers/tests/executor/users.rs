@@ -27,7 +27,7 @@ pub fn cannot(bench: &mut Bench) -> bool {
     match bench.start(request) {
         Ok(_) => false,
         Err(Error::Start { message, .. })
-            if message.contains("cannot be mounted for a container with users") =>
+            if message.contains("ID-mapped mount") =>
         {
             eprintln!("skipped: {message}");
             true
@@ -90,7 +90,7 @@ fn root_in_a_user_namespace_has_no_rights_outside(bench: &mut Bench) {
     let mut request = bench.request(&["who"]);
     (request.profile.userns, request.user) = (Userns::Auto, "70000".into());
     match bench.start(request) {
-        Err(Error::Start { message, .. }) => assert!(message.contains("no user or group 70000"), "{message}"),
+        Err(Error::Start { message, .. }) => assert!(message.contains("user or group 70000 is not mapped"), "{message}"),
         other => panic!("{other:?}"),
     }
 }
@@ -158,7 +158,7 @@ fn files_keep_the_numbers_that_users_have_inside(bench: &mut Bench) {
     request.mounts = vec![mount(Path::new("/proc/self/fdinfo"), "/mapped")];
     match bench.start(request) {
         Err(Error::Start { code: 125, message }) => {
-            assert!(message.contains("cannot be mounted for a container with users of its own"), "{message}");
+            assert!(message.contains("ID-mapped mount"), "{message}");
         }
         other => panic!("{other:?}"),
     }

@@ -87,11 +87,11 @@ fn a_name_that_does_not_exist_is_not_only_a_matter_of_credentials() {
     registry.shelves.lock().unwrap().habits.hides_names = true;
     let reference = registry.reference("ngnix:1");
     let error = pull(&Place::new(), &reference).unwrap_err().to_string();
-    assert!(error.contains("it has no such repository, or wants credentials: "), "{error}");
+    assert!(error.contains("the repository does not exist, or credentials are required: "), "{error}");
     assert!(error.contains("rswarm login"), "{error}");
     let directory = tempfile::tempdir().unwrap();
     let error = pull_with(&Place::new(), &reference, &settings(&registry, &directory), |_| {}).unwrap_err();
-    assert!(error.to_string().contains("no such repository, or wants other credentials: "), "{error}");
+    assert!(error.to_string().contains("does not exist, or different credentials are required: "), "{error}");
 }
 
 #[test]

@@ -89,7 +89,7 @@ fn a_login_is_checked_before_it_is_kept() {
         let logins = directory.path().join("logins.json");
         let registries = Registries { logins: Some(logins.clone()), ..Registries::default() };
         let error = block_on(registries.login(&host, "u", "wrong")).unwrap_err().to_string();
-        assert!(error.contains("cannot log in") && error.contains("it says: "), "{error}");
+        assert!(error.contains("cannot log in") && error.contains("registry error: "), "{error}");
         assert!(!logins.exists());
         assert_eq!(block_on(registries.login(&format!("http://{host}/v2/"), "u", "p")).unwrap(), host);
         pull_with(&Place::new(), &registry.reference("x:1"), &registries, |_| {}).unwrap();
@@ -173,7 +173,7 @@ fn a_registry_that_falls_silent_is_asked_again_and_one_that_stays_so_is_given_up
     let (registry, place) = (Registry::start(), Place::new());
     let (_, blobs) = registry.offer("x", "1", &two_layers());
     let path = format!("/v2/x/blobs/{}", blobs[0]);
-    let registries = Registries { patience: Duration::from_millis(300), ..Registries::default() };
+    let registries = Registries { idle_timeout: Duration::from_millis(300), ..Registries::default() };
     registry.spoil(&path, &[Fault::Stall(1000)]);
     pull_with(&place, &registry.reference("x:1"), &registries, |_| {}).unwrap();
     assert!(registry.requests(&path)[1].ends_with("bytes=1000-"));
@@ -181,7 +181,7 @@ fn a_registry_that_falls_silent_is_asked_again_and_one_that_stays_so_is_given_up
     let place = Place::new();
     registry.spoil(&path, &[Fault::Stall(0); 20]);
     let error = pull_with(&place, &registry.reference("x:1"), &registries, |_| {}).unwrap_err().to_string();
-    assert!(error.contains("nothing came for 0.3 s"), "{error}");
+    assert!(error.contains("no data received for 0.3 s"), "{error}");
     place.assert_empty("given up");
 }
 
@@ -209,7 +209,7 @@ fn a_manifest_is_refused_for_its_size_before_it_is_read() {
     registry.shelves.lock().unwrap().content.insert("/v2/x/manifests/1".into(), (kind, huge));
     // The rest is never sent, so a client that waits for it does not notice the size.
     registry.spoil("/v2/x/manifests/1", &[Fault::Stall(10)]);
-    let registries = Registries { patience: Duration::from_secs(20), ..Registries::default() };
+    let registries = Registries { idle_timeout: Duration::from_secs(20), ..Registries::default() };
     let began = Instant::now();
     let error = pull_with(&place, &registry.reference("x:1"), &registries, |_| {}).unwrap_err().to_string();
     assert!(error.contains("larger than") && began.elapsed() < Duration::from_secs(15), "{error}");
@@ -237,7 +237,7 @@ fn a_blob_may_lie_elsewhere_and_credentials_stay_at_home() {
     // A path that redirects to itself.
     registry.shelves.lock().unwrap().moved.insert(path.clone(), path.clone());
     let error = pull_with(&Place::new(), &registry.reference("x:1"), &registries, |_| {}).unwrap_err();
-    assert!(error.to_string().contains("sends us on"), "{error}");
+    assert!(error.to_string().contains("refusing to follow a redirect"), "{error}");
 }
 
 // ---- Debian's registry ----
@@ -342,12 +342,12 @@ fn debians_registry_with_a_damaged_blob_is_found_out() {
     fs::write(&path, &bytes).unwrap();
     let other = Place::new();
     let error = pull(&other, &reference).unwrap_err().to_string();
-    assert!(error.contains("damaged"), "{error}");
+    assert!(error.contains("digest mismatch"), "{error}");
     other.assert_empty("damaged");
     bytes[1000] ^= 1;
     fs::write(&path, &bytes[..5000]).unwrap();
     let error = pull(&other, &reference).unwrap_err().to_string();
-    assert!(error.contains(&hex[..12]) || error.contains("instead of"), "{error}");
+    assert!(error.contains(&hex[..12]) || error.contains("size mismatch"), "{error}");
     other.assert_empty("cut short");
     fs::write(&path, &bytes).unwrap();
     pull(&other, &reference).unwrap();
@@ -424,7 +424,7 @@ fn a_saved_image_is_the_same_when_it_is_loaded() {
     bytes[100] ^= 1;
     fs::write(&blob, bytes).unwrap();
     let error = save(&["shop/web:1"]).unwrap_err().to_string();
-    assert!(error.contains("damaged"), "{error}");
+    assert!(error.contains("corrupt"), "{error}");
 }
 
 #[test]
@@ -488,7 +488,7 @@ fn a_name_is_looked_up_at_mirrors_first_and_a_silent_one_is_left_alone() {
     assert_eq!(look_up().unwrap().digest, newer);
 
     let error = block_on(place.store.look_up(&registry.reference("x:2"), &registries)).unwrap_err();
-    assert!(error.lacks && error.to_string().contains("it has no such image"), "{error}");
+    assert!(error.lacks && error.to_string().contains("the registry has no such image"), "{error}");
 }
 
 #[test]
@@ -510,7 +510,7 @@ fn a_registry_that_expects_tls_is_recognised_by_the_words_of_its_web_server() {
         });
         // A registry on loopback is asked by plain HTTP.
         let error = pull_with(&Place::new(), &reference, &Registries::default(), |_| {}).unwrap_err();
-        assert!(error.to_string().contains("it speaks TLS"), "{error}");
+        assert!(error.to_string().contains("requires TLS"), "{error}");
     }
 }
 
@@ -534,5 +534,5 @@ fn a_registry_without_tls_is_distinguished_from_a_broken_one() {
     let reference = format!("{host}/x:1").parse().unwrap();
     let error = pull_with(&Place::new(), &reference, &registries, |_| {}).unwrap_err().to_string();
     let cure = format!("insecure-registries = [\"{host}\"]");
-    assert!(error.contains("does not speak TLS") && error.contains(&cure), "{error}");
+    assert!(error.contains("does not use TLS") && error.contains(&cure), "{error}");
 }

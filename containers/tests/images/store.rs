@@ -67,28 +67,28 @@ fn hostile_layers_are_refused_and_leave_nothing() {
         ("a long name with ..", l().pax("path", b"../../canary").file("f", "x"), "`..`"),
         ("a directory ..", l().dir(".."), "`..`"),
         ("a hard link to ..", l().hard_link("h", "../../../canary"), "`..`"),
-        ("a hard link to the machine's file", l().hard_link("h", "/etc/passwd"), "does not have"),
+        ("a hard link to the machine's file", l().hard_link("h", "/etc/passwd"), "not in this layer"),
         (
             "a hard link through an outward symlink",
             l().symlink("s", "/etc").hard_link("h", "s/passwd"),
-            "does not have",
+            "not in this layer",
         ),
         ("a hard link to a directory", l().dir("d").hard_link("h", "d"), "directory"),
         ("a hard link to a deleted file", l().file(".wh.w", "").hard_link("h", "w"), "deleted"),
-        ("a hard link to nothing", l().hard_link("h", ""), "without a target"),
-        ("a file beneath a dangling symlink", l().symlink("s", "/nowhere").file("s/f", "x"), "leads to none"),
+        ("a hard link to nothing", l().hard_link("h", ""), "has no target"),
+        ("a file beneath a dangling symlink", l().symlink("s", "/nowhere").file("s/f", "x"), "symlink to one"),
         (
             "a file beneath an upward symlink",
             l().symlink("s", "../../gone").file("s/f", "x"),
-            "leads to none",
+            "symlink to one",
         ),
         ("a file beneath a symlink to itself", l().symlink("s", "s").file("s/f", "x"), "symbolic links"),
         ("a file beneath a file", l().file("f", "x").file("f/g", "x"), "not a directory"),
-        ("a symlink without target", l().symlink("s", ""), "without a target"),
+        ("a symlink without target", l().symlink("s", ""), "has no target"),
         ("a symlink over a full directory", l().file("d/f", "x").symlink("d", "/etc"), "not empty"),
-        ("a whiteout of ..", l().file(".wh...", ""), "whiteout of nothing"),
-        ("a whiteout of .", l().file(".wh..", ""), "whiteout of nothing"),
-        ("a whiteout of nothing", l().file(".wh.", ""), "whiteout of nothing"),
+        ("a whiteout of ..", l().file(".wh...", ""), "invalid whiteout"),
+        ("a whiteout of .", l().file(".wh..", ""), "invalid whiteout"),
+        ("a whiteout of nothing", l().file(".wh.", ""), "invalid whiteout"),
         ("a file inside a whiteout", l().file(".wh.d/f", "x"), "inside a whiteout"),
         (
             "a device over a full directory",
@@ -109,9 +109,9 @@ fn hostile_layers_are_refused_and_leave_nothing() {
         ("any trusted attribute", l().pax("SCHILY.xattr.trusted.x", b"y").file("f", ""), "not allowed"),
         ("a huge extended header", huge_pax, "claims 8388608 bytes"),
         ("a malformed extended header", l().sized(EntryType::XHeader, "p", 3, b"9 a"), "malformed"),
-        ("an extended header for nothing", l().pax("path", b"f"), "never comes"),
+        ("an extended header for nothing", l().pax("path", b"f"), "ends after an extended header"),
         ("a negative size", bad_size, "negative"),
-        ("an owner out of range", bad_owner, "owner"),
+        ("an owner out of range", bad_owner, "UID or GID"),
         ("a wrong checksum", bad_sum, "checksum"),
         ("a zero byte in a name", l().pax("path", b"a\0b").file("f", ""), "zero byte"),
         ("an overlong name", l().pax("path", &[b'a'; 5000]).file("f", ""), "longer than"),
@@ -127,7 +127,7 @@ fn hostile_layers_are_refused_and_leave_nothing() {
                 bytes.truncate(1500);
                 bytes
             }),
-            "too early",
+            "unexpected end of data",
         ),
         (
             "a long relative target",
@@ -215,7 +215,7 @@ fn bombs_meet_their_bounds() {
     let cases: [(&str, Vec<u8>, &str); 4] = [
         ("data", Layer::new().mode("a", &zeros, 0o644).mode("b", &zeros, 0o644).end(), "1048576 bytes"),
         ("entries", many.end(), "100 entries"),
-        ("padding", [Layer::new().end(), vec![0; 3 << 20]].concat(), "larger than allowed"),
+        ("padding", [Layer::new().end(), vec![0; 3 << 20]].concat(), "size limit exceeded"),
         ("a claim", Layer::new().sized(EntryType::Regular, "f", 1 << 40, b"").end(), "1048576 bytes"),
     ];
     for (what, layer, why) in cases {
@@ -470,15 +470,15 @@ fn corrupt_archives_give_one_clear_error_and_leave_nothing() {
     let cases: Vec<(&str, Vec<u8>, &str)> = vec![
         ("nothing", vec![], "it is empty"),
         ("noise", b"this is a text, not an archive ".repeat(100), "not a tar archive"),
-        ("short noise", b"hello".to_vec(), "ends too early"),
-        ("a cut archive", good[..good.len() / 2].to_vec(), "ends too early"),
+        ("short noise", b"hello".to_vec(), "unexpected end of data"),
+        ("a cut archive", good[..good.len() / 2].to_vec(), "unexpected end of data"),
         (
             "a cut gzip",
             {
                 let packed = gzip(&good);
                 packed[..packed.len() / 2].to_vec()
             },
-            "too early",
+            "unexpected end of data",
         ),
         (
             "damaged gzip",
@@ -491,14 +491,14 @@ fn corrupt_archives_give_one_clear_error_and_leave_nothing() {
         ),
         ("an empty archive", vec![0; 1024], "neither a docker archive"),
         ("a text in a tar", tarball(&[("readme".into(), b"x".to_vec())]), "neither a docker archive"),
-        ("a manifest of nothing", tarball(&[("manifest.json".into(), b"[]".to_vec())]), "no image in it"),
+        ("a manifest of nothing", tarball(&[("manifest.json".into(), b"[]".to_vec())]), "no images found"),
         ("a broken manifest", tarball(&[("manifest.json".into(), b"{".to_vec())]), "manifest.json"),
         (
             "a missing config",
             tarball(&[("manifest.json".into(), br#"[{"Config":"c"}]"#.to_vec())]),
             "`c` is not in the archive",
         ),
-        ("a changed layer", flip(&good, &[7; 5000]), "but the image promises"),
+        ("a changed layer", flip(&good, &[7; 5000]), "diff ID mismatch"),
         ("a path outside", Layer::new().file("../../evil", "x").end(), "outside"),
         ("a bad name", docker_archive(&["shop/UPPER"], &layers), "lower case"),
         (
@@ -510,7 +510,7 @@ fn corrupt_archives_give_one_clear_error_and_leave_nothing() {
                 {"digest": Digest::of(b"x"), "size": 1, "platform": {"os": "plan9", "architecture": "mips"}}]});
                 tarball(&[("index.json".into(), index.to_string().into_bytes())])
             },
-            "only for linux/vax, plan9/mips",
+            "available: linux/vax, plan9/mips",
         ),
     ];
     for (what, archive, why) in cases {
@@ -534,7 +534,7 @@ fn a_blob_that_is_not_its_digest_is_refused() {
         archive[at] ^= 1;
         let place = Place::new();
         let error = place.load(archive).unwrap_err().to_string();
-        assert!(error.contains(victim.as_str()) && error.contains("damaged"), "{error}");
+        assert!(error.contains(victim.as_str()) && error.contains("digest mismatch"), "{error}");
         place.assert_empty(&name);
     }
 }
@@ -549,7 +549,7 @@ fn a_layer_cut_off_inside_a_valid_blob_is_refused() {
         let place = Place::new();
         let error =
             place.load(oci_archive("x", std::slice::from_ref(&layer), compress)).unwrap_err().to_string();
-        assert!(error.contains("too early") || error.contains("incomplete"), "{what}: {error}");
+        assert!(error.contains("unexpected end of data") || error.contains("incomplete"), "{what}: {error}");
         place.assert_empty(what);
     }
 }
@@ -826,7 +826,7 @@ fn the_image_for_this_platform_is_chosen() {
     assert_eq!(image.repo_digests[0].digest(), Some(&top), "pinned to what other machines can use, too");
     assert_eq!(place.store.resolve(&registry.reference("x").by_digest(top).to_string()).unwrap(), image);
     let error = pull(&place, &registry.reference("x:2")).unwrap_err().to_string();
-    assert!(error.contains("only for linux/vax, windows/amd64"), "{error}");
+    assert!(error.contains("available: linux/vax, windows/amd64"), "{error}");
 }
 
 #[test]
@@ -858,9 +858,9 @@ fn the_answers_of_a_registry_are_checked() {
     let by_tag = registry.reference("x:1");
     type Case<'a> = (&'a str, &'a str, &'a Reference, &'a dyn Fn(&mut Vec<u8>), &'a str);
     let cases: [Case; 4] = [
-        ("a changed layer", &blob, &by_tag, &|bytes| bytes[20] ^= 1, "damaged"),
-        ("a longer layer", &blob, &by_tag, &|bytes| bytes.push(0), "more than"),
-        ("a shorter layer", &blob, &by_tag, &|bytes| bytes.truncate(50), "instead of"),
+        ("a changed layer", &blob, &by_tag, &|bytes| bytes[20] ^= 1, "digest mismatch"),
+        ("a longer layer", &blob, &by_tag, &|bytes| bytes.push(0), "larger than its declared size"),
+        ("a shorter layer", &blob, &by_tag, &|bytes| bytes.truncate(50), "size mismatch"),
         ("another manifest", &manifest, &by_digest, &|bytes| bytes.push(b' '), "igest"),
     ];
     for (what, path, reference, change, why) in cases {

@@ -1,4 +1,4 @@
-//! The resources that the processes of a control group use, and whether they are frozen, read from the kernel's files.
+//! The resource usage and freezer state of a cgroup, read from the kernel's files.
 //! Opening such a file takes several times as long as reading it, so a caller can keep them open.
 
 use std::fs::File;
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{Cgroup, FREEZER, number};
 use crate::reread;
 
-/// The kernel's unit for the times of programs, whatever its internal one.
+/// The unit in which the kernel reports CPU times (`USER_HZ`), whatever its internal one.
 const TICK_NS: u64 = 10_000_000;
 
 /// The resources that a container uses.
@@ -36,10 +36,10 @@ pub struct Usage {
     /// The share of time spent waiting; none where the kernel does not report it.
     #[serde(default)]
     pub pressure: Option<Pressure>,
-    /// The CPU time of the programs themselves, in nanoseconds.
+    /// CPU time in user mode, in nanoseconds.
     #[serde(default)]
     pub user_cpu_ns: u64,
-    /// The CPU time that the kernel spent for them, in nanoseconds.
+    /// CPU time in kernel mode, in nanoseconds.
     #[serde(default)]
     pub system_cpu_ns: u64,
     /// Periods of the CPU limit in which the container ran.
@@ -57,7 +57,7 @@ pub struct Usage {
     /// The page cache.
     #[serde(default)]
     pub cache_bytes: u64,
-    /// Memory that was moved to a disk.
+    /// Swap usage.
     #[serde(default)]
     pub swap_bytes: u64,
     /// Read operations on block devices.
@@ -79,7 +79,7 @@ pub struct Pressure {
     pub io: u32,
 }
 
-/// The open files of one control group. They do not keep it from being removed; after that, everything is zero.
+/// The open files of one cgroup. They do not keep it from being removed; after that, everything is zero.
 #[derive(Debug, Default)]
 pub struct OpenFiles(Vec<OpenFile>);
 
@@ -95,24 +95,24 @@ impl OpenFiles {
     /// A file of `group`, which is opened if it is not yet.
     fn get(&mut self, group: &Cgroup, controller: &'static str, name: &'static str) -> Option<&File> {
         let known = self.0.iter().position(|open| (open.controller, open.name) == (controller, name));
-        let place = match known {
-            Some(place) => place,
+        let index = match known {
+            Some(index) => index,
             None => {
                 let file = match File::open(group.directory(controller)?.join(name)) {
                     Ok(file) => Some(file),
                     Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-                    // The reason may pass, as too many open files do.
+                    // The error may be transient, like EMFILE.
                     Err(_) => return None,
                 };
                 self.0.push(OpenFile { controller, name, file });
                 self.0.len() - 1
             }
         };
-        self.0[place].file.as_ref()
+        self.0[index].file.as_ref()
     }
 }
 
-/// Reads the use of one control group.
+/// Reads the usage of one cgroup.
 #[derive(Debug)]
 pub struct Meter<'a> {
     group: &'a Cgroup,
@@ -121,7 +121,7 @@ pub struct Meter<'a> {
 }
 
 impl Cgroup {
-    /// Reads the use of this group by means of the files in `open`, which stay open.
+    /// Reads the usage of this cgroup through the files in `open`, which stay open.
     pub fn meter<'a>(&'a self, open: &'a mut OpenFiles) -> Meter<'a> {
         Meter { group: self, open, text: Vec::new() }
     }
@@ -154,7 +154,7 @@ impl Cgroup {
 }
 
 impl Meter<'_> {
-    /// The processor time, the memory and the number of processes. The rest of [`usage`](Self::usage) is in other
+    /// The CPU time, the memory and the number of processes. The rest of [`usage`](Self::usage) is in other
     /// files, of which there are more.
     pub fn brief_usage(&mut self) -> Usage {
         if self.group.layout.unified_controls {
@@ -272,8 +272,8 @@ impl Meter<'_> {
 fn fields<const N: usize>(text: &str, names: [&str; N]) -> [u64; N] {
     let mut found = [0; N];
     for (name, value) in text.lines().filter_map(|line| line.split_once(' ')) {
-        if let Some(place) = names.iter().position(|wanted| *wanted == name) {
-            found[place] = number(value).unwrap_or(0);
+        if let Some(index) = names.iter().position(|wanted| *wanted == name) {
+            found[index] = number(value).unwrap_or(0);
         }
     }
     found

@@ -1,4 +1,4 @@
-//! The numbers of system calls on each architecture whose programs run here.
+//! The system call numbers of each architecture that this machine can execute.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -14,22 +14,22 @@ pub struct Architecture {
     column: usize,
 }
 
-/// This machine's architecture, then the one whose older programs it runs as well.
+/// This machine's architecture, then its 32-bit compatibility architecture.
 #[cfg(target_arch = "x86_64")]
-pub static HERE: [Architecture; 2] = [
+pub static ARCHITECTURES: [Architecture; 2] = [
     Architecture { name: "SCMP_ARCH_X86_64", audit: 0xc000_003e, column: 0 },
     Architecture { name: "SCMP_ARCH_X86", audit: 0x4000_0003, column: 1 },
 ];
 #[cfg(target_arch = "aarch64")]
-pub static HERE: [Architecture; 2] = [
+pub static ARCHITECTURES: [Architecture; 2] = [
     Architecture { name: "SCMP_ARCH_AARCH64", audit: 0xc000_00b7, column: 2 },
     Architecture { name: "SCMP_ARCH_ARM", audit: 0x4000_0028, column: 3 },
 ];
 
 /// This machine's architecture, by the names that profiles use in their conditions.
-pub const NAME_HERE: &str = if cfg!(target_arch = "x86_64") { "amd64" } else { "arm64" };
+pub const NATIVE_NAME: &str = if cfg!(target_arch = "x86_64") { "amd64" } else { "arm64" };
 
-/// Calls from this number on belong to one architecture alone, or to an unusual way of calling.
+/// System calls from this number on are architecture-private or belong to another ABI.
 pub const PRIVATE_FROM: u32 = 0xf_0000;
 
 type Numbers = [Option<u32>; 4];
@@ -53,7 +53,7 @@ impl Architecture {
 /// The kernel's number of this machine for a call of its own, for tests.
 #[cfg(test)]
 pub fn here(call: &str) -> u32 {
-    HERE[0].number(call).unwrap_or_else(|| panic!("{call} is in the table"))
+    ARCHITECTURES[0].number(call).unwrap_or_else(|| panic!("{call} is in the table"))
 }
 
 #[cfg(test)]
@@ -72,7 +72,7 @@ mod tests {
         ] {
             assert_eq!(i64::from(here(name)), number, "{name}");
         }
-        assert_eq!(HERE[1].number("restart_syscall"), Some(0));
-        assert_eq!(HERE[0].number("socketcall"), None);
+        assert_eq!(ARCHITECTURES[1].number("restart_syscall"), Some(0));
+        assert_eq!(ARCHITECTURES[0].number("socketcall"), None);
     }
 }

@@ -27,7 +27,7 @@ const FAMILIES_BELOW: u64 = libc::AF_ALG as u64;
 const FAMILIES_ABOVE: [u64; 6] = [39, 41, 42, 43, 44, 45];
 
 /// Calls that are allowed to all containers, with any arguments.
-const ALWAYS: &str = "\
+const ALWAYS_ALLOWED: &str = "\
     accept accept4 access adjtimex alarm arch_prctl arm_fadvise64_64 arm_sync_file_range bind breakpoint \
     brk cacheflush cachestat capget capset chdir chmod chown chown32 chroot clock_adjtime \
     clock_adjtime64 clock_getres clock_getres_time64 clock_gettime clock_gettime64 clock_nanosleep \
@@ -71,7 +71,7 @@ const ALWAYS: &str = "\
     vmsplice wait4 waitid waitpid write writev";
 
 /// Calls that are allowed with a capability.
-const WITH: [(&str, &str); 14] = [
+const ALLOWED_WITH_CAPABILITY: [(&str, &str); 14] = [
     ("BPF", "bpf"),
     ("DAC_READ_SEARCH", "open_by_handle_at"),
     ("PERFMON", "perf_event_open"),
@@ -96,7 +96,7 @@ const WITH: [(&str, &str); 14] = [
 
 /// Whether the policy depends on a capability.
 pub(super) fn knows(capability: &str) -> bool {
-    WITH.iter().any(|(name, _)| *name == capability)
+    ALLOWED_WITH_CAPABILITY.iter().any(|(name, _)| *name == capability)
 }
 
 pub(super) fn policy() -> Policy {
@@ -112,13 +112,13 @@ pub(super) fn policy() -> Policy {
     // The kernel reads only the lower half of these arguments.
     let lower = Comparison::Masked { mask: u32::MAX.into() };
     let mut rules = vec![
-        rule(ALWAYS, ALLOW),
+        rule(ALWAYS_ALLOWED, ALLOW),
         when("clone", Comparison::Masked { mask: CLONE_NAMESPACES }, 0),
         when("socket", Comparison::Less, FAMILIES_BELOW),
     ];
     rules.extend(PERSONALITIES.map(|value| when("personality", lower, value)));
     rules.extend(FAMILIES_ABOVE.map(|family| when("socket", lower, family)));
-    rules.extend(WITH.map(|(capability, names)| match capability {
+    rules.extend(ALLOWED_WITH_CAPABILITY.map(|(capability, names)| match capability {
         "" => Rule { without: vec!["SYS_ADMIN".into()], ..rule(names, ERRNO | libc::ENOSYS as u32) },
         _ => Rule { with: vec![capability.into()], ..rule(names, ALLOW) },
     }));

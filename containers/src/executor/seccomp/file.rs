@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 
-use super::calls::{HERE, NAME_HERE};
+use super::calls::{ARCHITECTURES, NATIVE_NAME};
 use super::program::{Comparison, Condition};
 use super::{ALLOW, ERRNO, KILL_PROCESS, KILL_THREAD, LOG, Policy, Rule, TRACE, TRAP};
 use nix::libc;
@@ -58,21 +58,21 @@ struct Where {
 /// Reads a policy for this machine. As in Docker, calls that the machine does not have are ignored.
 ///
 /// # Errors
-/// If the text is no profile, or asks for something that does not exist here; in words.
+/// A message, if the text is not a valid profile or uses an unsupported feature.
 pub(super) fn policy(text: &str) -> Result<Policy, String> {
     let file: File = serde_json::from_str(text).map_err(|error| error.to_string())?;
     if file.listener_path.is_some_and(|path| !path.is_empty()) {
-        return Err("listenerPath: no program can be asked here".into());
+        return Err("listenerPath is not supported".into());
     }
     let mut rules = Vec::new();
     for entry in file.syscalls.into_iter().flatten() {
         rules.extend(entry.rules()?);
     }
     let mut policy = Policy::new(verdict(&file.default_action, file.default_errno_ret)?, rules);
-    let mapped = file.arch_map.into_iter().flatten().filter(|map| map.architecture == HERE[0].name);
+    let mapped = file.arch_map.into_iter().flatten().filter(|map| map.architecture == ARCHITECTURES[0].name);
     let mapped = mapped.flat_map(|map| map.sub_architectures.into_iter().flatten());
     let other: Vec<String> = file.architectures.into_iter().flatten().chain(mapped).collect();
-    policy.older_programs = other.iter().any(|name| name == HERE[1].name);
+    policy.allows_32_bit = other.iter().any(|name| name == ARCHITECTURES[1].name);
     Ok(policy)
 }
 
@@ -80,14 +80,14 @@ impl Entry {
     /// The entry's rules; none if it does not apply to this machine.
     fn rules(self) -> Result<Vec<Rule>, String> {
         let names: Vec<String> = self.name.into_iter().chain(self.names.into_iter().flatten()).collect();
-        let shown = names.first().cloned().unwrap_or_default();
-        let about = |why: String| format!("the rule for {shown}: {why}");
+        let first_name = names.first().cloned().unwrap_or_default();
+        let about = |why: String| format!("the rule for {first_name}: {why}");
         let verdict = verdict(&self.action, self.errno_ret).map_err(about)?;
         let (only, never) = (self.includes.unwrap_or_default(), self.excludes.unwrap_or_default());
-        let applies = only.arches.is_none_or(|list| list.is_empty() || list.iter().any(|at| at == NAME_HERE))
-            && !never.arches.is_some_and(|list| list.iter().any(|at| at == NAME_HERE))
-            && only.min_kernel.is_none_or(|least| is_kernel(&least))
-            && !never.min_kernel.is_some_and(|least| is_kernel(&least));
+        let applies = only.arches.is_none_or(|list| list.is_empty() || list.iter().any(|at| at == NATIVE_NAME))
+            && !never.arches.is_some_and(|list| list.iter().any(|at| at == NATIVE_NAME))
+            && only.min_kernel.is_none_or(|min_version| is_kernel(&min_version))
+            && !never.min_kernel.is_some_and(|min_version| is_kernel(&min_version));
         let conditions = self.args.into_iter().flatten().map(Argument::condition);
         let conditions = conditions.collect::<Result<Vec<_>, _>>().map_err(about)?;
         let bare = |caps: Option<Vec<String>>| -> Vec<String> {
@@ -112,7 +112,7 @@ impl Argument {
     fn condition(self) -> Result<Condition, String> {
         let Self { index, value, value_two, op } = self;
         if index > 5 {
-            return Err(format!("a call has no argument {index}"));
+            return Err(format!("argument index {index} is out of range"));
         }
         let (comparison, value) = match op.as_str() {
             "SCMP_CMP_EQ" => (Comparison::Equal, value),
@@ -122,7 +122,7 @@ impl Argument {
             "SCMP_CMP_GT" => (Comparison::Greater, value),
             "SCMP_CMP_GE" => (Comparison::GreaterOrEqual, value),
             "SCMP_CMP_MASKED_EQ" => (Comparison::Masked { mask: value }, value_two),
-            _ => return Err(format!("there is no operator `{op}`")),
+            _ => return Err(format!("unknown operator `{op}`")),
         };
         Ok(Condition { index, comparison, value })
     }
@@ -131,7 +131,7 @@ impl Argument {
 fn verdict(action: &str, errno: Option<u32>) -> Result<u32, String> {
     let number = errno.unwrap_or(libc::EPERM as u32);
     if number > 0xffff {
-        return Err(format!("errnoRet: {number} is no error"));
+        return Err(format!("errnoRet: {number} is not a valid errno"));
     }
     Ok(match action {
         "SCMP_ACT_ALLOW" => ALLOW,
@@ -141,16 +141,16 @@ fn verdict(action: &str, errno: Option<u32>) -> Result<u32, String> {
         "SCMP_ACT_TRAP" => TRAP,
         "SCMP_ACT_TRACE" => TRACE | number,
         "SCMP_ACT_LOG" => LOG,
-        "SCMP_ACT_NOTIFY" => return Err("SCMP_ACT_NOTIFY: no program can be asked here".into()),
-        _ => return Err(format!("there is no action `{action}`")),
+        "SCMP_ACT_NOTIFY" => return Err("SCMP_ACT_NOTIFY is not supported".into()),
+        _ => return Err(format!("unknown action `{action}`")),
     })
 }
 
 /// Whether the running kernel is of this version, as in `4.8`, or a later one.
-fn is_kernel(least: &str) -> bool {
+fn is_kernel(min_version: &str) -> bool {
     let version = |text: &str| -> Vec<u32> {
         text.split(|c: char| !c.is_ascii_digit()).take(2).map(|part| part.parse().unwrap_or(0)).collect()
     };
     let release = rustix::system::uname().release().to_string_lossy().into_owned();
-    version(&release) >= version(least)
+    version(&release) >= version(min_version)
 }

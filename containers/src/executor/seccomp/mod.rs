@@ -1,5 +1,5 @@
-//! The filter of a container's system calls: a policy, by the names of calls, becomes a program for the
-//! kernel. There are a default policy and those that users write in the format of Docker's profiles.
+//! Compiles a container's seccomp policy to a BPF program. The policy is either the default or a custom profile in
+//! Docker's format.
 
 mod calls;
 mod default;
@@ -10,7 +10,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
-use calls::{Architecture, HERE, PRIVATE_FROM};
+use calls::{Architecture, ARCHITECTURES, PRIVATE_FROM};
 use nix::libc::{self, sock_filter};
 use program::{Comparison, Condition, Program, Target};
 use rswarm_control::model::Seccomp;
@@ -23,13 +23,13 @@ const ERRNO: u32 = 0x0005_0000;
 const TRACE: u32 = 0x7ff0_0000;
 const LOG: u32 = 0x7ffc_0000;
 const ALLOW: u32 = 0x7fff_0000;
-/// The bits of a verdict that hold an error's number.
+/// The bits of a verdict that hold the errno.
 const DATA: u32 = 0xffff;
 
 /// The longest filter that the kernel takes.
 const LENGTH_MAX: usize = 4096;
-/// From this number on, x86-64 has calls for programs with short addresses.
-const OTHER_CALLS: u32 = 0x4000_0000;
+/// From this number on, system calls on x86-64 belong to the x32 ABI.
+const X32_SYSCALL_BIT: u32 = 0x4000_0000;
 /// The offsets of a call's number and of its architecture in the data that a filter sees.
 const NUMBER: u32 = 0;
 const ARCHITECTURE: u32 = 4;
@@ -38,8 +38,8 @@ const ARCHITECTURE: u32 = 4;
 pub(super) struct Policy {
     /// The verdict on calls that no rule names.
     otherwise: u32,
-    /// Whether programs of this machine's older architecture run: 32-bit ones. They are killed otherwise.
-    older_programs: bool,
+    /// Whether 32-bit binaries may run. They are killed otherwise.
+    allows_32_bit: bool,
     rules: Vec<Rule>,
 }
 
@@ -58,7 +58,7 @@ struct Rule {
 
 impl Policy {
     fn new(otherwise: u32, rules: Vec<Rule>) -> Self {
-        Self { otherwise, older_programs: true, rules }
+        Self { otherwise, allows_32_bit: true, rules }
     }
 
     /// The rules for a container with these capabilities.
@@ -68,7 +68,7 @@ impl Policy {
     }
 
     fn architectures(&self) -> &'static [Architecture] {
-        if self.older_programs { &HERE } else { &HERE[..1] }
+        if self.allows_32_bit { &ARCHITECTURES } else { &ARCHITECTURES[..1] }
     }
 
     /// The filter for a container with these capabilities.
@@ -85,7 +85,7 @@ impl Policy {
         match filter.len() {
             0..=LENGTH_MAX => Ok(filter),
             length => {
-                Err(format!("it has too many rules: {length} instructions, and {LENGTH_MAX} are possible"))
+                Err(format!("too many rules: the filter has {length} instructions (maximum {LENGTH_MAX})"))
             }
         }
     }
@@ -98,8 +98,8 @@ impl Policy {
                 calls.entry(number).or_default().push(rule);
             }
         }
-        // Calls newer than those that the policy knows are "not implemented", so that the C library falls
-        // back to older ones. "Not permitted" would end the program.
+        // System calls newer than those in the policy return ENOSYS, so that the C library falls back to older
+        // ones. EPERM would make the process fail.
         let known = self.rules.iter().flat_map(|rule| &rule.names).filter_map(|name| on.number(name));
         let newest = known.filter(|number| *number < PRIVATE_FROM).max().unwrap_or(0);
         let newer = match self.otherwise {
@@ -107,7 +107,7 @@ impl Policy {
             _ => ERRNO | libc::ENOSYS as u32,
         };
         let mut spans = vec![(0, Target::Verdict(self.otherwise))];
-        let mut turn = |number: u32, target: Target| {
+        let mut start_span = |number: u32, target: Target| {
             if spans.last().is_some_and(|(begins, _)| *begins == number) {
                 spans.pop();
             }
@@ -116,16 +116,16 @@ impl Policy {
             }
         };
         for (number, rules) in calls.range(..PRIVATE_FROM) {
-            turn(*number, self.target(to, rules));
-            turn(number + 1, Target::Verdict(self.otherwise));
+            start_span(*number, self.target(to, rules));
+            start_span(number + 1, Target::Verdict(self.otherwise));
         }
-        turn(newest + 1, Target::Verdict(newer));
+        start_span(newest + 1, Target::Verdict(newer));
         for (number, rules) in calls.range(PRIVATE_FROM..) {
-            turn(*number, self.target(to, rules));
-            turn(number + 1, Target::Verdict(newer));
+            start_span(*number, self.target(to, rules));
+            start_span(number + 1, Target::Verdict(newer));
         }
-        // Another way of calling on x86-64, with numbers of its own, which would evade the rules.
-        turn(OTHER_CALLS, Target::Verdict(ERRNO | libc::ENOSYS as u32));
+        // The x32 ABI has its own system call numbers, which would bypass the rules.
+        start_span(X32_SYSCALL_BIT, Target::Verdict(ERRNO | libc::ENOSYS as u32));
         to.search(&spans)
     }
 
@@ -191,7 +191,7 @@ fn action(verdict: u32) -> (&'static str, Option<u32>) {
 /// The policy of a container; none if its calls are not filtered.
 ///
 /// # Errors
-/// If the user's policy is invalid; in words.
+/// A message, if the custom policy is invalid.
 pub(super) fn policy(chosen: &Seccomp) -> Result<Option<Policy>, String> {
     match chosen {
         Seccomp::Default => Ok(Some(default::policy())),
@@ -204,18 +204,18 @@ pub(super) fn policy(chosen: &Seccomp) -> Result<Option<Policy>, String> {
 /// instructions. None: its calls are not filtered.
 ///
 /// # Errors
-/// If the user's policy is invalid; in words.
+/// A message, if the custom policy is invalid.
 pub(super) fn encoded(
     chosen: &Seccomp,
     capabilities: &BTreeSet<&str>,
 ) -> Result<Option<Cow<'static, [u8]>>, String> {
-    static USUAL: LazyLock<Vec<u8>> = LazyLock::new(|| {
+    static DEFAULT_FILTER: LazyLock<Vec<u8>> = LazyLock::new(|| {
         let filter = default::policy().filter(&BTreeSet::new());
-        encode(&filter.expect("a test writes it"))
+        encode(&filter.expect("the default policy compiles"))
     });
     // Most containers have no capability that matters here.
     if *chosen == Seccomp::Default && !capabilities.iter().any(|name| default::knows(name)) {
-        return Ok(Some(Cow::Borrowed(USUAL.as_slice())));
+        return Ok(Some(Cow::Borrowed(DEFAULT_FILTER.as_slice())));
     }
     let Some(policy) = policy(chosen)? else { return Ok(None) };
     Ok(Some(Cow::Owned(encode(&policy.filter(capabilities)?))))
@@ -236,10 +236,10 @@ pub fn check_seccomp(text: &str) -> Result<(), String> {
     seccomp_filter(text).map(drop)
 }
 
-/// The program for the kernel that enforces a policy in the format of Docker's profiles, for a process without capabilities.
+/// Compiles a profile in Docker's format to a BPF program, for a process without capabilities.
 ///
 /// # Errors
-/// If the policy cannot be used; in words.
+/// A message, if the policy is invalid.
 pub fn seccomp_filter(text: &str) -> Result<Vec<sock_filter>, String> {
     file::policy(text)?.filter(&BTreeSet::new())
 }
@@ -261,7 +261,7 @@ mod tests {
     }
 
     fn by_name(capabilities: &[&str], name: &str, argument: u64) -> u32 {
-        verdict(capabilities, HERE[0], here(name), argument)
+        verdict(capabilities, ARCHITECTURES[0], here(name), argument)
     }
 
     #[test]
@@ -274,8 +274,8 @@ mod tests {
             .split_whitespace()
         {
             assert_eq!(by_name(&[], name, 0), EPERM, "{name}");
-            if let Some(number) = HERE[1].number(name) {
-                assert_eq!(verdict(&[], HERE[1], number, 0), EPERM, "{name} of a 32-bit program");
+            if let Some(number) = ARCHITECTURES[1].number(name) {
+                assert_eq!(verdict(&[], ARCHITECTURES[1], number, 0), EPERM, "{name} of a 32-bit program");
             }
         }
         for (name, argument, expected) in [
@@ -296,8 +296,8 @@ mod tests {
 
     #[test]
     fn unknown_calls_are_not_implemented_and_unknown_architectures_end_the_program() {
-        for number in [470, 9_999, OTHER_CALLS, OTHER_CALLS + here("read"), u32::MAX] {
-            assert_eq!(verdict(&[], HERE[0], number, 0), ENOSYS, "{number}");
+        for number in [470, 9_999, X32_SYSCALL_BIT, X32_SYSCALL_BIT + here("read"), u32::MAX] {
+            assert_eq!(verdict(&[], ARCHITECTURES[0], number, 0), ENOSYS, "{number}");
         }
         let filter = default::policy().filter(&BTreeSet::new()).unwrap();
         assert_eq!(run(&filter, (7, 0), [0; 6]), KILL_PROCESS);
@@ -342,7 +342,7 @@ mod tests {
             policy.filter(&capabilities.iter().copied().collect()).unwrap()
         };
         let verdict =
-            |name: &str, argument| run(&filter(&[]), (HERE[0].audit, here(name)), [argument, 0, 0, 0, 0, 0]);
+            |name: &str, argument| run(&filter(&[]), (ARCHITECTURES[0].audit, here(name)), [argument, 0, 0, 0, 0, 0]);
         for (name, argument, expected) in [
             ("read", 0, ALLOW),
             ("getpid", 0, ERRNO | 5),
@@ -358,15 +358,15 @@ mod tests {
         ] {
             assert_eq!(verdict(name, argument), expected, "{name} {argument}");
         }
-        assert_eq!(run(&filter(&["SYS_ADMIN"]), (HERE[0].audit, here("mount")), [0; 6]), ALLOW);
+        assert_eq!(run(&filter(&["SYS_ADMIN"]), (ARCHITECTURES[0].audit, here("mount")), [0; 6]), ALLOW);
         for (text, why) in [
             ("[]", "expected struct"),
-            (r#"{"defaultAction": "SCMP_ACT_MAYBE"}"#, "no action `SCMP_ACT_MAYBE`"),
-            (r#"{"defaultAction": "SCMP_ACT_NOTIFY"}"#, "no program can be asked"),
+            (r#"{"defaultAction": "SCMP_ACT_MAYBE"}"#, "unknown action `SCMP_ACT_MAYBE`"),
+            (r#"{"defaultAction": "SCMP_ACT_NOTIFY"}"#, "SCMP_ACT_NOTIFY is not supported"),
             (
                 r#"{"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [{"names": ["dup"], "action": "SCMP_ACT_LOG",
                     "args": [{"index": 9, "value": 1, "op": "SCMP_CMP_EQ"}]}]}"#,
-                "the rule for dup: a call has no argument 9",
+                "the rule for dup: argument index 9 is out of range",
             ),
         ] {
             let refused = check_seccomp(text).unwrap_err();

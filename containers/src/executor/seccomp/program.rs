@@ -1,4 +1,4 @@
-//! Writes a filter in the kernel's language.
+//! Assembles a classic BPF program.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +44,7 @@ pub struct Condition {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Label(usize);
 
-/// A filter, written from its end to its beginning. The kernel knows jumps forward only, so the distance to a
+/// A filter, written from its end to its beginning. BPF only has forward jumps, so the distance to a
 /// target is known when the jump is written.
 #[derive(Default)]
 pub struct Program {

@@ -1,12 +1,12 @@
-//! Addresses in a registry's answers: where a redirect leads, and whether two addresses are one server.
+//! URLs in registry responses: redirect targets and same-origin checks.
 
 use http::header::{CONTENT_RANGE, HeaderMap, LOCATION};
 use http::{Response, Uri};
 use hyper::body::Incoming;
 
-use super::Trouble;
+use super::RequestError;
 
-/// The scheme, host and port of a URL. A standard port is left out, because some proxies name it.
+/// The scheme, host and port of a URL. A default port is omitted, because some proxies spell it out.
 pub fn origin(url: &str) -> String {
     let Ok(uri) = url.parse::<Uri>() else { return String::new() };
     let (scheme, host) = (uri.scheme_str().unwrap_or_default(), uri.host().unwrap_or_default());
@@ -16,7 +16,7 @@ pub fn origin(url: &str) -> String {
 }
 
 /// Whether two URLs name the same host, on whatever port.
-pub fn one_host(one: &str, other: &str) -> bool {
+pub fn is_same_host(one: &str, other: &str) -> bool {
     let host = |url: &str| Some(url.parse::<Uri>().ok()?.host()?.to_ascii_lowercase());
     host(one).is_some_and(|one| host(other) == Some(one))
 }
@@ -29,16 +29,16 @@ pub fn with_tls(url: &str) -> String {
 }
 
 /// The target of a redirect. A relative one refers to the host of the request.
-pub fn location(response: &Response<Incoming>, from: &str) -> Result<String, Trouble> {
+pub fn location(response: &Response<Incoming>, from: &str) -> Result<String, RequestError> {
     let to = response.headers().get(LOCATION).and_then(|value| value.to_str().ok());
     match to {
         Some(to) if to.starts_with("http://") || to.starts_with("https://") => Ok(to.to_owned()),
         Some(to) if to.starts_with('/') && !to.starts_with("//") => Ok(format!("{}{to}", origin(from))),
-        _ => Err(Trouble::Nonsense("it sends us on without saying where".into())),
+        _ => Err(RequestError::Protocol("the response has no valid Location header".into())),
     }
 }
 
-/// The offset of the first byte in a partial answer: `bytes 100-199/200`.
+/// The offset of the first byte in a partial response, from `Content-Range: bytes 100-199/200`.
 pub fn first_byte(headers: &HeaderMap) -> Option<u64> {
     let range = headers.get(CONTENT_RANGE)?.to_str().ok()?;
     range.strip_prefix("bytes ")?.split('-').next()?.parse().ok()
@@ -73,8 +73,8 @@ mod tests {
 
     #[test]
     fn hosts_are_compared_without_ports() {
-        assert!(one_host("http://a/b", "https://A:8443/c"));
-        assert!(!one_host("https://a/b", "https://a.evil/b"));
-        assert!(!one_host("", ""));
+        assert!(is_same_host("http://a/b", "https://A:8443/c"));
+        assert!(!is_same_host("https://a/b", "https://a.evil/b"));
+        assert!(!is_same_host("", ""));
     }
 }

@@ -1,5 +1,4 @@
-//! Parses a registry's request for credentials: the header `WWW-Authenticate`, and the tokens that some
-//! registries use.
+//! Parses `WWW-Authenticate` challenges and the bearer tokens that some registries use.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +7,7 @@ use serde::Deserialize;
 /// The longest header that is parsed; longer ones are ignored.
 const HEADER_MAX: usize = 8 << 10;
 
-/// A way of authentication that a registry offers.
+/// An authentication challenge from a registry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Challenge {
     /// `basic`, `bearer`, …, in lower case.
@@ -27,8 +26,8 @@ pub fn challenges(header: &str) -> Vec<Challenge> {
     loop {
         rest = rest.trim_start_matches([' ', '\t', ',']);
         let end = rest.find([' ', '\t', ',', '=', '"']).unwrap_or(rest.len());
-        let (word, after) = rest.split_at(end);
-        if word.is_empty() {
+        let (token, after) = rest.split_at(end);
+        if token.is_empty() {
             // A stray quote or equals sign.
             let mut skipped = after.chars();
             match skipped.next() {
@@ -38,19 +37,19 @@ pub fn challenges(header: &str) -> Vec<Challenge> {
             continue;
         }
         let Some(value) = after.trim_start_matches([' ', '\t']).strip_prefix('=') else {
-            found.push(Challenge { scheme: word.to_ascii_lowercase(), ..Challenge::default() });
+            found.push(Challenge { scheme: token.to_ascii_lowercase(), ..Challenge::default() });
             rest = after;
             continue;
         };
         let (value, after) = value_of(value.trim_start_matches([' ', '\t']));
         if let Some(challenge) = found.last_mut() {
-            challenge.params.insert(word.to_ascii_lowercase(), value);
+            challenge.params.insert(token.to_ascii_lowercase(), value);
         }
         rest = after;
     }
 }
 
-/// Splits a word or a quoted text from the rest.
+/// Splits a token or a quoted string from the rest.
 fn value_of(text: &str) -> (String, &str) {
     let Some(quoted) = text.strip_prefix('"') else {
         let end = text.find([' ', '\t', ',']).unwrap_or(text.len());
@@ -67,7 +66,7 @@ fn value_of(text: &str) -> (String, &str) {
     (value, characters.as_str())
 }
 
-/// The answer of a token server.
+/// The response of a token server.
 #[derive(Deserialize)]
 struct Granted {
     #[serde(default)]
@@ -76,9 +75,9 @@ struct Granted {
     access_token: String,
 }
 
-/// The token in a token server's answer.
-pub fn token(answer: &[u8]) -> Option<String> {
-    let Granted { token, access_token } = serde_json::from_slice(answer).ok()?;
+/// The token in a token server's response.
+pub fn token(body: &[u8]) -> Option<String> {
+    let Granted { token, access_token } = serde_json::from_slice(body).ok()?;
     Some(if token.is_empty() { access_token } else { token }).filter(|token| !token.is_empty())
 }
 

@@ -1,5 +1,5 @@
-//! Connections to registries: to the first address that answers, through the proxy that the environment
-//! names, over TLS or without.
+//! Connects to the first reachable address of a registry, with or without TLS, through the proxy that the
+//! environment configures.
 
 use std::io;
 use std::pin::Pin;
@@ -23,16 +23,16 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Opens the connections of one HTTP client.
 #[derive(Clone)]
 pub struct Connector {
-    /// The settings of TLS; `None` if this machine trusts no authority.
+    /// The TLS configuration; `None` if this machine has no trusted CAs.
     pub tls: Option<Arc<rustls::ClientConfig>>,
     /// The proxies that the environment names.
     pub proxies: Arc<Matcher>,
 }
 
 impl tower::Service<Uri> for Connector {
-    type Response = TokioIo<Wire>;
+    type Response = TokioIo<Transport>;
     type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = io::Result<TokioIo<Wire>>> + Send>>;
+    type Future = Pin<Box<dyn Future<Output = io::Result<TokioIo<Transport>>> + Send>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
@@ -43,14 +43,14 @@ impl tower::Service<Uri> for Connector {
         Box::pin(async move {
             match tokio::time::timeout(CONNECT_TIMEOUT, connector.open(&to)).await {
                 Ok(wire) => wire.map(TokioIo::new),
-                Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "it does not answer")),
+                Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "connection timed out")),
             }
         })
     }
 }
 
 impl Connector {
-    async fn open(&self, to: &Uri) -> io::Result<Wire> {
+    async fn open(&self, to: &Uri) -> io::Result<Transport> {
         let host = to.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         let https = to.scheme() == Some(&Scheme::HTTPS);
         let port = to.port_u16().unwrap_or(if https { 443 } else { 80 });
@@ -58,18 +58,18 @@ impl Connector {
             // Registries without TLS are in the local network, so no proxy is used.
             let stream = connect(&host, port).await?;
             stream.set_nodelay(true)?;
-            return Ok(Wire(Box::new(stream)));
+            return Ok(Transport(Box::new(stream)));
         }
         let Some(tls) = self.tls.clone() else {
             return Err(io::Error::other(
-                "this machine has no root certificates: install the package ca-certificates, or set SSL_CERT_FILE",
+                "no root CA certificates found: install the ca-certificates package, or set SSL_CERT_FILE",
             ));
         };
         let stream = connect_for_tls(&self.proxies, to, &host, port).await?;
         stream.set_nodelay(true)?;
         let name = ServerName::try_from(host).map_err(io::Error::other)?;
         let stream = tokio_rustls::TlsConnector::from(tls).connect(name, stream).await;
-        Ok(Wire(Box::new(stream.map_err(|error| tls::explain(error, to))?)))
+        Ok(Transport(Box::new(stream.map_err(|error| tls::explain(error, to))?)))
     }
 }
 
@@ -77,15 +77,15 @@ trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 /// A connection with or without TLS.
-pub struct Wire(Box<dyn Stream>);
+pub struct Transport(Box<dyn Stream>);
 
-impl Connection for Wire {
+impl Connection for Transport {
     fn connected(&self) -> Connected {
         Connected::new()
     }
 }
 
-impl AsyncRead for Wire {
+impl AsyncRead for Transport {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -95,7 +95,7 @@ impl AsyncRead for Wire {
     }
 }
 
-impl AsyncWrite for Wire {
+impl AsyncWrite for Transport {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.0).poll_write(cx, bytes)
     }

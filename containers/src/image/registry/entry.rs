@@ -1,4 +1,4 @@
-//! Authenticates at a registry: with a user name and password, or with a token from the server that it names.
+//! Registry authentication: Basic, or Bearer with a token from the registry's token server.
 
 use std::time::Duration;
 
@@ -7,15 +7,15 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue, USER_AGE
 use http::{Method, Request, Response, Uri};
 use hyper::body::Incoming;
 
-use super::address::{location, one_host, origin, with_tls};
-use super::http::whole;
-use super::trouble::shown;
-use super::{AGENT, REDIRECTS_MAX, Remote, Trouble, WORDS_MAX, auth, basic, secret, text};
+use super::address::{location, is_same_host, origin, with_tls};
+use super::http::full_body;
+use super::trouble::sanitize;
+use super::{AGENT, REDIRECTS_MAX, Remote, RequestError, SMALL_BODY_MAX, auth, basic, secret, text};
 use crate::image::credentials::Credentials;
 
 impl Remote {
-    /// Authenticates in a way that the registry offers. Returns the authorization header.
-    pub(super) async fn authenticate(&self, response: Response<Incoming>) -> Result<HeaderValue, Trouble> {
+    /// Responds to one of the registry's challenges. Returns the `Authorization` header.
+    pub(super) async fn authenticate(&self, response: Response<Incoming>) -> Result<HeaderValue, RequestError> {
         let headers = response.headers().get_all(WWW_AUTHENTICATE).iter();
         let offers: Vec<auth::Challenge> =
             headers.filter_map(|value| value.to_str().ok()).flat_map(auth::challenges).collect();
@@ -31,13 +31,13 @@ impl Remote {
     }
 
     /// Requests a token from the token server that the registry names.
-    async fn token(&self, challenge: &auth::Challenge) -> Result<String, Trouble> {
+    async fn token(&self, challenge: &auth::Challenge) -> Result<String, RequestError> {
         let param = |name: &str| challenge.params.get(name).map_or("", String::as_str);
         let realm = param("realm");
         if realm.parse::<Uri>().is_err() || !(realm.starts_with("https://") || realm.starts_with("http://")) {
-            return Err(Trouble::Nonsense(format!("its token server `{}` cannot be asked", shown(realm))));
+            return Err(RequestError::Protocol(format!("invalid token server URL `{}`", sanitize(realm))));
         }
-        let (realm, scope) = (self.guarded(realm), self.scope(param("scope")));
+        let (realm, scope) = (self.with_registry_tls(realm), self.scope(param("scope")));
         let mut pairs = vec![("service", param("service"))];
         if !scope.is_empty() {
             pairs.push(("scope", &scope));
@@ -52,7 +52,7 @@ impl Remote {
                     ("client_id", "rswarm"),
                 ]);
                 headers.insert(CONTENT_TYPE, text("application/x-www-form-urlencoded"));
-                self.ask(&Method::POST, realm, headers, auth::query(&pairs).into()).await?
+                self.send_token_request(&Method::POST, realm, headers, auth::query(&pairs).into()).await?
             }
             others => {
                 if let Credentials::Basic { username, password } = others {
@@ -61,59 +61,59 @@ impl Remote {
                 }
                 let separator = if realm.contains('?') { '&' } else { '?' };
                 let url = format!("{realm}{separator}{}", auth::query(&pairs));
-                self.ask(&Method::GET, url, headers, Bytes::new()).await?
+                self.send_token_request(&Method::GET, url, headers, Bytes::new()).await?
             }
         };
         if !response.status().is_success() {
             return Err(self.words(response, false).await);
         }
-        let answer = self.http.read(response.into_body(), WORDS_MAX).await?;
-        auth::token(&answer).ok_or_else(|| Trouble::Nonsense("its token server sends no token".into()))
+        let answer = self.http.read(response.into_body(), SMALL_BODY_MAX).await?;
+        auth::token(&answer).ok_or_else(|| RequestError::Protocol("the token server returned no token".into()))
     }
 
-    /// The scope of a token. Some registries name a placeholder, or fewer rights than the request needs, so
-    /// only scopes of another kind, like `aws`, are taken from them.
-    fn scope(&self, said: &str) -> String {
-        match (said.is_empty() || said.starts_with("repository:"), self.repository.is_empty()) {
-            (false, _) => said.to_owned(),
+    /// The scope to request. Some registries suggest a placeholder, or fewer permissions than the request needs, so
+    /// only non-repository scopes, like `aws`, are taken from the challenge.
+    fn scope(&self, suggested: &str) -> String {
+        match (suggested.is_empty() || suggested.starts_with("repository:"), self.repository.is_empty()) {
+            (false, _) => suggested.to_owned(),
             (true, true) => String::new(),
             (true, false) => format!("repository:{}:{}", self.repository, self.actions),
         }
     }
 
-    /// The address of a token server. A registry with TLS has one with TLS too: behind a proxy, some only do
-    /// not know it. So no password travels in the clear.
-    fn guarded(&self, url: &str) -> String {
+    /// The token server's URL, upgraded to HTTPS if the registry uses TLS: behind a proxy, some registries wrongly
+    /// advertise HTTP. This keeps passwords from being sent in cleartext.
+    fn with_registry_tls(&self, url: &str) -> String {
         if self.base.starts_with("http:") { url.to_owned() } else { with_tls(url) }
     }
 
-    /// Sends a request to the token server, and follows its redirects. Credentials stay with its host.
-    async fn ask(
+    /// Sends a request to the token server, and follows redirects. Credentials are never sent to another host.
+    async fn send_token_request(
         &self,
         method: &Method,
         url: String,
         mut headers: HeaderMap,
         body: Bytes,
-    ) -> Result<Response<Incoming>, Trouble> {
-        let (mut url, mut moves) = (url, 0);
+    ) -> Result<Response<Incoming>, RequestError> {
+        let (mut url, mut redirects) = (url, 0);
         loop {
-            let mut request = Request::new(whole(body.clone()));
+            let mut request = Request::new(full_body(body.clone()));
             *request.method_mut() = method.clone();
             *request.uri_mut() =
-                url.parse().map_err(|_| Trouble::Nonsense("its token server has no address".into()))?;
+                url.parse().map_err(|_| RequestError::Protocol("invalid token server URL".into()))?;
             *request.headers_mut() = headers.clone();
             let response = self.http.send(request, Duration::ZERO).await?;
             if !response.status().is_redirection() {
                 return Ok(response);
             }
-            moves += 1;
-            let to = self.guarded(&location(&response, &url)?);
-            let exposed = url.starts_with("https:") && !to.starts_with("https:");
-            let leaves = !one_host(&url, &to);
-            if moves > REDIRECTS_MAX || exposed || leaves && !body.is_empty() {
-                return Err(Trouble::Nonsense(format!("its token server sends us on to {}", origin(&to))));
+            redirects += 1;
+            let to = self.with_registry_tls(&location(&response, &url)?);
+            let is_downgrade = url.starts_with("https:") && !to.starts_with("https:");
+            let is_cross_host = !is_same_host(&url, &to);
+            if redirects > REDIRECTS_MAX || is_downgrade || is_cross_host && !body.is_empty() {
+                return Err(RequestError::Protocol(format!("refusing to follow the token server's redirect to {}", origin(&to))));
             }
-            if leaves {
+            if is_cross_host {
                 headers.remove(AUTHORIZATION);
             }
             url = to;

@@ -1,5 +1,5 @@
 //! HTTP connections to registries: over TLS (or without, where that is allowed), through the proxy that the
-//! environment names, and with a limit on every wait.
+//! environment configures, and with a timeout on every operation.
 
 use std::io;
 use std::sync::Arc;
@@ -15,26 +15,25 @@ use hyper_util::client::proxy::matcher::Matcher;
 use hyper_util::rt::TokioExecutor;
 
 use super::connect::Connector;
-use super::{Trouble, tls};
+use super::{RequestError, tls};
 use crate::image::{Registries, Result};
 
 /// The body of a request: empty, a document, or a file that is read while it is sent.
 pub type Body = UnsyncBoxBody<Bytes, io::Error>;
 
-/// A document as the body of a request.
-pub fn whole(bytes: impl Into<Bytes>) -> Body {
+/// A request body from bytes in memory.
+pub fn full_body(bytes: impl Into<Bytes>) -> Body {
     http_body_util::Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
 }
 
 /// Connections to a registry, and to the hosts that it redirects to.
 pub struct Http {
     client: Client<Connector, Body>,
-    patience: Duration,
+    idle_timeout: Duration,
 }
 
 impl Http {
-    /// Connections for one registry. Its certificate may be signed by the authority that is configured for
-    /// it.
+    /// Creates the client for one registry, which also trusts the CA that is configured for it.
     pub fn new(host: &str, registries: &Registries) -> Result<Self> {
         let tls = tls::settings(host, registries)?;
         let connector = Connector { tls, proxies: Arc::new(Matcher::from_env()) };
@@ -42,29 +41,29 @@ impl Http {
             .pool_idle_timeout(Duration::from_secs(20))
             .http1_max_buf_size(64 << 10)
             .build(connector);
-        Ok(Self { client, patience: registries.patience })
+        Ok(Self { client, idle_timeout: registries.idle_timeout })
     }
 
-    /// Sends a request, and waits for the head of the answer. For a large body, `more` extends the wait.
-    pub async fn send(&self, request: Request<Body>, more: Duration) -> Result<Response<Incoming>, Trouble> {
-        match tokio::time::timeout(self.patience + more, self.client.request(request)).await {
+    /// Sends a request, and waits for the response headers. `more` extends the timeout for a large body.
+    pub async fn send(&self, request: Request<Body>, more: Duration) -> Result<Response<Incoming>, RequestError> {
+        match tokio::time::timeout(self.idle_timeout + more, self.client.request(request)).await {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(error)) if error.is_connect() => {
-                Err(Trouble::Unreachable { words: chain(&error), closed: is_closed(&error) })
+                Err(RequestError::Unreachable { words: chain(&error), closed: is_closed(&error) })
             }
-            Ok(Err(error)) => Err(Trouble::Broken(chain(&error))),
-            Err(_) => Err(self.silent()),
+            Ok(Err(error)) => Err(RequestError::Interrupted(chain(&error))),
+            Err(_) => Err(self.timeout_error()),
         }
     }
 
-    /// The next bytes of an answer, `None` at its end.
-    pub async fn next(&self, body: &mut Incoming) -> Result<Option<Bytes>, Trouble> {
+    /// The next chunk of a response body, or `None` at its end.
+    pub async fn next(&self, body: &mut Incoming) -> Result<Option<Bytes>, RequestError> {
         loop {
-            let frame = match tokio::time::timeout(self.patience, body.frame()).await {
+            let frame = match tokio::time::timeout(self.idle_timeout, body.frame()).await {
                 Ok(None) => return Ok(None),
                 Ok(Some(Ok(frame))) => frame,
-                Ok(Some(Err(error))) => return Err(Trouble::Broken(chain(&error))),
-                Err(_) => return Err(self.silent()),
+                Ok(Some(Err(error))) => return Err(RequestError::Interrupted(chain(&error))),
+                Err(_) => return Err(self.timeout_error()),
             };
             if let Ok(data) = frame.into_data() {
                 return Ok(Some(data));
@@ -72,10 +71,10 @@ impl Http {
         }
     }
 
-    /// Reads a whole answer. One of more than `max` bytes is refused at once if it states its size, and
-    /// otherwise when it exceeds the limit.
-    pub async fn read(&self, mut body: Incoming, max: usize) -> Result<Vec<u8>, Trouble> {
-        let too_long = || Trouble::Nonsense(format!("its answer is larger than {max} bytes"));
+    /// Reads a complete response body. One larger than `max` bytes is rejected immediately if it declares its size,
+    /// and otherwise when it exceeds the limit.
+    pub async fn read(&self, mut body: Incoming, max: usize) -> Result<Vec<u8>, RequestError> {
+        let too_long = || RequestError::Protocol(format!("the response is larger than {max} bytes"));
         if body.size_hint().lower() > max as u64 {
             return Err(too_long());
         }
@@ -89,8 +88,8 @@ impl Http {
         Ok(bytes)
     }
 
-    fn silent(&self) -> Trouble {
-        Trouble::Broken(format!("nothing came for {} s", self.patience.as_secs_f32()))
+    fn timeout_error(&self) -> RequestError {
+        RequestError::Interrupted(format!("timed out: no data received for {} s", self.idle_timeout.as_secs_f32()))
     }
 }
 
@@ -99,16 +98,16 @@ fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
-        let words = error.to_string();
-        if !text.contains(&words) {
-            text = format!("{text}: {words}");
+        let message = error.to_string();
+        if !text.contains(&message) {
+            text = format!("{text}: {message}");
         }
         cause = error.source();
     }
     text
 }
 
-/// Whether a machine answered that nothing listens on the port.
+/// Whether the error was caused by a refused connection.
 fn is_closed(error: &(dyn std::error::Error + 'static)) -> bool {
     let mut cause = Some(error);
     while let Some(error) = cause {

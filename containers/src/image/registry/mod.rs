@@ -1,8 +1,8 @@
 //! A client for registries that follows the OCI distribution protocol: manifests, blobs and authentication.
 //!
-//! It is our own because common libraries read a manifest of any length into memory, hide the registry's
-//! reason for a refusal, and bring a second HTTP stack. Here every answer and every wait has a limit. It uses
-//! HTTP/1.1, and does not support proxies that are themselves reached over TLS.
+//! Common libraries read a manifest of any length into memory, hide the registry's error message, and bring a second
+//! HTTP stack. This client limits the size of every response and has a timeout on every operation. It uses HTTP/1.1,
+//! and does not support proxies that are themselves reached over TLS.
 
 mod address;
 pub(super) mod auth;
@@ -28,21 +28,21 @@ use base64::Engine as _;
 use bytes::Bytes;
 use hyper::body::Incoming;
 
-use self::address::{first_byte, location, one_host, origin, with_tls};
-use self::http::{Http, whole};
-pub use self::trouble::Trouble;
-use self::trouble::said;
+use self::address::{first_byte, location, is_same_host, origin, with_tls};
+use self::http::{Http, full_body};
+pub use self::trouble::RequestError;
+use self::trouble::error_detail;
 use self::upload::{Payload, Upload};
 use super::credentials::Credentials;
 use super::store::DOCUMENT_MAX;
 use super::{Digest, Registries, Result};
 
-/// The most redirects that are followed.
+/// The maximum number of redirects to follow.
 const REDIRECTS_MAX: usize = 5;
 /// The largest error or token that is read, in bytes.
-const WORDS_MAX: usize = 256 << 10;
-/// The slowest upload that is tolerated, in bytes a second.
-const UPLOAD_FLOOR: u64 = 64 << 10;
+const SMALL_BODY_MAX: usize = 256 << 10;
+/// The minimum upload rate, in bytes per second.
+const UPLOAD_RATE_MIN: u64 = 64 << 10;
 
 const DIGEST_HEADER: HeaderName = HeaderName::from_static("docker-content-digest");
 const MANIFEST_TYPES: &str = "application/vnd.oci.image.manifest.v1+json, application/vnd.oci.image.index.v1+json, \
@@ -59,21 +59,21 @@ pub struct Remote {
     actions: &'static str,
     /// The credentials to try, in order.
     credentials: Vec<Credentials>,
-    /// The position of those in use. It advances when the registry rejects them.
+    /// The index of the credentials in use. It advances when the registry rejects them.
     current: AtomicUsize,
     /// The authorization header that the registry has accepted.
-    pass: Mutex<Option<HeaderValue>>,
+    authorization: Mutex<Option<HeaderValue>>,
 }
 
-/// An answer with the bytes of a blob.
-pub struct Bytestream {
+/// A response that streams a blob.
+pub struct BlobStream {
     /// The offset of the first byte in the blob.
     pub from: u64,
     body: Incoming,
 }
 
 impl Remote {
-    /// Makes a client, without connecting yet.
+    /// Creates a client, without connecting yet.
     ///
     /// # Errors
     /// If the certificate configured for this registry cannot be used.
@@ -93,70 +93,69 @@ impl Remote {
             actions,
             credentials,
             current: AtomicUsize::new(0),
-            pass: Mutex::default(),
+            authorization: Mutex::default(),
         })
     }
 
     /// Checks that the registry accepts the credentials.
-    pub async fn enter(&self) -> Result<(), Trouble> {
+    pub async fn ping(&self) -> Result<(), RequestError> {
         self.call(&Method::GET, format!("{}/v2/", self.base), &HeaderMap::new(), None).await.map(drop)
     }
 
-    /// The present digest for a tag.
-    pub async fn digest(&self, tag: &str) -> Result<Digest, Trouble> {
+    /// The current digest for a tag.
+    pub async fn digest(&self, tag: &str) -> Result<Digest, RequestError> {
         let url = self.url("manifests", tag);
         let response = match self.call(&Method::HEAD, url, &accepting(), None).await {
-            Err(trouble) if trouble.is_method() => return Ok(Digest::of(&self.manifest(tag).await?)),
+            Err(error) if error.is_unsupported_method() => return Ok(Digest::of(&self.manifest(tag).await?)),
             answer => answer?,
         };
         match response.headers().get(DIGEST_HEADER).and_then(|value| value.to_str().ok()) {
             Some(digest) => digest
                 .parse()
-                .map_err(|_| Trouble::Nonsense("the registry's digest of it is malformed".into())),
+                .map_err(|_| RequestError::Protocol("the registry returned a malformed digest".into())),
             None => Ok(Digest::of(&self.manifest(tag).await?)),
         }
     }
 
     /// The bytes of a manifest, up to the limit for documents.
-    pub async fn manifest(&self, tag_or_digest: &str) -> Result<Vec<u8>, Trouble> {
+    pub async fn manifest(&self, tag_or_digest: &str) -> Result<Vec<u8>, RequestError> {
         let url = self.url("manifests", tag_or_digest);
         let response = self.call(&Method::GET, url, &accepting(), None).await?;
         self.http.read(response.into_body(), DOCUMENT_MAX as usize).await
     }
 
-    /// Requests a blob's bytes from `from` on. The registry may start earlier; the answer contains the
-    /// offset.
-    pub async fn blob(&self, digest: &Digest, from: u64) -> Result<Bytestream, Trouble> {
+    /// Requests a blob from offset `from`. The registry may start earlier; the response contains the actual offset.
+    pub async fn blob(&self, digest: &Digest, from: u64) -> Result<BlobStream, RequestError> {
         let mut headers = HeaderMap::new();
         if from > 0 {
             headers.insert(RANGE, text(&format!("bytes={from}-")));
         }
         let response = self.call(&Method::GET, self.url("blobs", digest.as_str()), &headers, None).await?;
-        let begins = match response.status() {
+        let offset = match response.status() {
             StatusCode::PARTIAL_CONTENT => first_byte(response.headers())
-                .ok_or_else(|| Trouble::Nonsense("it sends a part without saying which".into()))?,
+                .ok_or_else(|| RequestError::Protocol("the partial response has no valid Content-Range header".into()))?,
             _ => 0,
         };
-        if begins != 0 && begins != from {
-            return Err(Trouble::Nonsense(format!(
-                "it sends the bytes from {begins} on instead of from {from}"
+        if offset != 0 && offset != from {
+            return Err(RequestError::Protocol(format!(
+                "the partial response starts at byte {offset} instead of {from}"
             )));
         }
-        Ok(Bytestream { from: begins, body: response.into_body() })
+        Ok(BlobStream { from: offset, body: response.into_body() })
     }
 
     /// The next bytes of a blob, `None` at its end.
-    pub async fn next(&self, stream: &mut Bytestream) -> Result<Option<Bytes>, Trouble> {
+    pub async fn next(&self, stream: &mut BlobStream) -> Result<Option<Bytes>, RequestError> {
         self.http.next(&mut stream.body).await
     }
 
-    pub async fn has_blob(&self, digest: &Digest) -> Result<bool, Trouble> {
+    pub async fn has_blob(&self, digest: &Digest) -> Result<bool, RequestError> {
         let url = self.url("blobs", digest.as_str());
         match self.call(&Method::HEAD, url, &HeaderMap::new(), None).await {
             Ok(_) => Ok(true),
-            Err(Trouble::Said { status: 404, .. }) => Ok(false),
-            Err(trouble) if trouble.is_method() => Ok(false),
-            Err(trouble) => Err(trouble),
+            Err(RequestError::Status { status: 404, .. }) => Ok(false),
+            Err(error) if error.is_unsupported_method() => Ok(false),
+            Err(error) => Err(error),
         }
     }
 
@@ -167,11 +166,11 @@ impl Remote {
         path: &Path,
         size: u64,
         sent: impl Fn(u64) + Send + Sync + Clone + 'static,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), RequestError> {
         let empty = HeaderMap::new();
         let url = format!("{}/", self.url("blobs", "uploads"));
-        let begun = self.call(&Method::POST, url.clone(), &empty, None).await?;
-        let location = self.secured(location(&begun, &url)?);
+        let started = self.call(&Method::POST, url.clone(), &empty, None).await?;
+        let location = self.secured(location(&started, &url)?);
         let separator = if location.contains('?') { '&' } else { '?' };
         let url = format!("{location}{separator}{}", auth::query(&[("digest", digest.as_str())]));
         let mut headers = HeaderMap::new();
@@ -182,7 +181,7 @@ impl Remote {
     }
 
     /// Sends a manifest, and gives it this tag.
-    pub async fn send_manifest(&self, tag: &str, kind: &str, bytes: &[u8]) -> Result<(), Trouble> {
+    pub async fn send_manifest(&self, tag: &str, kind: &str, bytes: &[u8]) -> Result<(), RequestError> {
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_TYPE, text(kind));
         let body = bytes.to_vec();
@@ -205,14 +204,14 @@ impl Remote {
         url: String,
         headers: &HeaderMap,
         body: Option<&dyn Payload>,
-    ) -> Result<Response<Incoming>, Trouble> {
+    ) -> Result<Response<Incoming>, RequestError> {
         loop {
             let tried = self.current.load(Ordering::Relaxed);
             match self.call_once(method, url.clone(), headers, body).await {
-                Err(Trouble::Denied { .. }) if tried + 1 < self.credentials.len() => {
+                Err(RequestError::Denied { .. }) if tried + 1 < self.credentials.len() => {
                     // Concurrent requests advance only once.
                     if self.current.fetch_max(tried + 1, Ordering::Relaxed) == tried {
-                        *self.pass.lock().unwrap_or_else(PoisonError::into_inner) = None;
+                        *self.authorization.lock().unwrap_or_else(PoisonError::into_inner) = None;
                     }
                 }
                 result => return result,
@@ -227,101 +226,100 @@ impl Remote {
         url: String,
         headers: &HeaderMap,
         body: Option<&dyn Payload>,
-    ) -> Result<Response<Incoming>, Trouble> {
-        let (mut url, mut asked, mut moves) = (url, false, 0);
+    ) -> Result<Response<Incoming>, RequestError> {
+        let (mut url, mut authenticated, mut redirects) = (url, false, 0);
         loop {
-            let home = origin(&url) == origin(&self.base);
+            let is_same_origin = origin(&url) == origin(&self.base);
             let mut request = Request::new(match body {
                 Some(body) => body.body().await?,
-                None => whole(Bytes::new()),
+                None => full_body(Bytes::new()),
             });
             *request.method_mut() = method.clone();
             *request.uri_mut() =
-                url.parse().map_err(|_| Trouble::Nonsense("it sends us to no address".into()))?;
+                url.parse().map_err(|_| RequestError::Protocol("the registry returned an invalid URL".into()))?;
             *request.headers_mut() = headers.clone();
             request.headers_mut().insert(USER_AGENT, HeaderValue::from_static(AGENT));
             if body.is_none() && *method == Method::POST {
                 // The HTTP library leaves it out for an empty body, and some registries insist on it.
                 request.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
             }
-            if home && let Some(pass) = self.pass() {
-                request.headers_mut().insert(AUTHORIZATION, pass);
+            if is_same_origin && let Some(authorization) = self.authorization() {
+                request.headers_mut().insert(AUTHORIZATION, authorization);
             }
-            let more = body.map_or(Duration::ZERO, |body| Duration::from_secs(body.size() / UPLOAD_FLOOR));
+            let more = body.map_or(Duration::ZERO, |body| Duration::from_secs(body.size() / UPLOAD_RATE_MIN));
             let response = self.http.send(request, more).await?;
             match response.status() {
                 status if status.is_success() => return Ok(response),
                 status if status.is_redirection() && body.is_none() => {
-                    moves += 1;
+                    redirects += 1;
                     let to = self.secured(location(&response, &url)?);
-                    if moves > REDIRECTS_MAX || url.starts_with("https:") && !to.starts_with("https:") {
-                        return Err(Trouble::Nonsense(format!("it sends us on to {}", origin(&to))));
+                    if redirects > REDIRECTS_MAX || url.starts_with("https:") && !to.starts_with("https:") {
+                        return Err(RequestError::Protocol(format!("refusing to follow a redirect to {}", origin(&to))));
                     }
                     url = to;
                 }
-                StatusCode::UNAUTHORIZED if home && !asked => {
-                    asked = true;
-                    let pass = self.authenticate(response).await?;
-                    *self.pass.lock().unwrap_or_else(PoisonError::into_inner) = Some(pass);
+                StatusCode::UNAUTHORIZED if is_same_origin && !authenticated => {
+                    authenticated = true;
+                    let authorization = self.authenticate(response).await?;
+                    *self.authorization.lock().unwrap_or_else(PoisonError::into_inner) = Some(authorization);
                 }
                 status => {
-                    let has_token = self.pass().is_some_and(|pass| pass.as_bytes().starts_with(b"Bearer "));
+                    let has_token = self.authorization().is_some_and(|authorization| authorization.as_bytes().starts_with(b"Bearer "));
                     return Err(self.words(response, has_token || status == StatusCode::FORBIDDEN).await);
                 }
             }
         }
     }
 
-    /// An address at the registry, with TLS if the registry has it: behind a proxy, some name theirs without.
+    /// Upgrades a URL on the registry's host to HTTPS if the registry uses TLS: behind a proxy, some advertise HTTP.
     fn secured(&self, url: String) -> String {
-        let guarded = self.base.starts_with("https:") && one_host(&url, &self.base);
-        if guarded { with_tls(&url) } else { url }
+        let needs_tls = self.base.starts_with("https:") && is_same_host(&url, &self.base);
+        if needs_tls { with_tls(&url) } else { url }
     }
 
-    fn pass(&self) -> Option<HeaderValue> {
-        self.pass.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    fn authorization(&self) -> Option<HeaderValue> {
+        self.authorization.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Reads the registry's message in a refusal. `entered` says whether the credentials themselves were
-    /// accepted before.
-    async fn words(&self, response: Response<Incoming>, entered: bool) -> Trouble {
+    /// Converts an error response. `is_authenticated` says whether the credentials themselves were accepted before.
+    async fn words(&self, response: Response<Incoming>, is_authenticated: bool) -> RequestError {
         let status = response.status();
-        let after = pause::wanted(response.headers());
-        let again =
-            after.map_or(String::new(), |seconds| format!("; it can be asked again after {seconds} s"));
-        let body = self.http.read(response.into_body(), WORDS_MAX).await.unwrap_or_default();
-        let said = said(&body);
+        let after = pause::parse_retry_after(response.headers());
+        let retry_hint =
+            after.map_or(String::new(), |seconds| format!("; retry after {seconds} s"));
+        let body = self.http.read(response.into_body(), SMALL_BODY_MAX).await.unwrap_or_default();
+        let error_detail = error_detail(&body);
         match status {
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
                 let given = *self.credentials() != Credentials::None;
-                Trouble::Denied {
-                    words: said.unwrap_or_else(|| format!("it answers with status {}", status.as_u16())),
+                RequestError::Denied {
+                    words: error_detail.unwrap_or_else(|| format!("HTTP status {}", status.as_u16())),
                     given,
-                    unknown: self.actions == "pull" && (entered || !given),
+                    unknown: self.actions == "pull" && (is_authenticated || !given),
                 }
             }
             status => {
-                let words = match (said, status) {
-                    (Some(said), _) => format!("it says: {said}{again}"),
-                    (None, StatusCode::NOT_FOUND) => "it has no such image".into(),
+                let message = match (error_detail, status) {
+                    (Some(error_detail), _) => format!("registry error: {error_detail}{retry_hint}"),
+                    (None, StatusCode::NOT_FOUND) => "the registry has no such image".into(),
                     (None, StatusCode::BAD_REQUEST) if self.wants_tls(&body) => format!(
-                        "it speaks TLS, but is asked by plain HTTP; name its certificate as `ca` under \
+                        "the registry requires TLS but was contacted over plain HTTP; set `ca` to its certificate under \
                          `[registry.\"{}\"]` in rswarm.toml and restart the daemon",
                         self.base.trim_start_matches("http://")
                     ),
-                    (None, status) => format!("it answers with status {}{again}", status.as_u16()),
+                    (None, status) => format!("unexpected HTTP status {}{retry_hint}", status.as_u16()),
                 };
-                Trouble::Said { status: status.as_u16(), words, after: after.map(Duration::from_secs) }
+                RequestError::Status { status: status.as_u16(), words: message, after: after.map(Duration::from_secs) }
             }
         }
     }
 
-    /// Whether a server explains by this text that it expects TLS. Those of Go, nginx and Apache say it in these words.
+    /// Whether an error body says that the server expects TLS. The phrases are those of Go, nginx and Apache.
     fn wants_tls(&self, body: &[u8]) -> bool {
         let body = String::from_utf8_lossy(body);
-        let is_told =
-            ["HTTPS server", "HTTPS port", "SSL-enabled server"].iter().any(|words| body.contains(words));
-        self.base.starts_with("http:") && is_told
+        let mentions_tls =
+            ["HTTPS server", "HTTPS port", "SSL-enabled server"].iter().any(|phrase| body.contains(phrase));
+        self.base.starts_with("http:") && mentions_tls
     }
 }
 

@@ -1,4 +1,4 @@
-//! The pause that a registry asks for before the next request.
+//! Parses the `Retry-After` header.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -6,16 +6,16 @@ use ::http::header::{DATE, HeaderMap, HeaderName, RETRY_AFTER};
 
 use crate::rfc3339::nanos;
 
-/// The seconds in the header `Retry-After`, which has a number or a date. A date is compared with the server's own
-/// clock, if the answer has its time.
-pub fn wanted(headers: &HeaderMap) -> Option<u64> {
+/// The delay in `Retry-After`, in seconds. The header is a number or a date. A date is compared with the server's own
+/// clock, if the response has a `Date` header.
+pub fn parse_retry_after(headers: &HeaderMap) -> Option<u64> {
     let text = |name: HeaderName| headers.get(name)?.to_str().ok().map(str::trim);
     let after = text(RETRY_AFTER)?;
     if let Ok(seconds) = after.parse() {
         return Some(seconds);
     }
-    let here = || SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs());
-    let now = text(DATE).and_then(seconds).unwrap_or_else(here);
+    let local_now = || SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs());
+    let now = text(DATE).and_then(seconds).unwrap_or_else(local_now);
     Some(seconds(after)?.saturating_sub(now))
 }
 
@@ -23,8 +23,8 @@ pub fn wanted(headers: &HeaderMap) -> Option<u64> {
 fn seconds(date: &str) -> Option<u64> {
     const MONTHS: [&str; 12] =
         ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-    let words: Vec<&str> = date.split_ascii_whitespace().collect();
-    let [_, day, month, year, time, "GMT"] = words.as_slice() else { return None };
+    let fields: Vec<&str> = date.split_ascii_whitespace().collect();
+    let [_, day, month, year, time, "GMT"] = fields.as_slice() else { return None };
     let month = 1 + MONTHS.iter().position(|name| name == month)?;
     Some(nanos(&format!("{year}-{month}-{day}T{time}Z"))? / 1_000_000_000)
 }
@@ -48,9 +48,9 @@ mod tests {
         ] {
             let date = HeaderValue::from_static("Sun, 06 Nov 1994 08:49:37 GMT");
             let headers = [(DATE, date), (RETRY_AFTER, HeaderValue::from_static(after))];
-            assert_eq!(wanted(&HeaderMap::from_iter(headers)), expected, "{after}");
+            assert_eq!(parse_retry_after(&HeaderMap::from_iter(headers)), expected, "{after}");
         }
         let headers = [(RETRY_AFTER, HeaderValue::from_static("Sat, 01 Jan 2400 00:00:00 GMT"))];
-        assert!(wanted(&HeaderMap::from_iter(headers)).is_some_and(|seconds| seconds > 0), "by this clock");
+        assert!(parse_retry_after(&HeaderMap::from_iter(headers)).is_some_and(|seconds| seconds > 0), "by this clock");
     }
 }

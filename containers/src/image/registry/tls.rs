@@ -1,5 +1,4 @@
-//! The certificates that a registry may show: those of the machine's authorities, and those that are
-//! configured for it.
+//! Verifies registry certificates against the system's trust store and the CAs configured for the registry.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -14,27 +13,27 @@ use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootC
 
 use crate::image::{Registries, Result, refused};
 
-/// The settings for one registry; `None` if no authority is trusted.
+/// The TLS configuration for one registry; `None` if no CA is trusted.
 pub fn settings(host: &str, registries: &Registries) -> Result<Option<Arc<ClientConfig>>> {
     let mut roots = native_roots().clone();
     if let Some(path) = registries.roots.get(host) {
         let what = || format!("the certificate {} of registry {host}", path.display());
-        let Ok(pem) = std::fs::read(path) else { return refused(what(), "it cannot be read") };
+        let Ok(pem) = std::fs::read(path) else { return refused(what(), "cannot read the file") };
         let own: Vec<_> = CertificateDer::pem_slice_iter(&pem).filter_map(Result::ok).collect();
         if own.is_empty() || own.into_iter().any(|own| roots.add(own).is_err()) {
-            return refused(what(), "it is no certificate in PEM");
+            return refused(what(), "not a PEM certificate");
         }
     }
     let (roots, provider) = (Arc::new(roots), Arc::new(rustls::crypto::ring::default_provider()));
-    let Ok(usual) = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone()).build()
+    let Ok(webpki) = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone()).build()
     else {
         return Ok(None);
     };
     let settings = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
-        .expect("the provider knows the versions it comes with")
+        .expect("the provider supports the default TLS versions")
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Verifier { usual, roots }))
+        .with_custom_certificate_verifier(Arc::new(Verifier { webpki, roots }))
         .with_no_client_auth();
     Ok(Some(Arc::new(settings)))
 }
@@ -49,43 +48,43 @@ fn native_roots() -> &'static RootCertStore {
     })
 }
 
-/// Accepts a certificate that an authority has signed, and one that is itself among the trusted ones. The second
-/// kind is that of a registry with a self-signed certificate, whose clients are given the very certificate it
-/// shows; the usual verifier refuses it, because OpenSSL marks it as an authority's.
+/// Accepts a certificate that a trusted CA has signed, or one that is itself in the trust store. The second case is a
+/// registry with a self-signed certificate that its clients trust directly; the WebPKI verifier rejects that, because
+/// OpenSSL marks it as a CA certificate.
 #[derive(Debug)]
 struct Verifier {
-    usual: Arc<WebPkiServerVerifier>,
+    webpki: Arc<WebPkiServerVerifier>,
     roots: Arc<RootCertStore>,
 }
 
 impl Verifier {
     /// Whether a certificate has the name and the key of a trusted one. The server has to prove that it holds
     /// the key.
-    fn is_trusted(&self, shown: &CertificateDer<'_>) -> bool {
+    fn is_trusted(&self, certificate: &CertificateDer<'_>) -> bool {
         let mut alone = RootCertStore::empty();
-        alone.add(shown.clone()).is_ok() && alone.roots.iter().all(|root| self.roots.roots.contains(root))
+        alone.add(certificate.clone()).is_ok() && alone.roots.iter().all(|root| self.roots.roots.contains(root))
     }
 }
 
 impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
-        shown: &CertificateDer<'_>,
+        certificate: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let usual = self.usual.verify_server_cert(shown, intermediates, name, ocsp, now);
-        // The usual verifier looks at the dates first, so these errors are about the authority only.
+        let webpki = self.webpki.verify_server_cert(certificate, intermediates, name, ocsp, now);
+        // The WebPKI verifier checks the validity period first, so these errors concern only the issuer.
         let is_about_authority = matches!(
-            usual,
+            webpki,
             Err(Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::Other(_)))
         );
-        if !is_about_authority || !self.is_trusted(shown) {
-            return usual;
+        if !is_about_authority || !self.is_trusted(certificate) {
+            return webpki;
         }
-        rustls::client::verify_server_name(&ParsedCertificate::try_from(shown)?, name)?;
+        rustls::client::verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -95,7 +94,7 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.usual.verify_tls12_signature(message, certificate, signature)
+        self.webpki.verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -104,26 +103,25 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.usual.verify_tls13_signature(message, certificate, signature)
+        self.webpki.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.usual.supported_verify_schemes()
+        self.webpki.supported_verify_schemes()
     }
 }
 
-/// Explains the errors that a registry with plain HTTP or with an authority of its own causes, and names the
-/// cure.
+/// Explains the errors caused by a registry that uses plain HTTP or a private CA, and suggests the fix.
 pub fn explain(error: io::Error, to: &Uri) -> io::Error {
     let host = to.authority().map_or("", http::uri::Authority::as_str);
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => io::Error::other(format!(
-            "it does not speak TLS; if that is on purpose, say `insecure-registries = [\"{host}\"]` in \
+            "the registry does not use TLS; if that is intended, set `insecure-registries = [\"{host}\"]` in \
              rswarm.toml on each node and restart its daemon"
         )),
         Some(Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::Other(_))) => {
             io::Error::other(format!(
-                "this machine does not trust the authority of its certificate; name a file with that \
+                "certificate signed by unknown authority; set the path of the CA \
                  certificate as `ca` under `[registry.\"{host}\"]` in rswarm.toml and restart the daemon"
             ))
         }

@@ -1,4 +1,4 @@
-//! The bodies of requests that send something. A body may have to be sent twice.
+//! Request bodies for uploads. A body may have to be sent twice.
 
 use std::io;
 use std::path::Path;
@@ -8,10 +8,10 @@ use futures_util::TryStreamExt as _;
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::Frame;
 
-use super::Trouble;
-use super::http::{Body, whole};
+use super::RequestError;
+use super::http::{Body, full_body};
 
-type Pending<'a> = Pin<Box<dyn Future<Output = Result<Body, Trouble>> + Send + 'a>>;
+type Pending<'a> = Pin<Box<dyn Future<Output = Result<Body, RequestError>> + Send + 'a>>;
 
 /// The body of a request.
 pub trait Payload: Sync {
@@ -25,7 +25,7 @@ impl Payload for Vec<u8> {
     }
 
     fn body(&self) -> Pending<'_> {
-        Box::pin(async { Ok(whole(self.clone())) })
+        Box::pin(async { Ok(full_body(self.clone())) })
     }
 }
 
@@ -45,7 +45,7 @@ impl<F: Fn(u64) + Send + Sync + Clone + 'static> Payload for Upload<'_, F> {
         Box::pin(async {
             let file = tokio::fs::File::open(self.path).await;
             let file =
-                file.map_err(|error| Trouble::Nonsense(format!("the blob cannot be read: {error}")))?;
+                file.map_err(|error| RequestError::Protocol(format!("cannot read the blob: {error}")))?;
             let (sent, mut done) = (self.sent.clone(), 0);
             let frames = tokio_util::io::ReaderStream::with_capacity(file, 128 << 10).map_ok(move |bytes| {
                 done += bytes.len() as u64;

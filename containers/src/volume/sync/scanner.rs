@@ -29,14 +29,14 @@ pub type Sink<'a> = &'a mut dyn FnMut(Change) -> io::Result<()>;
 /// The target's entry at one path.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KnownFile {
-    /// Whether it is a further name of another file.
+    /// Whether it is a hard link to another file.
     pub is_link: bool,
     /// The hashes of the blocks that have data, by index.
     pub blocks: BTreeMap<u64, u128>,
 }
 
 #[derive(Default)]
-struct Known {
+struct TrackedFile {
     file: KnownFile,
     /// The inode, size and ctime at which the file was sent, if an unchanged one proves unchanged contents.
     sent: Option<(u64, i64, i64, u64)>,
@@ -46,11 +46,11 @@ struct Known {
 /// Reads a tree in rounds. After an error it no longer knows what the target has, and must not be used again.
 pub struct Scanner {
     root: OwnedFd,
-    known: HashMap<Vec<u8>, Known>,
+    known: HashMap<Vec<u8>, TrackedFile>,
     round: u32,
     /// Files with a ctime from this second on are read again in the next round.
     trusted_before: i64,
-    /// The first path of each inode with several names, in this round.
+    /// The first path of each hard-linked inode, in this round.
     links: HashMap<(u64, u64), Vec<u8>>,
     buffer: Vec<u8>,
 }
@@ -108,7 +108,7 @@ impl Scanner {
         }
         let attributes = self.attributes(directory).map_err(|error| at(path, error))?;
         sink(Change::Entry(Entry { attributes, ..entry(path, &fstat(directory)?) }))?;
-        self.known.insert(path.clone(), Known { round: self.round, ..Known::default() });
+        self.known.insert(path.clone(), TrackedFile { round: self.round, ..TrackedFile::default() });
         let listed = Dir::read_from(directory)?.map(|entry| Ok(entry?.file_name().to_owned()));
         let mut names = listed.collect::<Result<Vec<CString>, Errno>>().map_err(|error| at(path, error))?;
         names.retain(|name| !matches!(name.to_bytes(), b"." | b".."));
@@ -156,7 +156,7 @@ impl Scanner {
         }
         self.note_inode(path, &stat);
         let file = KnownFile { is_link: entry.is_link, ..KnownFile::default() };
-        self.known.insert(path.clone(), Known { file, sent: None, round: self.round });
+        self.known.insert(path.clone(), TrackedFile { file, sent: None, round: self.round });
         sink(Change::Entry(entry))
     }
 
@@ -193,7 +193,7 @@ impl Scanner {
         let sent = (stat.st_ctime < self.trusted_before).then(|| signature(&stat));
         self.known.insert(
             path.to_vec(),
-            Known { file: KnownFile { is_link: false, blocks }, sent, round: self.round },
+            TrackedFile { file: KnownFile { is_link: false, blocks }, sent, round: self.round },
         );
         Ok(())
     }

@@ -146,7 +146,7 @@ impl Writer {
     fn part(&self, offset: u64, length: u64) -> io::Result<&(File, Entry)> {
         let fits =
             |(_, entry): &&(File, Entry)| offset.checked_add(length).is_some_and(|end| end <= entry.size);
-        self.file.as_ref().filter(fits).ok_or_else(|| io::Error::other("data lies outside of any file"))
+        self.file.as_ref().filter(fits).ok_or_else(|| io::Error::other("received data outside the current file"))
     }
 
     fn close_file(&mut self) -> io::Result<()> {
