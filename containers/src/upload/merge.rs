@@ -1,4 +1,4 @@
-//! Merges an upload into a volume. The records lie beside the volume's files, and so move with them:
+//! Merges an upload into a volume. The records are stored next to the volume's files, so they move with them:
 //!
 //! ```text
 //! base      the manifest of the last merge

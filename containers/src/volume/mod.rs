@@ -57,20 +57,22 @@ const OLD_TMP: &str = "tmp";
 #[allow(missing_docs, reason = "the names and types say it")]
 pub enum Error {
     #[error(
-        "`{0}` is no name for a volume: write 2 to 128 letters, digits, `_`, `.` and `-`, a letter or digit first"
+        "invalid volume name `{0}`: use 2 to 128 letters, digits, `_`, `.` and `-`, starting with a letter or digit"
     )]
     Name(String),
-    #[error("no volume `{0}` on this node: `rswarm volume ls` shows those that there are")]
+    #[error("no volume `{0}` on this node: list volumes with `rswarm volume ls`")]
     NotFound(String),
-    #[error("volume `{volume}` has no snapshot `{snapshot}`: it has {has}")]
+    #[error("volume `{volume}` has no snapshot `{snapshot}` (available: {has})")]
     NoSnapshot { volume: String, snapshot: String, has: String },
-    #[error("volume `{volume}` has a snapshot `{snapshot}` already: choose another name")]
+    #[error("volume `{volume}` already has a snapshot `{snapshot}`: choose another name")]
     SnapshotExists { volume: String, snapshot: String },
     #[error("volume `{volume}` is used by {users}: remove them first")]
     InUse { volume: String, users: String },
-    #[error("there is a volume `{0}` with other labels or options: remove it first, or choose another name")]
+    #[error(
+        "volume `{0}` already exists with different labels or options: remove it first, or choose another name"
+    )]
     Differs(String),
-    #[error("volume `{0}` exists already: add --replace to use the imported files instead")]
+    #[error("volume `{0}` already exists: add --replace to use the imported files instead")]
     Exists(String),
     #[error("volume `{0}` is being moved to another node")]
     Sealed(String),
@@ -79,10 +81,10 @@ pub enum Error {
          it after a snapshot"
     )]
     Conflict(String),
-    /// The volume's options describe nothing that can be mounted.
+    /// The volume's options do not describe a mountable file system.
     #[error("volume `{volume}`: {why}")]
     Options { volume: String, why: String },
-    #[error("volume `{volume}` is on {device}: make the copy there")]
+    #[error("volume `{volume}` is stored on {device}: take the snapshot there")]
     Elsewhere { volume: String, device: String },
     #[error("the image declares {0} volumes, and a container can have at most {max}", max = anonymous::DECLARED_MAX)]
     Declared(usize),
@@ -126,7 +128,7 @@ struct Record {
     /// The generation that the managers have given this copy; 0 if they have not.
     #[serde(default)]
     generation: u64,
-    /// The move for which the copy is closed to containers; 0 if it is open.
+    /// The move for which the copy is sealed against containers; 0 if it is not sealed.
     #[serde(default)]
     sealed_for: u64,
     /// The files came from `volume import` of a directory, at the time of creation.
@@ -197,7 +199,7 @@ fn files<'a>(name: &str, spec: &'a VolumeSpec) -> Result<Option<FileSystem<'a>>>
     spec.file_system().map_err(|why| Error::Options { volume: name.into(), why })
 }
 
-fn doing<T>(volume: &str, what: &str, result: io::Result<T>) -> Result<T> {
+fn io_context<T>(volume: &str, what: &str, result: io::Result<T>) -> Result<T> {
     result.map_err(|source| Error::Io { volume: volume.into(), what: what.into(), source })
 }
 
@@ -208,7 +210,7 @@ impl Volumes {
     }
 
     /// Calls `observer` with the name of each volume that is created or removed, and whether it exists now. Only the
-    /// first observer counts.
+    /// first observer is registered.
     pub fn observe(&self, observer: impl Fn(&str, bool) + Send + Sync + 'static) {
         self.observer.get_or_init(|| Observer(Box::new(observer)));
     }
@@ -260,7 +262,7 @@ impl Volumes {
     ///
     /// # Errors
     /// [`Error::Name`], [`Error::Options`], [`Error::Differs`] if `spec` has options and the volume
-    /// has files of its own, or an error of the disk. If filling a volume fails, it is tried again the next time.
+    /// has files of its own, or an I/O error. If populating a volume fails, it is retried the next time.
     pub fn ready(
         self: &Arc<Self>,
         name: &str,
@@ -284,15 +286,15 @@ impl Volumes {
             // The managers must know of a slot's anonymous volume before its task can fail.
             None => self.make(name, spec.clone(), now_ms, !is_generated_volume_name(name), generation)?,
         };
-        let is_elsewhere = files(name, &record.spec())?.is_some();
+        let is_external = files(name, &record.spec())?.is_some();
         if record.fresh {
-            if let Some(layers) = image.filter(|_| !is_elsewhere) {
+            if let Some(layers) = image.filter(|_| !is_external) {
                 self.fill(name, layers, target)?;
             }
             self.write(name, &Record { fresh: false, ..record })?;
         }
-        let path = match is_elsewhere {
-            true => self.place(container, name)?,
+        let path = match is_external {
+            true => self.mount_point(container, name)?,
             false => self.path(name).join(DATA),
         };
         Ok((path, self.hold(name)))
@@ -305,7 +307,7 @@ impl Volumes {
     }
 
     /// Mounts a container's volumes that are on other file systems, until [`Self::unmount`]. If a server does
-    /// not answer, this blocks as long as the kernel waits, which can be minutes; other volumes are not
+    /// not respond, this blocks as long as the kernel waits, which can be minutes; other volumes are not
     /// affected.
     ///
     /// # Errors
@@ -314,8 +316,8 @@ impl Volumes {
         for name in volumes {
             let spec = self.get(name)?.spec;
             let Some(files) = files(name, &spec)? else { continue };
-            let mounted = mount::attach(&files, &self.place(container, name)?);
-            doing(name, &format!("mount {} of type {}", files.device, files.kind), mounted)?;
+            let mounted = mount::attach(&files, &self.mount_point(container, name)?);
+            io_context(name, &format!("mount {} of type {}", files.device, files.kind), mounted)?;
         }
         Ok(())
     }
@@ -364,7 +366,7 @@ impl Volumes {
             // The volume has files, even if its record is damaged.
             Err(_) => true,
         };
-        let entries = doing("*", "list the volumes", names(&self.directory))?;
+        let entries = io_context("*", "list the volumes", names(&self.directory))?;
         let named = entries.into_iter().filter(|name| check(name).is_ok() && !is_generated_volume_name(name));
         Ok(named.filter(is_kept).collect())
     }
@@ -380,15 +382,15 @@ impl Volumes {
     }
 
     /// The mount point of a volume for a container.
-    fn place(&self, container: &str, name: &str) -> Result<PathBuf> {
-        let place = self.mounts.join(container).join(name);
-        doing(name, "make a place to mount it", fs::create_dir_all(&place))?;
-        Ok(place)
+    fn mount_point(&self, container: &str, name: &str) -> Result<PathBuf> {
+        let path = self.mounts.join(container).join(name);
+        io_context(name, "create its mount point", fs::create_dir_all(&path))?;
+        Ok(path)
     }
 
     /// All volumes, by name.
     pub fn list(&self) -> Result<Vec<Volume>> {
-        let entries = doing("*", "list the volumes", names(&self.directory))?;
+        let entries = io_context("*", "list the volumes", names(&self.directory))?;
         let volumes = entries.iter().filter(|name| check(name).is_ok());
         volumes.filter(|name| self.path(name).join(RECORD).exists()).map(|name| self.get(name)).collect()
     }
@@ -420,25 +422,25 @@ impl Volumes {
         self.get(name)?;
         self.unused(name, users)?;
         // The removal would delete the files of that file system, or hang with it.
-        let path = doing(name, "remove it", self.path(name).canonicalize())?;
+        let path = io_context(name, "remove it", self.path(name).canonicalize())?;
         if let Some(mount) = MountTable::read().below(&path) {
             let reason = format!("a file system is mounted on {}; unmount it first", mount.display());
-            return doing(name, "remove it", Err(io::Error::other(reason)));
+            return io_context(name, "remove it", Err(io::Error::other(reason)));
         }
-        let (going, generation) = (self.tmp(), self.record(name)?.map_or(0, |record| record.generation));
-        doing(name, "remove it", fs::rename(self.path(name), &going))?;
+        let (trash, generation) = (self.tmp(), self.record(name)?.map_or(0, |record| record.generation));
+        io_context(name, "remove it", fs::rename(self.path(name), &trash))?;
         if generation != 0 {
-            doing(name, "record its removal", self.note_removal(name, generation))?;
+            io_context(name, "record its removal", self.note_removal(name, generation))?;
         }
         self.notify(name, false);
         drop(changing);
-        doing(name, "remove it", fs::remove_dir_all(going))
+        io_context(name, "remove it", fs::remove_dir_all(trash))
     }
 
-    /// Copies the present files of a volume, while containers may go on writing.
+    /// Copies the current files of a volume, while containers may keep writing.
     ///
     /// # Errors
-    /// [`Error::NotFound`], [`Error::SnapshotExists`], [`Error::Elsewhere`], or an error of the disk, after
+    /// [`Error::NotFound`], [`Error::SnapshotExists`], [`Error::Elsewhere`], or an I/O error, after
     /// which no partial copy is left.
     pub fn snapshot(self: &Arc<Self>, name: &str, snapshot: &str) -> Result<()> {
         check(snapshot)?;
@@ -462,10 +464,10 @@ impl Volumes {
 
     /// Deletes a snapshot.
     pub fn remove_snapshot(&self, name: &str, snapshot: &str) -> Result<()> {
-        let (changing, going) = (self.changing(), self.tmp());
-        doing(name, "remove its snapshot", fs::rename(self.snapshot_path(name, snapshot)?, &going))?;
+        let (changing, trash) = (self.changing(), self.tmp());
+        io_context(name, "remove its snapshot", fs::rename(self.snapshot_path(name, snapshot)?, &trash))?;
         drop(changing);
-        doing(name, "remove its snapshot", fs::remove_dir_all(going))
+        io_context(name, "remove its snapshot", fs::remove_dir_all(trash))
     }
 
     fn snapshot_path(&self, name: &str, snapshot: &str) -> Result<PathBuf> {
@@ -540,7 +542,7 @@ impl Volumes {
     ) -> Result<Record> {
         files(name, &spec)?;
         let made = self.tmp();
-        doing(name, "make it", fs::create_dir_all(made.join(DATA)))?;
+        io_context(name, "create it", fs::create_dir_all(made.join(DATA)))?;
         let VolumeSpec { labels, options } = spec;
         let record = Record {
             created_at_ms: now_ms,
@@ -558,7 +560,7 @@ impl Volumes {
             // The managers take a reported generation as a promise that the copy exists.
             if generation == 0 { Ok(()) } else { fs::File::open(&self.directory)?.sync_all() }
         });
-        doing(name, "make it", write)?;
+        io_context(name, "create it", write)?;
         self.notify(name, true);
         Ok(record)
     }
@@ -566,11 +568,11 @@ impl Volumes {
     fn record(&self, name: &str) -> Result<Option<Record>> {
         match fs::read(self.path(name).join(RECORD)) {
             Ok(bytes) => {
-                doing(name, "read what it is", serde_json::from_slice(&bytes).map_err(io::Error::from))
+                io_context(name, "read its metadata", serde_json::from_slice(&bytes).map_err(io::Error::from))
                     .map(Some)
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => doing(name, "read what it is", Err(error)),
+            Err(error) => io_context(name, "read its metadata", Err(error)),
         }
     }
 
@@ -578,31 +580,31 @@ impl Volumes {
         let bytes = serde_json::to_vec(record).map_err(io::Error::other);
         let path = self.path(name).join(RECORD);
         let written = bytes.and_then(|bytes| write_atomically(&path, &bytes).map_err(io::Error::other));
-        doing(name, "write what it is", written)
+        io_context(name, "write its metadata", written)
     }
 
-    /// Copies a tree to a temporary directory, and calls `place` to move the copy to its place.
-    fn copy(&self, name: &str, from: &Path, place: impl FnOnce(&Path) -> io::Result<()>) -> Result<()> {
+    /// Copies a tree to a temporary directory, and calls `publish` to move the copy to its destination.
+    fn copy(&self, name: &str, from: &Path, publish: impl FnOnce(&Path) -> io::Result<()>) -> Result<()> {
         let made = self.tmp();
         let copy = || {
             fs::create_dir(&made)?;
             copy::tree(&copy::directory(from)?, &copy::directory(&made)?)?;
-            place(&made)
+            mount_point(&made)
         };
         let copied = copy();
         if copied.is_err() {
             // If this fails, the next start removes the copy.
             let _ = fs::remove_dir_all(&made);
         }
-        doing(name, "copy it", copied)
+        io_context(name, "copy it", copied)
     }
 
     /// Fills a new volume with the files that the image has at `target`, and applies that directory's owner
     /// and mode.
     fn fill(&self, name: &str, layers: &[PathBuf], target: &str) -> Result<()> {
-        doing(
+        io_context(
             name,
-            &format!("fill it with what the image has at {target} (volume-nocopy leaves it empty)"),
+            &format!("populate it from the image's files at {target} (volume-nocopy leaves it empty)"),
             self.copy_from_image(layers, target, &self.path(name).join(DATA), copy::tree),
         )
     }
@@ -630,7 +632,7 @@ impl Volumes {
     }
 }
 
-/// The names in a directory that are valid text; none if the directory does not exist.
+/// The names in a directory that are valid UTF-8; none if the directory does not exist.
 fn names(directory: &Path) -> io::Result<Vec<String>> {
     let entries = match fs::read_dir(directory) {
         Ok(entries) => entries,
