@@ -10,7 +10,7 @@ use rswarm::identity::ca::{self, Root};
 use rswarm::identity::tls::Credentials;
 use rswarm::manager::cluster::{Fsm, frozen};
 use rswarm::manager::transport::Grpc;
-use rswarm::manager::{LogLocation, Manager, log_seat};
+use rswarm::manager::{LogLocation, Manager, log_identity};
 use rswarm::rpc::dial::Dialer;
 use rswarm_control::model::Role;
 use rswarm_control::{Proposal, State};
@@ -105,7 +105,7 @@ fn dialer(node: &str) -> Result<Arc<Dialer>> {
 
 /// Writes the files of a stopped manager: a snapshot of `state`, and reports of its tasks in the log.
 async fn prepare(place: &LogLocation, member: &Member, state: &State, dialer: &Arc<Dialer>) -> Result<()> {
-    log_seat::claim(&place.state_dir, place.seat)?;
+    log_identity::claim(&place.state_dir, place.seat)?;
     let (config, me, begun) = (place.config(), member.clone(), state.clone());
     let begin = move || begin_with(&config, &me, begun.index(), frozen(begun));
     tokio::task::spawn_blocking(begin).await.context("the log cannot be begun")??;

@@ -1,7 +1,7 @@
 //! `rswarm backup -o cluster.backup`
 
 use crate::output::units;
-use crate::{Answered, Context, Failure, pb};
+use crate::{Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use rswarm_proto::backup::key::Key;
 use std::fs::{self, File};

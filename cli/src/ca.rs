@@ -2,7 +2,7 @@
 
 use super::output::units::{ago, duration, now_ms, parse_duration};
 use crate::output::{Struct, Value, inspect};
-use crate::{Answered, Client, Context, Exit, Failure, pb};
+use crate::{Client, Context, Exit, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use std::io::Write as _;
 use std::time::{Duration, Instant};

@@ -26,7 +26,7 @@ pub struct Context {
     /// Whether `err` is a terminal, whose lines can be redrawn.
     pub live: bool,
     /// Whether `err` uses colors.
-    pub colours: bool,
+    pub colors: bool,
     /// Width of `err` in characters.
     pub width: usize,
     /// Builds the full command tree, for `completion`.
@@ -56,7 +56,7 @@ impl Context {
         let live = io::stderr().is_terminal() && !dumb;
         let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         let width = rustix::termios::tcgetwinsize(io::stderr()).map_or(0, |size| usize::from(size.ws_col));
-        let colours = live && !no_color;
+        let colors = live && !no_color;
         let stdout: Box<dyn Write> = Box::new(io::BufWriter::new(io::stdout()));
         // A script that picks values with a Go template needs them as they are.
         let has_template = std::env::args_os().any(|arg| arg.to_string_lossy().contains("{{"));
@@ -64,10 +64,10 @@ impl Context {
         Self {
             socket,
             stale: stale.then(Ages::default),
-            out: if is_script { Output::verbatim(stdout) } else { Output::new(stdout, colours) },
-            err: Output::new(Box::new(io::stderr()), colours),
+            out: if is_script { Output::verbatim(stdout) } else { Output::new(stdout, colors) },
+            err: Output::new(Box::new(io::stderr()), colors),
             live,
-            colours,
+            colors,
             width: if width == 0 { 80 } else { width },
             program,
             check_machine,
@@ -111,7 +111,7 @@ impl Context {
     }
 
     /// Asks whether to remove `what`.
-    pub fn confirms_removal(&mut self, what: &str) -> Result<bool> {
+    pub fn confirm_removal(&mut self, what: &str) -> Result<bool> {
         if !io::stdin().is_terminal() {
             let failure = Failure::usage("cannot prompt for confirmation: standard input is not a terminal");
             return Err(failure.help("use --force to skip the prompt").into());
@@ -131,7 +131,7 @@ impl Context {
 
     /// Returns `text` with the first occurrence of `part` colored, if colors are enabled.
     pub fn paint(&self, color: Color, part: &str, text: &str) -> String {
-        match self.colours {
+        match self.colors {
             true => text.replacen(part, &color.paint(part), 1),
             false => text.into(),
         }

@@ -5,7 +5,7 @@ use crate::stack::rm::remove;
 use crate::stack::source::FileOptions;
 use crate::stack::volumes;
 use crate::up::ProjectOptions;
-use crate::{Answered, Context, Failure, pb};
+use crate::{Context, Failure, IntoMessage, pb};
 use anyhow::Result;
 
 /// Remove the Compose project in this directory, keeping its volumes unless --volumes is set

@@ -3,7 +3,7 @@
 use super::context::{Color, Context};
 use super::output::units::{now_ms, parse_moment, rfc3339};
 use crate::output::{Filter, Struct, Value, filter, inspect};
-use crate::{Answered, Failure, pb};
+use crate::{Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use std::io::Write as _;
 

@@ -100,7 +100,7 @@ pub fn exit_code(error: &anyhow::Error) -> u8 {
 }
 
 /// Converts the result of an RPC to the daemon.
-pub trait Answered {
+pub trait IntoMessage {
     /// The message in a successful result.
     type Message;
 
@@ -108,7 +108,7 @@ pub trait Answered {
     fn answered(self) -> Result<Self::Message, Failure>;
 }
 
-impl<T> Answered for Result<tonic::Response<T>, tonic::Status> {
+impl<T> IntoMessage for Result<tonic::Response<T>, tonic::Status> {
     type Message = T;
 
     fn answered(self) -> Result<T, Failure> {
@@ -117,7 +117,7 @@ impl<T> Answered for Result<tonic::Response<T>, tonic::Status> {
 }
 
 /// The next message of a stream.
-impl<T> Answered for Result<Option<T>, tonic::Status> {
+impl<T> IntoMessage for Result<Option<T>, tonic::Status> {
     type Message = Option<T>;
 
     fn answered(self) -> Result<Option<T>, Failure> {

@@ -4,7 +4,7 @@ use super::node::AvailabilityArg;
 use super::start::{DaemonOptions, ensure_daemon};
 use crate::address_pools::PoolOptions;
 use crate::doctor::{self, ProbeOptions};
-use crate::{Answered, Context, Failure, pb};
+use crate::{Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use rswarm_control::level;
 use std::fmt::Write as _;

@@ -3,7 +3,7 @@
 use super::node::AvailabilityArg;
 use super::start::{DaemonOptions, ensure_daemon};
 use crate::doctor::{self, ProbeOptions};
-use crate::{Answered, Context, Failure, pb};
+use crate::{Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use std::io::Write as _;
 

@@ -2,7 +2,7 @@
 
 use super::init::join_command;
 use super::node::RoleArg;
-use crate::{Answered, Context, pb};
+use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use std::io::Write as _;
 

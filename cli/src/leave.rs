@@ -1,7 +1,7 @@
 //! `rswarm leave`
 
 use crate::volume::cluster;
-use crate::{Answered, Context, pb};
+use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use std::io::IsTerminal as _;
 use std::io::Write as _;
@@ -29,7 +29,7 @@ impl Leave {
         if force && !keep_volumes && std::io::stdin().is_terminal() {
             let node = client.brief_status().await?.node_id;
             anyhow::ensure!(
-                cluster::confirms_abandoning(cx, &node).await?,
+                cluster::confirm_abandoning(cx, &node).await?,
                 "canceled; the node is still in the cluster"
             );
         }

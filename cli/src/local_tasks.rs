@@ -1,7 +1,7 @@
 //! Accesses this node's tasks through the local daemon when the managers are unavailable: without quorum, and on
 //! workers.
 
-use crate::{Answered, Client, pb};
+use crate::{Client, IntoMessage, pb};
 use anyhow::Result;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use pb::container::State;

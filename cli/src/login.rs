@@ -2,7 +2,7 @@
 
 use super::content::credential;
 use super::prompt::ask;
-use crate::{Answered, Context, pb};
+use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use std::io::Read as _;
 use std::io::Write as _;

@@ -1,7 +1,7 @@
 //! `rswarm logout lan:5000`
 
 use super::content::credential;
-use crate::{Answered, Context, pb};
+use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use std::io::Write as _;
 

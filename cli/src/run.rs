@@ -1,7 +1,7 @@
 //! `rswarm run -it alpine sh`: runs a standalone container on any node of the cluster.
 
 use super::context::{Color, Context};
-use super::failure::{Answered, Ended, Exit, Failure, refused, report};
+use super::failure::{Ended, Exit, Failure, IntoMessage, refused, report};
 use super::service::create::{self, SpecOptions};
 use super::service::flags::{ModeArg, main};
 use super::service::wait;

@@ -1,7 +1,7 @@
 //! `rswarm update --placement binpack`
 
 use crate::address_pools::PoolOptions;
-use crate::{Answered, Context, Failure, pb};
+use crate::{Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use clap::ValueEnum;
 use std::io::Write as _;

@@ -2,7 +2,7 @@
 
 use super::output::units::{rfc3339, rough};
 use crate::output::{Struct, Value, inspect, table};
-use crate::{Answered, Context, pb};
+use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use rswarm_proto::v1::explanation::{Choice, Criterion, Past, Wait};
 use std::fmt::Write as _;

@@ -17,7 +17,7 @@ pub fn write_by_steps(path: &Path, bytes: &[u8], reach: impl Fn(&str)) -> Result
 }
 
 /// Replaces a file without syncing. A power failure may leave the old file, an empty one or none.
-pub fn write_in_memory(path: &Path, bytes: &[u8]) -> Result<()> {
+pub fn write_without_sync(path: &Path, bytes: &[u8]) -> Result<()> {
     replace(path, bytes, false, |_| ())
 }
 

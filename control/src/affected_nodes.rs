@@ -15,7 +15,7 @@ use std::sync::Arc;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AffectedNodes {
     /// All nodes.
-    Everyone,
+    All,
     /// Only these nodes.
     These(BTreeSet<NodeId>),
 }
@@ -30,7 +30,7 @@ impl AffectedNodes {
     /// Whether a node is affected.
     pub fn has(&self, node: NodeId) -> bool {
         match self {
-            Self::Everyone => true,
+            Self::All => true,
             Self::These(nodes) => nodes.contains(&node),
         }
     }
@@ -42,7 +42,7 @@ impl AffectedNodes {
                 nodes.extend(others);
                 Self::These(nodes)
             }
-            _ => Self::Everyone,
+            _ => Self::All,
         }
     }
 }
@@ -60,7 +60,7 @@ pub fn between(before: &State, after: &State) -> AffectedNodes {
         }
         // Every node knows the managers' addresses.
         if old.into_iter().chain(new).any(|node| node.role == Role::Manager) {
-            return AffectedNodes::Everyone;
+            return AffectedNodes::All;
         }
         nodes.extend(old.or(new).map(|node| node.id));
     }
@@ -87,7 +87,7 @@ pub fn between(before: &State, after: &State) -> AffectedNodes {
     }
     // Any node may have a copy or a reader of a volume, and volumes change rarely.
     if before.volume_map().diff(after.volume_map()).next().is_some() {
-        return AffectedNodes::Everyone;
+        return AffectedNodes::All;
     }
     let moves =
         after.cluster_volumes().filter_map(|volume| Some([volume.home?, volume.transfer.as_ref()?.target]));
@@ -101,13 +101,13 @@ pub fn between(before: &State, after: &State) -> AffectedNodes {
         all.map(|content| (content.id, content.meta.version)).collect::<Vec<_>>()
     };
     if !before.shares_contents_with(after) && of_nodes(before) != of_nodes(after) {
-        return AffectedNodes::Everyone;
+        return AffectedNodes::All;
     }
     if gateway_settings(before) != gateway_settings(after)
         || (!before.shares_contents_with(after) || !before.http_references().eq(after.http_references()))
             && RouteFiles::of(before) != RouteFiles::of(after)
     {
-        return AffectedNodes::Everyone;
+        return AffectedNodes::All;
     }
     for change in before.network_map().diff(after.network_map()) {
         // A new or removed network needs no check: the addresses of its tasks have changed too.

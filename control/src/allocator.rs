@@ -53,7 +53,7 @@ fn reclaim(builder: &mut PlanBuilder, task: &Task) {
     for (network, address) in &task.spec.addresses {
         let Some(Owner::Task(holder)) = builder.state().owner_of(*network, *address) else { continue };
         let Some(holder) = builder.state().task(holder).cloned() else { continue };
-        if builder.state().is_lost(&holder) && !builder.state().keeps_place(&holder) {
+        if builder.state().is_lost(&holder) && !builder.state().keeps_slot(&holder) {
             let message = format!("its node is lost, and {} needs its address", task.name());
             builder.propose(Change::EndTask { task: holder.id, observed: Observed::Orphaned, message });
         }

@@ -54,7 +54,7 @@ impl RouteFiles {
     /// Collects the files of all routes.
     pub(crate) fn of(state: &State) -> Self {
         let certificates = state.contents_of(ContentKind::Secret).filter(|it| it.is_certificate());
-        let own = certificates.filter(|it| !it.labels.contains_key(crate::model::ORDERED_LABEL));
+        let own = certificates.filter(|it| !it.labels.contains_key(crate::model::ACME_LABEL));
         let mut files =
             Self { own_certificates: own.map(|it| it.current().1.payload).collect(), ..Self::default() };
         for reference in state.http_references() {

@@ -77,9 +77,9 @@ pub struct Choice {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unknown {
     /// The registry has no such image, and no manager has one.
-    Nowhere(String),
+    NotFound(String),
     /// The registry did not respond: a node may still be able to pull the image.
-    Perhaps(String),
+    RegistryUnavailable(String),
 }
 
 /// Resolves `name`, given the registry's response and the managers' local images (`local_images`).
@@ -96,8 +96,8 @@ pub fn choose(name: &str, response: Answer, mut local_images: Vec<LocalImage>) -
     local_images.sort_by(|a, b| (!a.typed, !a.by_hand, &a.manager).cmp(&(!b.typed, !b.by_hand, &b.manager)));
     let Some(first) = local_images.first().cloned() else {
         return Err(match response {
-            Answer::Lacks(_) => Unknown::Nowhere(message),
-            _ => Unknown::Perhaps(message),
+            Answer::Lacks(_) => Unknown::NotFound(message),
+            _ => Unknown::RegistryUnavailable(message),
         });
     };
     let reason = if first.typed { " because the command was run there" } else { "" };

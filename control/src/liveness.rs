@@ -22,7 +22,7 @@ pub const DOWN_AFTER: Duration = Duration::from_millis(2_500);
 /// running, and an upgrade on a slow machine takes longer than [`DOWN_AFTER`].
 pub const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long rescheduling is paused after many nodes have stopped responding at once.
-pub const BRAKE_HOLD: Duration = Duration::from_secs(30);
+pub const RESCHEDULING_PAUSE: Duration = Duration::from_secs(30);
 /// Time for which a node that has just come back still counts as missing. Nodes return one after the other;
 /// otherwise the remaining ones would be replaced as soon as enough were back.
 pub const RECOVERY_WINDOW: Duration = Duration::from_secs(5);
@@ -187,7 +187,7 @@ pub fn brake(state: &State, heartbeats: &Heartbeats, now: Timestamp) -> Option<R
 }
 
 /// The pause in rescheduling, derived from the stored state alone. For managers that receive no heartbeats.
-pub fn brake_by(state: &State, now: Timestamp) -> Option<ReschedulingPause> {
+pub fn rescheduling_pause_from_state(state: &State, now: Timestamp) -> Option<ReschedulingPause> {
     let held = state.nodes().any(|node| node.status == NodeStatus::Suspect);
     held.then(|| rescheduling_pause_if(state, now, |node| node.status != NodeStatus::Ready)).flatten()
 }
@@ -199,7 +199,7 @@ fn rescheduling_pause_if(
 ) -> Option<ReschedulingPause> {
     let (mut silent, mut nodes, mut back) = (0, 0, Vec::new());
     for node in state.nodes() {
-        let recent = now.since(node.status_since) < BRAKE_HOLD;
+        let recent = now.since(node.status_since) < RESCHEDULING_PAUSE;
         match node.status {
             NodeStatus::Ready | NodeStatus::Suspect => {}
             NodeStatus::Down if recent => {}
@@ -249,7 +249,7 @@ pub(crate) fn watch(builder: &mut PlanBuilder, heartbeats: &Heartbeats) {
                     Some(ReschedulingPause { silent, nodes, until: None }) => format!(
                         "not heard from for {silence:.1} s; {silent} of {nodes} nodes are silent at once, so nothing is \
                          replaced for {} s",
-                        BRAKE_HOLD.as_secs()
+                        RESCHEDULING_PAUSE.as_secs()
                     ),
                 },
                 NodeStatus::Down if node.description.shutting_down => "has shut down".into(),
@@ -290,7 +290,7 @@ fn verdict(
     let since = heartbeats.last_contact(node, now);
     let (suspect_after, down_after) = heartbeats.patience(node.id);
     let down_after = if node.description.restarting { down_after.max(RESTART_TIMEOUT) } else { down_after };
-    let held = since.after(down_after.max(BRAKE_HOLD));
+    let held = since.after(down_after.max(RESCHEDULING_PAUSE));
     let down_at = match brake {
         None => since.after(down_after),
         Some(ReschedulingPause { until: None, .. }) => held,

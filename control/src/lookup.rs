@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 /// A reference to a task, service or node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum About {
+pub enum ObjectRef {
     /// A task.
     Task(TaskId),
     /// A service.
@@ -83,14 +83,14 @@ fn find_task_that(state: &State, text: &str, fits: fn(&Task) -> bool) -> Result<
 
 /// The filter of a request to list tasks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AskedTasks {
+pub struct TaskSelection {
     /// The services that were named.
     pub services: Vec<ServiceId>,
     nodes: Vec<NodeId>,
     tasks: Vec<TaskId>,
 }
 
-impl AskedTasks {
+impl TaskSelection {
     /// The tasks with these names, of these services, on these nodes. An empty list excludes none.
     pub fn find(
         state: &State,
@@ -126,10 +126,10 @@ impl AskedTasks {
 
 /// The task, service or node that `text` names. With an empty `kind`, a service wins over a node and a node
 /// over a task.
-pub fn find_any(state: &State, text: &str, kind: &str) -> Result<About, Refused> {
-    let service = || find_service(state, text).map(|service| About::Service(service.id));
-    let node = || find_node(state, text).map(|node| About::Node(node.id));
-    let task = || find_task(state, text).map(|task| About::Task(task.id));
+pub fn find_any(state: &State, text: &str, kind: &str) -> Result<ObjectRef, Refused> {
+    let service = || find_service(state, text).map(|service| ObjectRef::Service(service.id));
+    let node = || find_node(state, text).map(|node| ObjectRef::Node(node.id));
+    let task = || find_task(state, text).map(|task| ObjectRef::Task(task.id));
     match kind {
         "service" => return service(),
         "node" => return node(),
@@ -218,7 +218,7 @@ mod tests {
         testbed.tick();
         let count = |services: &[&str], nodes: &[&str], tasks: &[&str]| {
             let texts = |texts: &[&str]| texts.iter().map(ToString::to_string).collect::<Vec<_>>();
-            let asked = AskedTasks::find(&testbed.state, &texts(services), &texts(nodes), &texts(tasks));
+            let asked = TaskSelection::find(&testbed.state, &texts(services), &texts(nodes), &texts(tasks));
             asked.map(|asked| asked.of(&testbed.state).count())
         };
         assert_eq!(count(&[], &[], &[]), Ok(3));

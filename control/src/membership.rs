@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 /// A desired Raft member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seat {
+pub struct RaftMember {
     /// The member's node.
     pub node: NodeId,
     /// The node's address, `ip:port`.
@@ -16,11 +16,11 @@ pub struct Seat {
 
 /// The desired Raft members. The leader compares them with the existing ones, and adds and removes one at
 /// a time. Managers that were demoted or removed are not included.
-pub fn raft_membership(state: &State) -> BTreeMap<RaftId, Seat> {
+pub fn raft_membership(state: &State) -> BTreeMap<RaftId, RaftMember> {
     state
         .nodes()
         .filter(|node| node.role == Role::Manager)
-        .filter_map(|node| Some((node.raft?, Seat { node: node.id, addr: node.addr.clone() })))
+        .filter_map(|node| Some((node.raft?, RaftMember { node: node.id, addr: node.addr.clone() })))
         .collect()
 }
 
@@ -28,14 +28,14 @@ pub fn raft_membership(state: &State) -> BTreeMap<RaftId, Seat> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Adds a voter, or records its new address.
-    Add(RaftId, Seat),
+    Add(RaftId, RaftMember),
     /// Removes a voter.
     Remove(RaftId),
 }
 
 /// The changes that turn the current `voters` into the desired members. The leader applies the first one, or the next
 /// if that fails: an unresponsive new manager must not block the removal of another.
-pub fn steps(state: &State, voters: &BTreeMap<RaftId, Seat>) -> Vec<Step> {
+pub fn steps(state: &State, voters: &BTreeMap<RaftId, RaftMember>) -> Vec<Step> {
     let members = raft_membership(state);
     if members.is_empty() {
         // The cluster's first changes have yet to be applied.
@@ -85,7 +85,7 @@ mod tests {
         for (node, member) in [(0, Some(1)), (1, Some(5)), (2, None), (3, Some(4))] {
             manages(node, member);
         }
-        let member = |node: usize| Seat {
+        let member = |node: usize| RaftMember {
             node: nodes[node],
             addr: testbed.state.node(nodes[node]).unwrap().addr.clone(),
         };
@@ -95,7 +95,7 @@ mod tests {
         assert_eq!(steps(&testbed.state, &voters), expected);
 
         let mut moved = voters.clone();
-        moved.insert(RaftId(1), Seat { node: nodes[0], addr: "192.0.2.1:2377".into() });
+        moved.insert(RaftId(1), RaftMember { node: nodes[0], addr: "192.0.2.1:2377".into() });
         assert_eq!(
             steps(&testbed.state, &moved)[0],
             Step::Add(RaftId(1), member(0)),

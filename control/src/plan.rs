@@ -235,7 +235,7 @@ impl State {
     /// Whether a task may be running, as far as is known.
     pub(crate) fn may_run(&self, task: &Task) -> bool {
         let was_started = task.is_live() && task.has_begun() && task.node.is_some();
-        was_started && (!self.is_lost(task) || self.keeps_place(task))
+        was_started && (!self.is_lost(task) || self.keeps_slot(task))
     }
 
     /// The slots of a service in which a task may be running, as far as is known.

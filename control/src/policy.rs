@@ -29,7 +29,7 @@ pub enum Verdict {
 
 impl Verdict {
     /// Whether the connection is permitted.
-    pub fn is_yes(&self) -> bool {
+    pub fn is_allowed(&self) -> bool {
         !matches!(self, Self::Missing { .. })
     }
 }
@@ -46,7 +46,7 @@ pub fn judge(network: &Network, from: &str, to: &Service, port: u16, protocol: P
 
 /// The paths over which one service may reach another.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ways {
+pub struct Reachability {
     /// The networks that both services have joined, in the order in which the client resolves names: the name
     /// of the other service resolves to its address on the first of them.
     pub networks: Vec<(NetworkId, Verdict)>,
@@ -54,10 +54,10 @@ pub struct Ways {
     pub published: Vec<(u16, PortMode)>,
 }
 
-impl Ways {
+impl Reachability {
     /// Whether the service can be reached by its name.
-    pub fn is_yes(&self) -> bool {
-        self.networks.first().is_some_and(|(_, verdict)| verdict.is_yes())
+    pub fn is_allowed(&self) -> bool {
+        self.networks.first().is_some_and(|(_, verdict)| verdict.is_allowed())
     }
 }
 
@@ -68,13 +68,13 @@ pub fn ways<'a>(
     port: u16,
     protocol: Protocol,
     network: impl Fn(NetworkId) -> Option<&'a Network>,
-) -> Ways {
+) -> Reachability {
     let common = from.spec.task.networks.iter().filter(|id| to.spec.task.networks.contains(id));
     let judged = common
         .filter_map(|id| network(*id))
         .map(|network| (network.id, judge(network, &from.spec.name, to, port, protocol)));
     let published = to.endpoint.ports.iter().filter(|p| p.target == port && p.protocol == protocol);
-    Ways { networks: judged.collect(), published: published.map(|p| (p.published, p.mode)).collect() }
+    Reachability { networks: judged.collect(), published: published.map(|p| (p.published, p.mode)).collect() }
 }
 
 #[cfg(test)]
@@ -125,7 +125,7 @@ mod tests {
                     format!("{}: {verdict}", networks[id])
                 })
                 .collect();
-            (ways.is_yes(), words.join(", "), ways.published.len())
+            (ways.is_allowed(), words.join(", "), ways.published.len())
         };
         use Protocol::{Tcp, Udp};
         let table = [

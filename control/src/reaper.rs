@@ -21,7 +21,7 @@ pub(crate) fn end(builder: &mut PlanBuilder) {
     let gone = |node: &&Arc<Node>| matches!(node.status, NodeStatus::Left | NodeStatus::Down);
     let nodes: Vec<Arc<Node>> = builder.state().nodes().filter(gone).cloned().collect();
     for node in nodes {
-        let ends = |task: &&Arc<Task>| task.is_live() && !builder.state().keeps_place(task);
+        let ends = |task: &&Arc<Task>| task.is_live() && !builder.state().keeps_slot(task);
         let tasks: Vec<_> = builder.state().tasks_on(node.id).filter(ends).collect();
         let why = match node.status {
             NodeStatus::Left => "its node left the cluster",

@@ -156,7 +156,7 @@ pub(crate) fn step(builder: &mut PlanBuilder) -> Vec<ServiceId> {
             waits |= !rebalance.gentle;
             continue;
         }
-        let width = match service.pace().parallelism {
+        let width = match service.active_update_config().parallelism {
             _ if rebalance.gentle => 1,
             0 => u32::MAX,
             width => width,
@@ -241,7 +241,9 @@ fn is_quiet(builder: &mut PlanBuilder, service: &Service, rebalance: &Rebalance)
     if is_updating(service) || waits || rebalance.moving.keys().any(moves) {
         return false;
     }
-    let due = newest.map(|newest| newest.after(service.pace().rest())).filter(|due| *due > builder.now);
+    let due = newest
+        .map(|newest| newest.after(service.active_update_config().rest()))
+        .filter(|due| *due > builder.now);
     match due.filter(|_| !rebalance.moving.is_empty()) {
         Some(due) => {
             builder.hold(HoldSubject::Service(service.id), due, HoldReason::UpdateDelay);

@@ -63,7 +63,7 @@ pub enum Action {
     /// Update a running task in place: change its limits, and rewrite its secrets and configs where they differ; the
     /// container's process then gets the signal of [`OnChange`](crate::model::OnChange). A restarted daemon gets this
     /// for each running task, so it must be a no-op if nothing differs. Answered by
-    /// [`Observation::Retuned`] or [`Observation::Untuned`].
+    /// [`Observation::UpdatedInPlace`] or [`Observation::UpdateRejected`].
     Retune {
         /// The task with its new limits and files.
         task: Box<AssignedTask>,
@@ -109,7 +109,7 @@ pub enum Observation {
     /// The task was started, and its health check has not succeeded yet.
     Starting { pid: u32 },
     /// A health check failed before one has ever succeeded; with its output.
-    Ailing(String),
+    StartupProbeFailed(String),
     /// The health check succeeded.
     Healthy,
     /// The health check has failed too often; with its last output.
@@ -125,9 +125,9 @@ pub enum Observation {
     /// Something hampers the running task, such as a limit that it has hit; empty if that is over.
     Warning(String),
     /// The task runs with the new limits and files.
-    Retuned,
+    UpdatedInPlace,
     /// The task keeps some of its old limits or files; with the reason.
-    Untuned(String),
+    UpdateRejected(String),
     /// The task has ended, or could not be started.
     Ended {
         /// The exit code, if the task ran: 0 to 255, 128 + n for signal n.
@@ -421,7 +421,7 @@ fn step(
             // The managers first tell other nodes to send no more connections. The wait for that is limited.
             let (pending, delay) = match task.unhealthy {
                 true => (PendingRequest::Stop, Duration::ZERO),
-                false => (PendingRequest::StopSoon, UNROUTED_WITHIN),
+                false => (PendingRequest::StopSoon, UNROUTE_TIMEOUT),
             };
             if this.pending != pending && this.pending != PendingRequest::Stop {
                 (this.pending, this.grace) = (pending, grace(Some(task)));
@@ -471,7 +471,7 @@ fn update_retry_delay(refusals: u32) -> Duration {
 
 /// Maximum time that an unhealthy task keeps running until the managers confirm that it gets no new
 /// connections.
-pub const UNROUTED_WITHIN: Duration = Duration::from_secs(2);
+pub const UNROUTE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The prefix of a running task's error message if its new limits or files could not be applied.
 pub const UNTUNED: &str = "has not been given ";
@@ -556,7 +556,9 @@ impl LocalTask {
                 }
             }
             // Only the first failure is reported, since the output may be different each time.
-            Observation::Ailing(text) if self.health == Health::Starting && self.message.is_empty() => {
+            Observation::StartupProbeFailed(text)
+                if self.health == Health::Starting && self.message.is_empty() =>
+            {
                 self.message = format!("not healthy yet: {text}");
             }
             Observation::Healthy if !is_unhealthy && self.pid.is_some() => {
@@ -584,7 +586,7 @@ impl LocalTask {
                 }
             }
             // The observation contains nothing new, or the task no longer has a container.
-            Observation::Ailing(_)
+            Observation::StartupProbeFailed(_)
             | Observation::Healthy
             | Observation::Unhealthy(_)
             | Observation::Degraded(_)
@@ -595,13 +597,13 @@ impl LocalTask {
                 self.pid = Some(pid);
             }
             Observation::Warning(warning) => self.warning = warning,
-            Observation::Retuned => {
+            Observation::UpdatedInPlace => {
                 self.refusals = 0;
                 if !is_unhealthy {
                     self.error.clear();
                 }
             }
-            Observation::Untuned(text) => {
+            Observation::UpdateRejected(text) => {
                 // Only the first failure is reported, as above.
                 if self.refusals == 0 && !is_unhealthy {
                     let has_files = self

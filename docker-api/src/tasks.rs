@@ -3,7 +3,7 @@
 use crate::{Api, Call, Failure, Filters, Reply, networks, pb};
 use http::StatusCode;
 use rswarm_client::{Client, lists, one};
-use rswarm_control::admission::{AskedTasks, Refused};
+use rswarm_control::admission::{Refused, TaskSelection};
 use rswarm_control::model::{Network, Node, Observed, Service, Slot, Task};
 use rswarm_control::{NetworkId, NodeId, ServiceId, State, convergence};
 use rswarm_formats::docker::task::{desired_state, task};
@@ -40,7 +40,7 @@ struct Found {
 
 impl Found {
     fn in_state(state: &State, filters: &Filters) -> Result<Self, Refused> {
-        let asked = AskedTasks::find(state, filters.values("service"), filters.values("node"), &[])?;
+        let asked = TaskSelection::find(state, filters.values("service"), filters.values("node"), &[])?;
         Ok(Self {
             // Only the pointers are copied.
             tasks: asked.of(state).cloned().collect(),

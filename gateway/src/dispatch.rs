@@ -1,13 +1,13 @@
 //! Validates a request, finds its route, and counts the outcome.
 
 use crate::body::{Body, TEXT, empty, error, reply};
+use crate::connection_limiter::ConnectionPermit;
 use crate::counts::Counters;
 use crate::exchange::{Aborted, EarlyResponse, Exchange};
 use crate::gateway::Gateway;
-use crate::guests::ConnectionPermit;
 use crate::log::Line;
 use crate::origin::{self, Arrival, Origin};
-use crate::silence::Activity;
+use crate::timeouts::Activity;
 use crate::upgrade::{self, Upgrade};
 use crate::upload::{ClientBody, Upload};
 use crate::view::{Service, View};

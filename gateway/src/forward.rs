@@ -2,9 +2,9 @@
 //! idempotent.
 
 use crate::body::{Body, empty};
+use crate::connector::{UpstreamTarget, is_unreachable};
 use crate::gateway::Gateway;
 use crate::view::{Load, Service, Task};
-use crate::ways::{UpstreamTarget, is_unreachable};
 use http::header::{HOST, HeaderValue};
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{Method, Request, Response, Uri, Version};

@@ -2,16 +2,16 @@
 
 use crate::certificates::Certificates;
 use crate::compress::Encoders;
+use crate::connection_limiter::{CONNECTIONS_MAX, ConnectionLimiter};
+use crate::connector::Connector;
 use crate::counts::Count;
-use crate::guests::{CONNECTIONS_MAX, ConnectionLimiter};
 use crate::limits::Limiters;
 use crate::log::Log;
 use crate::passwords::Passwords;
-use crate::silence::Patience;
 use crate::table::Table;
 use crate::tasks::ConnectionPool;
+use crate::timeouts::ClientTimeouts;
 use crate::view::View;
-use crate::ways::Ways;
 use arc_swap::ArcSwap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::Write;
@@ -26,8 +26,8 @@ pub struct Gateway {
     pub(crate) limiters: Limiters,
     pub(crate) log: Log,
     pub(crate) passwords: Passwords,
-    pub(crate) timeouts: Patience,
-    pub(crate) ways: Ways,
+    pub(crate) timeouts: ClientTimeouts,
+    pub(crate) ways: Connector,
     /// The permits for client connections.
     pub(crate) permits: Arc<Semaphore>,
     pub(crate) guests: ConnectionLimiter,
@@ -45,12 +45,12 @@ const RETRY_BUDGET_MAX: i64 = 100 * RETRY_COST;
 
 impl Gateway {
     /// A gateway without routes, whose access log goes to this process's standard error.
-    pub fn new(connector: Ways, timeouts: Patience) -> Arc<Self> {
+    pub fn new(connector: Connector, timeouts: ClientTimeouts) -> Arc<Self> {
         Self::with_log(connector, timeouts, Box::new(std::io::stderr()))
     }
 
     /// A gateway without routes, with another output for its access log.
-    pub fn with_log(connector: Ways, timeouts: Patience, log: Box<dyn Write + Send>) -> Arc<Self> {
+    pub fn with_log(connector: Connector, timeouts: ClientTimeouts, log: Box<dyn Write + Send>) -> Arc<Self> {
         Arc::new(Self {
             certificates: Arc::default(),
             idle: Arc::default(),

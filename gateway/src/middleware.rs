@@ -144,7 +144,9 @@ impl<'a> Exchange<'a> {
     /// Identifies the counter of this request's client.
     fn key<'k>(&'k self, limit: &'k Limit) -> (&'k str, &'k str, Option<IpAddr>, Vec<u8>) {
         let (address, text) = match &limit.key {
-            ClientKey::Ip(strategy) => (self.origin.select(strategy).map(crate::guests::network), Vec::new()),
+            ClientKey::Ip(strategy) => {
+                (self.origin.select(strategy).map(crate::connection_limiter::network), Vec::new())
+            }
             ClientKey::Header(name) => {
                 (None, self.request.headers().get(name).map(|it| it.as_bytes().to_vec()).unwrap_or_default())
             }

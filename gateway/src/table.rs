@@ -15,7 +15,7 @@ pub struct Table {
     /// Those that users have added, which take precedence while they are valid.
     pub own_certificates: Vec<Certificate>,
     /// The responses to ACME HTTP-01 challenges.
-    pub answers: Vec<Answer>,
+    pub answers: Vec<HttpChallenge>,
     /// The certificates for ACME TLS-ALPN-01 challenges.
     pub checks: Vec<Certificate>,
     /// The certificate for clients without SNI, such as the health checks of load balancers.
@@ -27,7 +27,7 @@ pub struct Table {
 
 /// The response to an ACME HTTP-01 challenge.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answer {
+pub struct HttpChallenge {
     /// The host.
     pub host: String,
     /// The challenge token, which is the last segment of the path.

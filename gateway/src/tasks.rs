@@ -2,8 +2,8 @@
 //! used for requests that cannot be retried.
 
 use crate::body::Body;
+use crate::connector::{Connector, Stream, UpstreamStream, UpstreamTarget};
 use crate::upstream_tls;
-use crate::ways::{Stream, UpstreamStream, UpstreamTarget, Ways};
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::client::conn::{TrySendError, http1, http2};
@@ -69,7 +69,7 @@ impl ConnectionPool {
     /// An idle connection, or a new one.
     pub(crate) async fn connect(
         self: &Arc<Self>,
-        connector: &Ways,
+        connector: &Connector,
         upstream: UpstreamTarget,
         is_retryable: bool,
         time_limit: Duration,
@@ -132,7 +132,7 @@ impl ConnectionPool {
 }
 
 async fn open(
-    connector: &Ways,
+    connector: &Connector,
     upstream: UpstreamTarget,
     time_limit: Duration,
 ) -> io::Result<PooledConnection> {
@@ -177,7 +177,7 @@ impl Connection {
         self,
         request: Request<Body>,
     ) -> Result<Response<Incoming>, Box<TrySendError<Request<Body>>>> {
-        let Self { upstream: upstream, open: PooledConnection { sender, until }, idle } = self;
+        let Self { upstream, open: PooledConnection { sender, until }, idle } = self;
         match sender {
             Sender::Http2(mut sender) => sender.try_send_request(request).await.map_err(Box::new),
             Sender::Http1(mut sender) => {

@@ -2,7 +2,7 @@
 //! records whether the client caused a failure.
 
 use crate::body::BodyError;
-use crate::silence::Activity;
+use crate::timeouts::Activity;
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};

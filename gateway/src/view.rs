@@ -14,7 +14,7 @@ pub(crate) struct View {
     services: Vec<Service>,
     /// Yields the index of a service, and of the route within it.
     router: Router<(usize, usize)>,
-    answers: Vec<table::Answer>,
+    answers: Vec<table::HttpChallenge>,
     pub(crate) settings: GatewaySettings,
     /// Shared by all views.
     pub(crate) counts: Arc<Counts>,

@@ -44,7 +44,7 @@ mod udp;
 pub(crate) use self::{measure::measure, stream_header::exit_notice};
 pub use self::{
     measure::{MeasureError, Throughput},
-    routed::{Reached, RelayedStream, Unreached},
+    routed::{ReachError, Reached, RelayedStream},
 };
 
 /// If no task has accepted by then, the client's connection is reset.

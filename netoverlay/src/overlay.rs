@@ -34,7 +34,7 @@ use crate::{
     device::{self, netns::Netns},
     handover::{CLAIM_TIMEOUT, Handover, Sockets},
     host::{HostState, HostWatch},
-    ingress::{self, Ingress, MeasureError, PortEvent, PortState, Ports, Reached, Throughput, Unreached},
+    ingress::{self, Ingress, MeasureError, PortEvent, PortState, Ports, ReachError, Reached, Throughput},
     peer::{self, Mesh, PeerStatus, StartError},
     resolver::Resolver,
     table::{Endpoint, Invalid, NetworkId, NodeId, Protocol, Table},
@@ -454,7 +454,7 @@ impl Overlay {
     }
 
     /// Connects this node's gateway with a task of a [routed](crate::table::RoutedPort) service.
-    pub async fn reach(&self, network: NetworkId, task: SocketAddrV4) -> Result<Reached, Unreached> {
+    pub async fn reach(&self, network: NetworkId, task: SocketAddrV4) -> Result<Reached, ReachError> {
         self.ingress.reach_routed(network, task).await
     }
 

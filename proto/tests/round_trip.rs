@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use prost::Message;
 use rswarm_control::admission::DeclaredSet;
 use rswarm_control::assignment::{Assignment, Difference};
-use rswarm_control::endpoints::{Directory, Piece, Table};
+use rswarm_control::endpoints::{Directory, PartDelta, Table};
 use rswarm_control::model::{EndpointSpec, HealthSpec, Network, Node, Profile, Service, ServiceSpec, Task};
 use rswarm_control::model::{TaskSpec, UpdateConfig};
 use rswarm_control::{Proposal, Report, Snapshot, State};
@@ -118,14 +118,14 @@ proptest! {
     }
 
     #[test]
-    fn news_of_tables_come_back(piece in Piece::sample()) {
+    fn news_of_tables_come_back(piece in PartDelta::sample()) {
         let back = convert::piece(convert::part(&piece));
         prop_assert_eq!(back.expect("what the model holds is valid"), piece);
     }
 
     #[test]
     fn a_bit_flipped_in_news_does_no_harm(
-        piece in Piece::sample(),
+        piece in PartDelta::sample(),
         place: prop::sample::Index,
         bit in 0u8..8,
     ) {

@@ -47,13 +47,13 @@ pub struct Config {
     /// Size of a segment of the log, 64 KiB to 1 GiB; one is prepared in advance. Default 16 MiB.
     pub segment_bytes: u64,
     /// Time after which a proposal or a read is abandoned, with an unknown outcome. Default 5 s.
-    pub patience: Duration,
+    pub request_timeout: Duration,
     /// Maximum number of proposals in progress; further ones wait. Default 8192.
     pub proposals_max: usize,
     /// Time without a response from a follower after which its stream is restarted. Default 2 s.
     pub append_timeout: Duration,
     /// Time without progress after which sending a snapshot to a follower is abandoned. Default 30 s.
-    pub snapshot_patience: Duration,
+    pub snapshot_timeout: Duration,
     /// Time for which the applied index may stay behind the committed one without moving, before
     /// [`crate::Status::stalled`] is set. Default 5 s.
     pub stall: Duration,
@@ -79,10 +79,10 @@ impl Config {
             quiet: Duration::from_secs(30),
             quiet_bytes_max: 4 << 20,
             segment_bytes: 16 << 20,
-            patience: Duration::from_secs(5),
+            request_timeout: Duration::from_secs(5),
             proposals_max: 8192,
             append_timeout: Duration::from_secs(2),
-            snapshot_patience: Duration::from_secs(30),
+            snapshot_timeout: Duration::from_secs(30),
             stall: Duration::from_secs(5),
             #[cfg(feature = "sim")]
             sim: crate::sim::Sim::default(),
@@ -95,13 +95,13 @@ impl Config {
         self.election_min = Duration::from_millis(1500);
         self.election_max = Duration::from_millis(3000);
         self.append_timeout = Duration::from_secs(10);
-        self.patience = Duration::from_secs(15);
+        self.request_timeout = Duration::from_secs(15);
         self
     }
 
     /// Time in which a working quorum would have responded, even if it had to elect a leader first.
     pub(crate) fn quorum_timeout(&self) -> Duration {
-        self.patience.min(4 * self.election_max)
+        self.request_timeout.min(4 * self.election_max)
     }
 
     /// The access to the log's files.
@@ -139,7 +139,7 @@ impl Config {
             heartbeat_interval: millis(self.heartbeat),
             election_timeout_min: millis(self.election_min),
             election_timeout_max: election_max,
-            install_snapshot_timeout: millis(self.snapshot_patience),
+            install_snapshot_timeout: millis(self.snapshot_timeout),
             max_payload_entries: 1024,
             // Large enough that a follower is first sent the entries that still exist.
             replication_lag_threshold: 2 * (self.snapshot_after_entries + self.keep_entries),

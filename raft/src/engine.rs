@@ -76,7 +76,7 @@ impl Core {
         if command.len() > COMMAND_BYTES_MAX {
             return Err(ProposeError::TooLarge { bytes: command.len() });
         }
-        let deadline = Instant::now() + self.config.patience;
+        let deadline = Instant::now() + self.config.request_timeout;
         self.ensure_disk_space().await?;
         let _permit = match self.proposals.try_acquire() {
             Ok(permit) => permit,
@@ -92,7 +92,7 @@ impl Core {
             match tokio::time::timeout_at(pause, &mut write).await {
                 Ok(written) => break written,
                 Err(_) if Instant::now() >= deadline => {
-                    let max_wait = self.config.patience;
+                    let max_wait = self.config.request_timeout;
                     let reason = format!("not acknowledged by a quorum within {max_wait:?}");
                     return Err(ProposeError::Unknown(reason));
                 }
@@ -123,7 +123,7 @@ impl Core {
         if full().is_none() {
             return Ok(());
         }
-        let max_wait = self.config.patience.min(2 * self.config.election_max);
+        let max_wait = self.config.request_timeout.min(2 * self.config.election_max);
         self.wait(max_wait, |status| !status.is_leader()).await;
         full().map_or(Ok(()), |full| Err(ProposeError::Full(full)))
     }

@@ -102,7 +102,7 @@ impl Log {
             flaws: config.sim.flaws,
             transport,
             append_timeout: config.append_timeout,
-            snapshot_patience: config.snapshot_patience,
+            snapshot_timeout: config.snapshot_timeout,
             snapshots: snapshots.clone(),
             log: store.clone(),
             snapshots_sent: AtomicU64::new(0),
@@ -187,7 +187,7 @@ impl Log {
         }
         // A leader can only add members once its own first entry is committed.
         let ready = |status: &Status| status.leader.is_some() && status.applied > 0;
-        if core.wait(core.config.patience, ready).await.is_none() {
+        if core.wait(core.config.request_timeout, ready).await.is_none() {
             return Err(failed("no leader was elected".into()));
         }
         Ok(())
@@ -208,7 +208,7 @@ impl Log {
     /// # Errors
     /// See [`crate::ReadError`]; a linearizable read needs a quorum.
     pub async fn read_index(&self) -> Result<u64, crate::ReadError> {
-        self.0.reads.send_request(self.0.core.config.patience).await
+        self.0.reads.send_request(self.0.core.config.request_timeout).await
     }
 
     /// The status, and each change of it.

@@ -91,7 +91,7 @@ impl Core {
 
     /// As [`Log::remove`](crate::Log::remove).
     pub(crate) async fn remove(&self, id: RaftId) -> Result<(), ChangeError> {
-        let within_ms = millis(2 * self.config.patience);
+        let within_ms = millis(2 * self.config.request_timeout);
         let change = ChangePb { id: id.0, addr: String::new(), node: String::new(), what: REMOVE, within_ms };
         self.change(change).await
     }
@@ -132,7 +132,7 @@ impl Core {
         let change = ChangePb { within_ms: millis(left), ..change.clone() };
         let id = RaftId(change.id);
         // The leader gives up first and reports how far the change got.
-        let max_wait = left + self.config.patience;
+        let max_wait = left + self.config.request_timeout;
         match self.context.send_request(leader, Body::Change(change), max_wait).await {
             Ok(Body::ChangeDone(done)) => decode(done, id),
             Ok(Body::NotLeader(_)) => Err(ChangeError::NotLeader { leader: None }),
@@ -169,13 +169,13 @@ impl Core {
                 if !self.caught_up(change.id, deadline).await {
                     if !before {
                         let out = ChangeMembers::RemoveNodes(BTreeSet::from([change.id]));
-                        self.write(out, false, Instant::now() + self.config.patience).await?;
+                        self.write(out, false, Instant::now() + self.config.request_timeout).await?;
                     }
                     return Err(ChangeError::NotCaughtUp);
                 }
                 reached("member.caught-up")?;
                 let voter = ChangeMembers::AddVoterIds(BTreeSet::from([change.id]));
-                self.write(voter, true, Instant::now() + self.config.patience).await?;
+                self.write(voter, true, Instant::now() + self.config.request_timeout).await?;
                 reached("member.voter")
             }
             MAKE_LEARNER => {
@@ -292,7 +292,7 @@ impl Core {
                 Ok(written) => {
                     // The caller then finds the change in the status.
                     let index = written.log_id.index;
-                    self.wait(self.config.patience, |status| status.membership_index >= index).await;
+                    self.wait(self.config.request_timeout, |status| status.membership_index >= index).await;
                     return Ok(());
                 }
                 Err(error) => error,

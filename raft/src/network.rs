@@ -98,12 +98,12 @@ pub(crate) struct PeerContext {
     pub(crate) me: RaftId,
     pub(crate) identity: ClusterIdentity,
     #[cfg(feature = "sim")]
-    pub(crate) flaws: crate::sim::Flaws,
+    pub(crate) flaws: crate::sim::InjectedFaults,
     pub(crate) transport: Arc<dyn Transport>,
     /// Maximum time without a response on an append stream.
     pub(crate) append_timeout: Duration,
     /// Maximum time without progress while a snapshot is sent and installed.
-    pub(crate) snapshot_patience: Duration,
+    pub(crate) snapshot_timeout: Duration,
     pub(crate) snapshots: Snapshots,
     pub(crate) log: LogStore,
     /// Number of snapshots whose transmission was started.
@@ -458,7 +458,7 @@ impl NetSnapshot<Types> for Client {
         let sent = tokio::select! {
             biased;
             closed = cancel => return Err(StreamingError::Closed(closed)),
-            sent = while_progress(sending, &taken, self.context.snapshot_patience) => sent,
+            sent = while_progress(sending, &taken, self.context.snapshot_timeout) => sent,
         };
         let result = sent.and_then(|frame| match self.context.read(&self.to, frame)? {
             Body::SnapshotDone(done) => Ok(SnapshotResponse::new(done.vote.into())),

@@ -56,8 +56,8 @@ pub(crate) async fn serve(core: Arc<Core>, mut pending: mpsc::Receiver<Responder
 
 impl Core {
     async fn read(&self) -> Result<u64, ReadError> {
-        let deadline = Instant::now() + self.config.patience;
-        let late = |_| ReadError::Unavailable(format!("timed out after {:?}", self.config.patience));
+        let deadline = Instant::now() + self.config.request_timeout;
+        let late = |_| ReadError::Unavailable(format!("timed out after {:?}", self.config.request_timeout));
         let index = timeout_at(deadline, self.confirmed_index()).await.map_err(late)??;
         let mut applied = self.applied.clone();
         if *applied.borrow() >= index {
@@ -91,7 +91,7 @@ impl Core {
                 false => tokio::select! {
                     outcome = self.request_read_index(&leader) => outcome,
                     // A leader that has lost power never responds, but a change of leader ends the wait.
-                    _ = self.wait(self.config.patience, |now| now.leader.as_ref() != Some(&leader)) => {
+                    _ = self.wait(self.config.request_timeout, |now| now.leader.as_ref() != Some(&leader)) => {
                         Err(ReadError::NoLeader)
                     }
                 },

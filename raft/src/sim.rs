@@ -22,12 +22,12 @@ pub struct Sim {
     /// The simulated disk under the log. Needs a current-thread runtime.
     pub disk: Option<Disk>,
     /// The injected faults.
-    pub flaws: Flaws,
+    pub flaws: InjectedFaults,
 }
 
 /// Faults that each break a guarantee, to prove that tests would detect them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Flaws {
+pub struct InjectedFaults {
     /// Acknowledges writes before they are synced.
     pub ack_before_sync: bool,
     /// Lets a manager that believes it is the leader serve reads without confirming with a quorum.

@@ -33,5 +33,5 @@ pub use redirect::Redirect;
 pub use rewrite::{PathRewrite, Rewritten};
 pub use route::{EntryPoints, LabelRouter, Protocol, Route, Target, Timeouts};
 pub use router::Router;
-pub use rule::{HostRule, NotARule, PathMatch, PathRule, Rule};
-pub use settings::{AddressBlock, GatewaySettings, LabelSettings, NotAnAddressBlock};
+pub use rule::{HostRule, ParseRuleError, PathMatch, PathRule, Rule};
+pub use settings::{AddressBlock, GatewaySettings, LabelSettings, ParseAddressBlockError};

@@ -104,21 +104,21 @@ impl fmt::Display for Rule {
 
 /// The error for text that is not a valid rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NotARule(String);
+pub struct ParseRuleError(String);
 
-impl fmt::Display for NotARule {
+impl fmt::Display for ParseRuleError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl std::error::Error for NotARule {}
+impl std::error::Error for ParseRuleError {}
 
 impl FromStr for Rule {
-    type Err = NotARule;
+    type Err = ParseRuleError;
 
-    fn from_str(text: &str) -> Result<Self, NotARule> {
-        let invalid = |why: &str| NotARule(format!("invalid route `{text}`: {why}"));
+    fn from_str(text: &str) -> Result<Self, ParseRuleError> {
+        let invalid = |why: &str| ParseRuleError(format!("invalid route `{text}`: {why}"));
         if text.contains("://") {
             return Err(invalid("leave out the scheme, as in example.com/api"));
         }
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     fn rule(text: &str) -> Result<Rule, String> {
-        text.parse().map_err(|error: NotARule| error.to_string())
+        text.parse().map_err(|error: ParseRuleError| error.to_string())
     }
 
     #[test]

@@ -50,15 +50,15 @@ pub struct AddressBlock {
 
 /// The error for text that is not a CIDR block.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NotAnAddressBlock(String);
+pub struct ParseAddressBlockError(String);
 
-impl fmt::Display for NotAnAddressBlock {
+impl fmt::Display for ParseAddressBlockError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "`{}` is no block of addresses, such as 10.0.0.0/8 or 192.0.2.1", self.0)
     }
 }
 
-impl std::error::Error for NotAnAddressBlock {}
+impl std::error::Error for ParseAddressBlockError {}
 
 impl AddressBlock {
     /// Whether the block contains an address. IPv4-mapped IPv6 addresses are treated as IPv4.
@@ -83,9 +83,9 @@ fn masked(address: IpAddr, prefix: u8) -> Option<IpAddr> {
 }
 
 impl FromStr for AddressBlock {
-    type Err = NotAnAddressBlock;
+    type Err = ParseAddressBlockError;
 
-    fn from_str(text: &str) -> Result<Self, NotAnAddressBlock> {
+    fn from_str(text: &str) -> Result<Self, ParseAddressBlockError> {
         let read = || {
             let (address, prefix) = text.split_once('/').unwrap_or((text, ""));
             let address = address.parse::<IpAddr>().ok()?.to_canonical();
@@ -97,7 +97,7 @@ impl FromStr for AddressBlock {
             };
             Some(Self { base: masked(address, prefix)?, prefix })
         };
-        read().ok_or_else(|| NotAnAddressBlock(text.to_owned()))
+        read().ok_or_else(|| ParseAddressBlockError(text.to_owned()))
     }
 }
 
@@ -115,9 +115,9 @@ impl From<AddressBlock> for String {
 }
 
 impl TryFrom<String> for AddressBlock {
-    type Error = NotAnAddressBlock;
+    type Error = ParseAddressBlockError;
 
-    fn try_from(text: String) -> Result<Self, NotAnAddressBlock> {
+    fn try_from(text: String) -> Result<Self, ParseAddressBlockError> {
         text.parse()
     }
 }

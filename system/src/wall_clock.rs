@@ -25,7 +25,7 @@ pub fn now() -> SystemTime {
 
 /// Whether a time server has set the machine's clock, as far as the kernel knows. Nothing is known about the clock of
 /// a lab's node.
-pub fn is_synchronised() -> bool {
+pub fn is_synchronized() -> bool {
     if std::env::var_os(VARIABLE).is_some() {
         return false;
     }

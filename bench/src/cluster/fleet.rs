@@ -6,7 +6,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use rswarm::agent::SeatStatus;
 use rswarm::agent::SessionMessage;
 use rswarm::agent::session::{Managers, Outbox, Session};
-use rswarm::api::local::ask_to_join;
+use rswarm::api::local::request_join;
 use rswarm::identity::tls::Credentials;
 use rswarm::identity::token::JoinToken;
 use rswarm::identity::{ManagerAddr, ca};
@@ -119,7 +119,7 @@ impl Fleet {
             availability: pb::Availability::Active.into(),
             description: Some((&description).into()),
         };
-        let issued = ask_to_join(addrs, token, ask).await?;
+        let issued = request_join(addrs, token, ask).await?;
         let credentials = Credentials::new(&issued.cert_pem, &issued.ca_pem, &key_pem)?;
         let known = issued.managers.iter().map(|manager| ManagerAddr {
             node: manager.node_id.clone(),

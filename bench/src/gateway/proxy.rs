@@ -6,7 +6,7 @@ use super::processors::Processors;
 use anyhow::{Context, Result, anyhow, bail};
 use rswarm_chaos::process::{TICKS_PER_SECOND, usage};
 use rswarm_gateway::table::{Certificate, Service, Table, Task};
-use rswarm_gateway::{Gateway, Patience, Ways};
+use rswarm_gateway::{ClientTimeouts, Connector, Gateway};
 use rswarm_routes::{Route, Rule};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -285,7 +285,7 @@ fn serve(orders: &Path) -> Result<()> {
 
 /// Is a gateway, for good.
 async fn answer(ports: Ports, table: Table) -> Result<()> {
-    let gateway = Gateway::new(Ways::Direct, Patience::default());
+    let gateway = Gateway::new(Connector::Direct, ClientTimeouts::default());
     gateway.apply(&table);
     let never = CancellationToken::new();
     let plain = tokio::net::TcpListener::bind(ports.plain).await?;

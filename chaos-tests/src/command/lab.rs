@@ -1,7 +1,7 @@
 //! `rswarm lab …`: clusters on this machine for tests of failures.
 
+mod inspect;
 mod link;
-mod look;
 mod machine;
 
 use std::{
@@ -250,9 +250,9 @@ impl Command {
             Verb::Clock(clock) => clock.run(out)?,
             Verb::Disk(disk) => disk.run(out)?,
             Verb::Cpu(cpu) => cpu.run(out)?,
-            Verb::Logs { lab, lines, nodes } => look::logs(&lab.open()?, &nodes, lines, out)?,
-            Verb::Top(lab) => look::top(&lab.open()?, out)?,
-            Verb::Graph(lab) => look::graph(&lab.open()?, out)?,
+            Verb::Logs { lab, lines, nodes } => inspect::logs(&lab.open()?, &nodes, lines, out)?,
+            Verb::Top(lab) => inspect::top(&lab.open()?, out)?,
+            Verb::Graph(lab) => inspect::graph(&lab.open()?, out)?,
             Verb::Heal(lab) => {
                 lab.open()?.heal()?;
                 writeln!(out, "all links are whole")?;

@@ -2,7 +2,7 @@
 //! nothing.
 
 use super::{Finding, Step, fail};
-use rswarm_control::model::{AffinityRule, Effect, Node, Placement, Stock, Task};
+use rswarm_control::model::{AffinityRule, Effect, GenericResource, Node, Placement, Task};
 use rswarm_control::{Change, NodeId, ServiceId, State, level};
 use std::collections::BTreeSet;
 
@@ -70,7 +70,7 @@ pub(super) fn generic(state: &State) -> Finding {
             if used > all {
                 return fail(format!("{} has {all} {kind}, of which {used} are given", node.hostname));
             }
-            let Stock::Named(names) = stock else { continue };
+            let GenericResource::Named(names) = stock else { continue };
             let mut given = BTreeSet::new();
             for task in state.tasks_on(node.id).filter(|task| task.is_live()) {
                 for name in task.claims.get(kind).into_iter().flatten() {
@@ -93,7 +93,7 @@ pub(super) fn allow(state: &State, node: &Node, task: &Task) -> bool {
         && !is_tainted(node, placement, &[Effect::NoExecute, Effect::NoSchedule])
         && (max == 0 || others(state, node.id, task.service, task) < max)
         && task.spec.resources.generic.iter().all(|(kind, count)| {
-            let all = node.description.generic.get(kind).map_or(0, Stock::len);
+            let all = node.description.generic.get(kind).map_or(0, GenericResource::len);
             held(state, node.id, kind) + count <= all
         })
 }

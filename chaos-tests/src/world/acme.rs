@@ -4,7 +4,7 @@
 
 use super::rng::Rng;
 use rswarm_control::State;
-use rswarm_control::certificates::{HOST_ORDERS_MAX, Setback};
+use rswarm_control::certificates::{HOST_ORDERS_MAX, OrderError};
 use rswarm_control::model::{ChallengeAnswer, Content};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -77,7 +77,7 @@ impl Authority {
     }
 
     /// Takes an order, and returns its URL. A `calm` authority makes no trouble.
-    pub(super) fn place(&mut self, host: &str, now: u64, calm: bool) -> Result<String, Setback> {
+    pub(super) fn place(&mut self, host: &str, now: u64, calm: bool) -> Result<String, OrderError> {
         self.placed.entry(host.to_owned()).or_default().push(now);
         if now < self.closed_until {
             *self.early.entry(host.to_owned()).or_default() += 1;
@@ -92,7 +92,7 @@ impl Authority {
             return Ok(url);
         }
         let pause = Some(Duration::from_millis(self.closed_until - now));
-        Err(Setback { words: "too many orders".into(), pause, for_all: true, ..Setback::default() })
+        Err(OrderError { words: "too many orders".into(), pause, for_all: true, ..OrderError::default() })
     }
 
     /// The limit that the orders for a host exceed, if they exceed one.
@@ -105,7 +105,7 @@ impl Authority {
     }
 
     /// Whether the host of an order is proven already.
-    pub(super) fn is_proven(&mut self, url: &str, calm: bool) -> Result<bool, Setback> {
+    pub(super) fn is_proven(&mut self, url: &str, calm: bool) -> Result<bool, OrderError> {
         let host = self.order(url)?.host.clone();
         if self.has_trouble(&host, calm) {
             self.orders.remove(url);
@@ -118,10 +118,10 @@ impl Authority {
     }
 
     /// Looks for the answer at one of the gateways, each of which has it or not.
-    pub(super) fn check(&mut self, url: &str, gateways: &[bool], calm: bool) -> Result<(), Setback> {
+    pub(super) fn check(&mut self, url: &str, gateways: &[bool], calm: bool) -> Result<(), OrderError> {
         let host = self.order(url)?.host.clone();
         if self.has_trouble(&host, calm) {
-            return Err(Setback { words: "the authority takes too long".into(), ..Setback::default() });
+            return Err(OrderError { words: "the authority takes too long".into(), ..OrderError::default() });
         }
         let found = self.rng.pick(gateways).unwrap_or(false);
         let order = self.order(url)?;
@@ -140,13 +140,13 @@ impl Authority {
     }
 
     /// Looks for the record of an order, which is removed then. A former leader may have done that already.
-    pub(super) fn check_record(&mut self, url: &str, calm: bool) -> Result<(), Setback> {
+    pub(super) fn check_record(&mut self, url: &str, calm: bool) -> Result<(), OrderError> {
         let found = self.records.remove(url);
         self.check(url, &[found], calm)
     }
 
     /// Issues the certificate of an order; the same one again if it is asked twice.
-    pub(super) fn issue(&mut self, url: &str, now: u64) -> Result<Certificate, Setback> {
+    pub(super) fn issue(&mut self, url: &str, now: u64) -> Result<Certificate, OrderError> {
         let host = self.order(url)?.host.clone();
         let days = self.rng.pick(&[6, 90]).unwrap_or(90);
         let certificate = self.certify(&host, now / 1_000, days);
@@ -159,7 +159,7 @@ impl Authority {
         Certificate { number: self.number, host: host.to_owned(), valid: from..from + days * DAY }
     }
 
-    fn order(&mut self, url: &str) -> Result<&mut Order, Setback> {
+    fn order(&mut self, url: &str) -> Result<&mut Order, OrderError> {
         self.orders.get_mut(url).ok_or_else(|| refused("there is no such order"))
     }
 
@@ -171,8 +171,8 @@ impl Authority {
     }
 }
 
-fn refused(words: &str) -> Setback {
-    Setback { words: words.to_owned(), is_final: true, ..Setback::default() }
+fn refused(words: &str) -> OrderError {
+    OrderError { words: words.to_owned(), is_final: true, ..OrderError::default() }
 }
 
 /// Whether these bytes are a certificate with its key, or the key for one. Nobody uses them as a file.

@@ -4,7 +4,7 @@ use super::World;
 use super::acme::Certificate;
 use super::machine::Power;
 use crate::invariants::has_gateway;
-use rswarm_control::model::{NodeStatus, ORDERED_LABEL};
+use rswarm_control::model::{ACME_LABEL, NodeStatus};
 use rswarm_control::{PayloadId, State, Timestamp, certificates, level};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -73,6 +73,6 @@ impl World {
 pub(super) fn brought(state: &State) -> BTreeSet<String> {
     let own = state
         .contents()
-        .filter(|content| content.is_certificate() && !content.labels.contains_key(ORDERED_LABEL));
+        .filter(|content| content.is_certificate() && !content.labels.contains_key(ACME_LABEL));
     own.filter_map(|content| Certificate::of(state, content)).map(|certificate| certificate.host).collect()
 }

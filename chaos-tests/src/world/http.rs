@@ -10,7 +10,7 @@ use crate::invariants::has_gateway;
 use rswarm_control::admission::{ContentSpec, NodeUpdate, Request};
 use rswarm_control::certificates::dns::WRITER_LABEL;
 use rswarm_control::model::{
-    Acme, AddressBlock, ContainerSpec, ContentKind, HTTP_LABEL, HttpRoute, Labels, NodeStatus, ORDERED_LABEL,
+    ACME_LABEL, Acme, AddressBlock, ContainerSpec, ContentKind, HTTP_LABEL, HttpRoute, Labels, NodeStatus,
     Opaque, ServiceSpec, Settings,
 };
 use rswarm_control::{PayloadId, level};
@@ -140,7 +140,7 @@ impl World {
         let mut secret = secret_of(&certificate.host, payload);
         if certificate.host == OWN {
             secret.name = OWN.into();
-            secret.labels.remove(ORDERED_LABEL);
+            secret.labels.remove(ACME_LABEL);
         }
         Some(Request::CreateContent(secret))
     }

@@ -423,7 +423,7 @@ impl World {
         let seat = |(seat, m): (&RaftId, &M)| {
             let node = self.machines[*m].node.unwrap_or(NodeId(0));
             let addr = state.node(node).map(|node| node.addr.clone()).unwrap_or_default();
-            (*seat, membership::Seat { node, addr })
+            (*seat, membership::RaftMember { node, addr })
         };
         let voters = self.log.voters.iter().map(seat).collect();
         for step in membership::steps(state, &voters) {

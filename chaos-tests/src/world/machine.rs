@@ -11,7 +11,7 @@ use rswarm_control::assignment::{AssignedTask, Assignment, Difference};
 use rswarm_control::endpoints::Table;
 use rswarm_control::level;
 use rswarm_control::liveness::LEASE_GRACE;
-use rswarm_control::model::{Description, Resources, Stock, Stocks};
+use rswarm_control::model::{Description, GenericResource, GenericResources, Resources};
 use rswarm_control::worker::{Action, Effect, Observation, Worker};
 use rswarm_control::{NodeId, PayloadId, Report, TaskId, Timestamp};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -242,12 +242,15 @@ pub(super) enum Down {
 impl Machine {
     pub(super) fn new(number: M, capacity: Resources) -> Self {
         let (os, arch, level) = ("linux".into(), "x86_64".into(), level::LATEST);
-        let names = |names: [&str; 2]| Stock::Named(names.map(str::to_owned).into());
+        let names = |names: [&str; 2]| GenericResource::Named(names.map(str::to_owned).into());
         let generic = match number % 4 {
-            0 => Stocks::from([("gpu".to_owned(), Stock::Count(2))]),
-            1 => Stocks::from([("nic".to_owned(), names(["eth1", "eth2"]))]),
-            2 => Stocks::from([("gpu".to_owned(), names(["a", "b"])), ("nic".to_owned(), Stock::Count(1))]),
-            _ => Stocks::new(),
+            0 => GenericResources::from([("gpu".to_owned(), GenericResource::Count(2))]),
+            1 => GenericResources::from([("nic".to_owned(), names(["eth1", "eth2"]))]),
+            2 => GenericResources::from([
+                ("gpu".to_owned(), names(["a", "b"])),
+                ("nic".to_owned(), GenericResource::Count(1)),
+            ]),
+            _ => GenericResources::new(),
         };
         let description = Description { capacity, os, arch, level, generic, ..Description::default() };
         Self {
@@ -738,9 +741,9 @@ impl World {
             Done::Retune(files) => match life {
                 Some(Life::Running) => {
                     self.give_files(m, task, files);
-                    Some(Observation::Retuned)
+                    Some(Observation::UpdatedInPlace)
                 }
-                _ => Some(Observation::Untuned("it does not run".into())),
+                _ => Some(Observation::UpdateRejected("it does not run".into())),
             },
             Done::Stop(grace) => match life {
                 Some(Life::Running) if self.options.planted == Some(Planted::DeafToStop) => over(""),
@@ -810,11 +813,11 @@ impl World {
         let Some(container) = container.filter(|_| machine.boot == boot) else { return };
         let said = || "no answer".to_owned();
         let (seen, again) = match container.image {
-            Image::Late if now < container.turns_at => (Observation::Ailing(said()), true),
+            Image::Late if now < container.turns_at => (Observation::StartupProbeFailed(said()), true),
             Image::Late => (Observation::Healthy, false),
             Image::Sick if now >= container.turns_at => (Observation::Unhealthy(said()), false),
             Image::Sick if chance => (Observation::Healthy, true),
-            Image::Sick => (Observation::Ailing(said()), true),
+            Image::Sick => (Observation::StartupProbeFailed(said()), true),
             Image::Moody if chance || calm => (Observation::Ready, true),
             Image::Moody => (Observation::Unready(said()), true),
             _ => return,

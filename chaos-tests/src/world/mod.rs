@@ -651,7 +651,9 @@ impl World {
         // An update without a deadline may wait for ever for room, and so may the updates after it.
         let waits = |id| self.log.truth.tasks_of(id).any(|task| task.is_live() && !task.note.is_empty());
         let is_stuck = |service: &rswarm_control::model::Service| {
-            is_moving(service) && service.pace().progress_deadline.is_zero() && waits(service.id)
+            is_moving(service)
+                && service.active_update_config().progress_deadline.is_zero()
+                && waits(service.id)
         };
         let balances = |service: &&std::sync::Arc<rswarm_control::model::Service>| {
             service.rebalance.is_some() && !is_stuck(service) && !hopeless.contains(&service.id)

@@ -8,9 +8,9 @@ use super::machine::Power;
 use super::{Event, M, Planted, World};
 use crate::invariants::{self, has_gateway};
 use rswarm_control::admission::{self, Answer, ContentSpec, Request};
-use rswarm_control::certificates::{self, Proof, Setback};
+use rswarm_control::certificates::{self, ChallengeMethod, OrderError};
 use rswarm_control::model::{
-    CERTIFICATE_LABEL, ChallengeAnswer, Content, ContentKind, HostCertificate, ORDERED_LABEL, Opaque,
+    ACME_LABEL, CERTIFICATE_LABEL, ChallengeAnswer, Content, ContentKind, HostCertificate, Opaque,
 };
 use rswarm_control::{Change, ContentId, PayloadId, Proposal, State, Timestamp};
 use std::sync::Arc;
@@ -46,7 +46,7 @@ pub(super) enum Step {
     /// To record the certificate in this secret.
     Keep { secret: ContentId, certificate: Certificate },
     /// To record a failure.
-    Fail(Setback),
+    Fail(OrderError),
     /// To forget a host without a route.
     Forget,
 }
@@ -136,7 +136,7 @@ impl World {
                 Step::Record(_) | Step::Place | Step::Prove { .. } | Step::Check { .. } | Step::Keep { .. },
             ) => {
                 let words = "another leader has changed the order".into();
-                Some(Step::Fail(Setback { words, ..Setback::default() }))
+                Some(Step::Fail(OrderError { words, ..OrderError::default() }))
             }
             again => again,
         };
@@ -155,7 +155,13 @@ impl World {
         }
     }
 
-    fn take_step(&mut self, state: &State, at: Timestamp, host: &str, step: Step) -> Result<Taken, Setback> {
+    fn take_step(
+        &mut self,
+        state: &State,
+        at: Timestamp,
+        host: &str,
+        step: Step,
+    ) -> Result<Taken, OrderError> {
         let gateways = match &step {
             Step::Check { answer, .. } => self.gateways(answer),
             _ => Vec::new(),
@@ -164,7 +170,7 @@ impl World {
         let goes_on = self.options.planted != Some(Planted::OrdersAnew);
         let known = state.certificate(host).map(|known| HostCertificate::clone(known));
         let known = known.unwrap_or_else(|| HostCertificate::new(host));
-        let Some(http) = self.http.as_mut() else { return Err(Setback::default()) };
+        let Some(http) = self.http.as_mut() else { return Err(OrderError::default()) };
         let authority = &mut http.authority;
         Ok(match step {
             Step::Begin => {
@@ -187,15 +193,15 @@ impl World {
                 if authority.is_proven(&url, calm)? {
                     return Ok(Taken::Asked(Step::Fetch { url }));
                 }
-                let by_tls = match certificates::proof(state, host) {
-                    Some(Proof::Dns(_)) => {
+                let by_tls = match certificates::challenge_method(state, host) {
+                    Some(ChallengeMethod::Dns(_)) => {
                         authority.write_record(&url);
                         return Ok(Taken::Asked(Step::CheckRecord { url }));
                     }
-                    Some(proof) => proof == Proof::Tls,
+                    Some(proof) => proof == ChallengeMethod::Tls,
                     None => {
                         let words = "nobody writes records for this domain".into();
-                        return Err(Setback { words, ..Setback::default() });
+                        return Err(OrderError { words, ..OrderError::default() });
                     }
                 };
                 let answer = acme::answer(host, &url, by_tls);
@@ -262,22 +268,23 @@ impl World {
 /// The imported certificates that the cluster has yet to take over.
 fn imported(state: &State) -> Vec<(String, Step)> {
     let of = |content: &Arc<Content>| {
-        let host = content.labels.get(ORDERED_LABEL).filter(|host| state.certificate(host).is_none())?;
+        let host = content.labels.get(ACME_LABEL).filter(|host| state.certificate(host).is_none())?;
         let certificate = Certificate::of(state, content)?;
         Some((host.clone(), Step::Keep { secret: content.id, certificate }))
     };
     state.contents().filter_map(of).collect()
 }
 
-fn admit(state: &State, request: &Request, at: Timestamp) -> Result<(Vec<Change>, Answer), Setback> {
-    let refused = |refused: admission::Refused| Setback { words: refused.to_string(), ..Setback::default() };
+fn admit(state: &State, request: &Request, at: Timestamp) -> Result<(Vec<Change>, Answer), OrderError> {
+    let refused =
+        |refused: admission::Refused| OrderError { words: refused.to_string(), ..OrderError::default() };
     admission::admit(state, request, at).map_err(refused)
 }
 
-fn add(state: &State, text: &str, at: Timestamp) -> Result<(Vec<Change>, PayloadId), Setback> {
+fn add(state: &State, text: &str, at: Timestamp) -> Result<(Vec<Change>, PayloadId), OrderError> {
     match admit(state, &Request::AddPayload(Opaque(text.as_bytes().into())), at)? {
         (changes, Answer::Payload(payload)) => Ok((changes, payload)),
-        _ => Err(Setback { words: "no bytes were added".into(), ..Setback::default() }),
+        _ => Err(OrderError { words: "no bytes were added".into(), ..OrderError::default() }),
     }
 }
 
@@ -287,10 +294,10 @@ fn store(
     known: &HostCertificate,
     payload: PayloadId,
     at: Timestamp,
-) -> Result<(Vec<Change>, ContentId), Setback> {
+) -> Result<(Vec<Change>, ContentId), OrderError> {
     let secret = known.secret.and_then(|secret| state.content(secret));
     // A leader that was lost may have stored a certificate, and not recorded it.
-    let is_of_host = |content: &&Arc<Content>| content.labels.get(ORDERED_LABEL) == Some(&known.host);
+    let is_of_host = |content: &&Arc<Content>| content.labels.get(ACME_LABEL) == Some(&known.host);
     let request = match secret.or_else(|| state.contents().find(is_of_host)) {
         Some(secret) => Request::UpdateContent {
             kind: ContentKind::Secret,
@@ -303,13 +310,13 @@ fn store(
     };
     match admit(state, &request, at)? {
         (changes, Answer::Content(secret)) => Ok((changes, secret)),
-        _ => Err(Setback { words: "nothing was stored".into(), ..Setback::default() }),
+        _ => Err(OrderError { words: "nothing was stored".into(), ..OrderError::default() }),
     }
 }
 
 /// The secret with a host's certificate, which the cluster renews.
 pub(super) fn secret_of(host: &str, payload: PayloadId) -> ContentSpec {
-    let labels = [(CERTIFICATE_LABEL, ""), (ORDERED_LABEL, host)];
+    let labels = [(CERTIFICATE_LABEL, ""), (ACME_LABEL, host)];
     let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
     let name = certificates::secret_name(host);
     ContentSpec { kind: ContentKind::Secret, name, labels, template: false, payload }

@@ -310,10 +310,10 @@ impl World {
             }
             45..=64 => {
                 let disk = self.rng.pick(&["ssd", "hdd"]).unwrap_or("ssd");
-                let answers_http = (disk == "ssd").to_string();
+                let serves_http = (disk == "ssd").to_string();
                 update.labels_add = Labels::from([
                     ("disk".to_owned(), disk.to_owned()),
-                    (HTTP_LABEL.to_owned(), answers_http),
+                    (HTTP_LABEL.to_owned(), serves_http),
                 ]);
             }
             65..=79 => {

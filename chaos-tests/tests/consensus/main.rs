@@ -23,7 +23,7 @@ mod rng;
 mod world;
 
 use rswarm_chaos::history;
-use rswarm_raft::sim::Flaws;
+use rswarm_raft::sim::InjectedFaults;
 use std::time::Duration;
 use world::Plan;
 
@@ -66,7 +66,7 @@ const SAID: &str = "came of it: ";
 
 /// Runs a plan in a process of its own.
 fn run(plan: Plan) -> Ran {
-    let Flaws { ack_before_sync, read_local_state, restore_leader, vote_twice } = plan.flaws;
+    let InjectedFaults { ack_before_sync, read_local_state, restore_leader, vote_twice } = plan.flaws;
     let flaws = [ack_before_sync, read_local_state, restore_leader, vote_twice, plan.forgetful];
     let flaws: Vec<&str> = FLAWS.into_iter().zip(flaws).filter(|(_, on)| *on).map(|(name, _)| name).collect();
     let output = std::process::Command::new(std::env::current_exe().expect("this program has a path"))
@@ -102,7 +102,7 @@ fn plan(seed: u64, managers: u64, seconds: u64) -> Plan {
         managers,
         storm: Duration::from_secs(seconds),
         snapshot_after: 150,
-        flaws: Flaws::default(),
+        flaws: InjectedFaults::default(),
         forgetful: false,
     }
 }
@@ -141,7 +141,7 @@ fn a_run_follows_from_its_seed() {
 /// The number of seeds within which a planted fault must be noticed.
 const SEEDS: u64 = 20;
 
-fn noticed(flaws: Flaws) {
+fn noticed(flaws: InjectedFaults) {
     noticed_in(|seed| Plan { flaws, ..plan(seed, 3, 30) });
 }
 
@@ -156,22 +156,22 @@ fn noticed_in(plan: impl Fn(u64) -> Plan) {
 
 #[test]
 fn acknowledging_before_the_disk_has_it_is_noticed() {
-    noticed(Flaws { ack_before_sync: true, ..Flaws::default() });
+    noticed(InjectedFaults { ack_before_sync: true, ..InjectedFaults::default() });
 }
 
 #[test]
 fn reading_the_leaders_own_state_is_noticed() {
-    noticed(Flaws { read_local_state: true, ..Flaws::default() });
+    noticed(InjectedFaults { read_local_state: true, ..InjectedFaults::default() });
 }
 
 #[test]
 fn leading_on_after_a_restart_is_noticed() {
-    noticed(Flaws { restore_leader: true, ..Flaws::default() });
+    noticed(InjectedFaults { restore_leader: true, ..InjectedFaults::default() });
 }
 
 #[test]
 fn counting_ones_own_vote_twice_is_noticed() {
-    noticed(Flaws { vote_twice: true, ..Flaws::default() });
+    noticed(InjectedFaults { vote_twice: true, ..InjectedFaults::default() });
 }
 
 #[test]
@@ -207,7 +207,7 @@ fn one_seed() {
     let unknown = named.iter().find(|name| !FLAWS.contains(name));
     assert_eq!(unknown, None, "FLAWS takes some of {FLAWS:?}");
     let has = |at: usize| named.contains(&FLAWS[at]);
-    let flaws = Flaws {
+    let flaws = InjectedFaults {
         ack_before_sync: has(0),
         read_local_state: has(1),
         restore_leader: has(2),

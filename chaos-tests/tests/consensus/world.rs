@@ -5,7 +5,7 @@ use super::record::{Outcome, Record};
 use super::registers::{Registers, View, encode};
 use super::rng::Rng;
 use rswarm_chaos::history::{Act, Operation};
-use rswarm_raft::sim::{Disk, Flaws};
+use rswarm_raft::sim::{Disk, InjectedFaults};
 use rswarm_raft::{ClusterTag, Config, Log, Member, MemberRole, OpenError, ProposeError, RaftId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -29,7 +29,7 @@ pub struct Plan {
     pub storm: Duration,
     /// Entries between snapshots.
     pub snapshot_after: u64,
-    pub flaws: Flaws,
+    pub flaws: InjectedFaults,
     /// Whether the state machine forgets which requests it has carried out.
     pub forgetful: bool,
 }
@@ -139,8 +139,8 @@ impl World {
         config.segment_bytes = 64 << 10;
         config.snapshot_after_entries = self.plan.snapshot_after;
         config.keep_entries = self.plan.snapshot_after * 2 / 3;
-        config.patience = Duration::from_secs(2);
-        config.snapshot_patience = Duration::from_secs(2);
+        config.request_timeout = Duration::from_secs(2);
+        config.snapshot_timeout = Duration::from_secs(2);
         let disk = Disk::new(self.syncs.get(&id).copied().unwrap_or(Duration::from_millis(1)));
         self.known.insert(id);
         self.disks.lock().unwrap().insert(id, disk.clone());

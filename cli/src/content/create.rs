@@ -1,7 +1,7 @@
 //! `rswarm secret create db_password password.txt`
 
 use super::input;
-use crate::{Answered, Context, pb};
+use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use rswarm_control::model::ContentKind;
 use rswarm_formats::short;

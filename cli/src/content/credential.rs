@@ -2,7 +2,7 @@
 //! registry host.
 
 use super::list;
-use crate::{Answered, Client, pb};
+use crate::{Client, IntoMessage, pb};
 use anyhow::Result;
 use rswarm_control::model::ContentKind;
 use serde_json::json;

@@ -1,6 +1,6 @@
 //! `rswarm secret rm db_password`
 
-use crate::{Answered, Context, pb};
+use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use rswarm_control::model::ContentKind;
 use std::io::Write as _;

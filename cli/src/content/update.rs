@@ -4,7 +4,7 @@ use super::{input, list};
 use crate::service::dry_run::DryRun;
 use crate::service::results::follow;
 use crate::service::wait;
-use crate::{Answered, Context, Failure, pb};
+use crate::{Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use rswarm_control::model::ContentKind;
 use rswarm_formats::short;

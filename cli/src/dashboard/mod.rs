@@ -51,7 +51,7 @@ impl Dashboard {
         tokio::spawn(fetch::pictures(client.clone(), ages, sender));
         let mut fetch = Fetch::new(client);
         let mut resized = signal(SignalKind::window_change()).context("cannot watch the terminal's size")?;
-        let mut screen = Screen::enter(cx.colours).context("cannot use the terminal")?;
+        let mut screen = Screen::enter(cx.colors).context("cannot use the terminal")?;
         let mut keys = keys::listen().context("cannot read keys")?;
         let mut state = State::default();
         loop {

@@ -9,17 +9,17 @@ use std::io::{self, Write};
 /// The terminal in the hands of the dashboard, until this value is dropped.
 pub(super) struct Screen {
     shown: Vec<Line>,
-    colours: bool,
+    colors: bool,
     _raw: Raw,
 }
 
 impl Screen {
     /// Takes the terminal over. `None` if there is none.
-    pub(super) fn enter(colours: bool) -> Option<Self> {
+    pub(super) fn enter(colors: bool) -> Option<Self> {
         let raw = Raw::enter()?;
         // Another screen, so that the former content comes back at the end, and no cursor.
         print("\x1b[?1049h\x1b[?25l");
-        Some(Self { shown: Vec::new(), colours, _raw: raw })
+        Some(Self { shown: Vec::new(), colors, _raw: raw })
     }
 
     /// Forgets what is shown, because the terminal has another size.
@@ -29,7 +29,7 @@ impl Screen {
     }
 
     pub(super) fn show(&mut self, lines: Vec<Line>, out: &mut dyn Write) -> io::Result<()> {
-        let text = changes(&self.shown, &lines, self.colours);
+        let text = changes(&self.shown, &lines, self.colors);
         self.shown = lines;
         if text.is_empty() {
             return Ok(());
@@ -52,22 +52,22 @@ fn print(text: &str) {
 }
 
 /// The text that makes a terminal with the lines `before` show `after`.
-fn changes(before: &[Line], after: &[Line], colours: bool) -> String {
+fn changes(before: &[Line], after: &[Line], colors: bool) -> String {
     let mut text = String::new();
     for (index, line) in after.iter().enumerate().filter(|(index, line)| before.get(*index) != Some(*line)) {
         // Writing to a string cannot fail.
-        let _ = write!(text, "\x1b[{};1H{}{}\x1b[0m\x1b[K", index + 1, style(line.style, colours), line.text);
+        let _ = write!(text, "\x1b[{};1H{}{}\x1b[0m\x1b[K", index + 1, style(line.style, colors), line.text);
     }
     text
 }
 
-fn style(style: Style, colours: bool) -> &'static str {
+fn style(style: Style, colors: bool) -> &'static str {
     match style {
         Style::Bold => "\x1b[1m",
         Style::Selected => "\x1b[7m",
-        Style::Mood(Mood::Bad) if colours => "\x1b[31m",
-        Style::Mood(Mood::Waiting) if colours => "\x1b[33m",
-        Style::Mood(Mood::Busy) if colours => "\x1b[36m",
+        Style::Mood(Mood::Bad) if colors => "\x1b[31m",
+        Style::Mood(Mood::Waiting) if colors => "\x1b[33m",
+        Style::Mood(Mood::Busy) if colors => "\x1b[36m",
         Style::Mood(_) | Style::Plain => "",
     }
 }

@@ -1,6 +1,6 @@
 //! `rswarm http ca > root.pem`
 
-use crate::{Answered, Context, pb};
+use crate::{Context, IntoMessage, pb};
 use anyhow::Result;
 
 /// Print the root certificate of the cluster's CA for private names such as app.internal

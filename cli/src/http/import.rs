@@ -5,7 +5,7 @@ use anyhow::{Context as _, Result};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rswarm_control::certificates::secret_name;
-use rswarm_control::model::{CERTIFICATE_LABEL, ORDERED_LABEL};
+use rswarm_control::model::{ACME_LABEL, CERTIFICATE_LABEL};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -91,7 +91,7 @@ impl Import {
 
 /// The labels by which gateways use a certificate, and the cluster renews it.
 fn labels(host: &str) -> BTreeMap<String, String> {
-    [(CERTIFICATE_LABEL, ""), (ORDERED_LABEL, host)]
+    [(CERTIFICATE_LABEL, ""), (ACME_LABEL, host)]
         .map(|(key, value)| (key.to_owned(), value.to_owned()))
         .into()
 }

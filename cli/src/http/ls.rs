@@ -2,7 +2,7 @@
 
 use crate::output::units::rfc3339;
 use crate::output::{Listing, Options, Struct, filter};
-use crate::{Answered, Client, Context, pb};
+use crate::{Client, Context, IntoMessage, pb};
 use anyhow::Result;
 use rswarm_proto::v1::route_status::Certificate;
 

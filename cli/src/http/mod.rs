@@ -11,7 +11,7 @@ pub mod stats;
 pub mod update;
 pub mod why;
 
-use crate::{Answered, pb};
+use crate::{IntoMessage, pb};
 use anyhow::Result;
 use rswarm_client::{Client, checked};
 use rswarm_control::http::PORTS;

@@ -1,6 +1,6 @@
 //! `rswarm http renew [HOST]`
 
-use crate::{Answered, Context, Exit, Failure, pb};
+use crate::{Context, Exit, Failure, IntoMessage, pb};
 use anyhow::Result;
 use rswarm_formats::short::{parse_duration, rfc3339};
 use std::io::Write as _;

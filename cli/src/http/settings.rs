@@ -1,6 +1,6 @@
 //! Updates the cluster's HTTP settings.
 
-use crate::{Answered, Client, Failure, pb};
+use crate::{Client, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 
 /// Sends an update and verifies that it took effect: an older leader ignores these settings but still reports success.

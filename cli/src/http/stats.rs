@@ -1,7 +1,7 @@
 //! `rswarm http stats`: requests, errors and latencies, as the gateways of all nodes have counted them.
 
 use crate::output::{Listing, Options, Struct, filter};
-use crate::{Answered, Client, Context, pb};
+use crate::{Client, Context, IntoMessage, pb};
 use anyhow::Result;
 use rswarm_control::model::Service;
 use rswarm_formats::short::parse_duration;

@@ -1,7 +1,7 @@
 //! `rswarm image history nginx:1.27`
 
 use crate::output::{Listing, Options, Struct, Value, units};
-use crate::{Answered, Context, pb};
+use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use rswarm_formats::short::parse_moment;
 use serde::Deserialize;

@@ -1,7 +1,7 @@
 //! `rswarm image inspect nginx:1.27`
 
 use crate::output::inspect;
-use crate::{Answered, Context, pb, view};
+use crate::{Context, IntoMessage, pb, view};
 use anyhow::Result;
 
 /// Display detailed information on this node's images

@@ -2,7 +2,7 @@
 
 use crate::output::{Filter, Listing, Options, Struct, Value, filter, glob, units};
 use crate::view::image::{id, repository_and_tag};
-use crate::{Answered, Context, pb};
+use crate::{Context, IntoMessage, pb};
 use anyhow::Result;
 
 /// List the images on this node

@@ -1,7 +1,7 @@
 //! `rswarm image prune --all`
 
 use crate::output::{Filter, filter, units};
-use crate::{Answered, Context, Failure, pb};
+use crate::{Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use std::io::Write as _;
 
@@ -32,7 +32,7 @@ impl Prune {
             true => "all images not used by a container or service.",
             false => "all dangling images not used by a container.",
         };
-        if !self.force && !cx.confirms_removal(unused)? {
+        if !self.force && !cx.confirm_removal(unused)? {
             return Ok(());
         }
         let request = pb::PruneImagesRequest { all: self.all, before_ms, labels, ..Default::default() };

@@ -2,7 +2,7 @@
 
 use crate::output::progress::Progress;
 use crate::output::units;
-use crate::{Answered, Context, Failure, pb};
+use crate::{Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use rswarm_system::platform::Platform;
 use std::io::Write as _;

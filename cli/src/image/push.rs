@@ -2,7 +2,7 @@
 
 use super::pull::show_layer;
 use crate::view::image::repository_and_tag;
-use crate::{Answered, Context, Failure, pb};
+use crate::{Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use std::io::Write as _;
 

@@ -1,6 +1,6 @@
 //! `rswarm image rm nginx:1.26`
 
-use crate::{Answered, Context, pb};
+use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use std::io::Write as _;
 

@@ -1,6 +1,6 @@
 //! `rswarm image save web:1 | ssh other rswarm image load`
 
-use crate::{Answered, Context, Failure, pb};
+use crate::{Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};

@@ -1,6 +1,6 @@
 //! `rswarm image tag web:1 registry.lan:5000/web:1`
 
-use crate::{Answered, Context, pb};
+use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 
 /// Tag an image on this node

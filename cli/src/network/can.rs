@@ -5,7 +5,7 @@ use anyhow::{Context as _, Result};
 use rswarm_client::{checked, one};
 use rswarm_control::NetworkId;
 use rswarm_control::model::{Network, PortMode, Protocol, Service};
-use rswarm_control::policy::{self, Verdict, Ways};
+use rswarm_control::policy::{self, Reachability, Verdict};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -60,7 +60,7 @@ impl Can {
         let text = render(&from, &to, port, protocol, &ways, &networks)?;
         cx.print(&text)?;
         cx.out.flush()?;
-        if ways.is_yes() { Ok(()) } else { Err(Ended(1).into()) }
+        if ways.is_allowed() { Ok(()) } else { Err(Ended(1).into()) }
     }
 }
 
@@ -71,7 +71,7 @@ fn render(
     to: &Service,
     port: u16,
     protocol: Protocol,
-    ways: &Ways,
+    ways: &Reachability,
     networks: &BTreeMap<NetworkId, Network>,
 ) -> Result<String> {
     let (source, target) = (&from.spec.name, &to.spec.name);
@@ -94,7 +94,7 @@ fn render(
     }
     for (at, (id, verdict)) in ways.networks.iter().enumerate() {
         let network = name(id);
-        let word = if verdict.is_yes() { "yes" } else { "no" };
+        let word = if verdict.is_allowed() { "yes" } else { "no" };
         let why = match verdict {
             Verdict::Open => {
                 format!("network {network} is not isolated, and {target} accepts all connections on it")
@@ -114,7 +114,7 @@ fn render(
             0 => writeln!(text, "{word}: {why}")?,
             _ => writeln!(text, "    by IP address, {word}: {why}")?,
         }
-        if at == 0 && !verdict.is_yes() {
+        if at == 0 && !verdict.is_allowed() {
             writeln!(text, "    rswarm service update --allow-from-add {source}:{port}/{protocol} {target}")?;
         }
     }

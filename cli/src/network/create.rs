@@ -1,6 +1,6 @@
 //! `rswarm network create backend`
 
-use crate::{Answered, Context, Failure, pb};
+use crate::{Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use rswarm_control::model::Subnet;
 use rswarm_formats::short;

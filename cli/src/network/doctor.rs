@@ -1,7 +1,7 @@
 //! `rswarm network doctor`
 
 use crate::output::{Struct, Value, inspect, table};
-use crate::{Answered, Context, pb};
+use crate::{Context, IntoMessage, pb};
 use anyhow::Result;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

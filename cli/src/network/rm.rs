@@ -1,6 +1,6 @@
 //! `rswarm network rm backend`
 
-use crate::{Answered, Context, pb};
+use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use std::io::Write as _;
 use tonic::Code;

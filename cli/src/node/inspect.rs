@@ -6,7 +6,7 @@ use crate::usage::{self, Usages};
 use crate::view::node::Manager;
 use crate::{Client, Context, pb, view};
 use anyhow::Result;
-use rswarm_control::model::{Node, Role, stock_texts};
+use rswarm_control::model::{Node, Role, format_generic_resources};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
@@ -130,7 +130,7 @@ fn pretty(
     writeln!(text, " Memory:\t\t{}", units::memory(description.capacity.memory_bytes))?;
     writeln!(text, " Reserved CPUs:\t\t{}", units::cpus(reserved.nano_cpus))?;
     writeln!(text, " Reserved Memory:\t{}", units::memory(reserved.memory_bytes))?;
-    for stock in stock_texts(&description.generic) {
+    for stock in format_generic_resources(&description.generic) {
         writeln!(text, " Generic:\t\t{stock}")?;
     }
     for device in &description.devices {

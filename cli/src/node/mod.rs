@@ -9,7 +9,7 @@ pub mod rm;
 pub mod update;
 
 use super::output::table::titled;
-use crate::{Answered, Context, Failure, pb};
+use crate::{Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use clap::ValueEnum;
 use rswarm_client::{Client, checked};

@@ -1,6 +1,6 @@
 //! `rswarm node rm n3`
 
-use crate::{Answered, Context, pb};
+use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use std::io::IsTerminal as _;
 use std::io::Write as _;
@@ -27,7 +27,7 @@ impl Rm {
                 let (nodes, listed) = super::all(&mut client).await?;
                 let id = super::find(&nodes, &listed.self_id, node)?.id.to_string();
                 anyhow::ensure!(
-                    crate::volume::cluster::confirms_abandoning(cx, &id).await?,
+                    crate::volume::cluster::confirm_abandoning(cx, &id).await?,
                     "`{node}` was not removed"
                 );
             }

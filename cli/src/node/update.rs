@@ -3,7 +3,7 @@
 use super::{AvailabilityArg, RoleArg};
 use crate::service::dry_run::{self, DryRun};
 use crate::volume::relocate::empty_node;
-use crate::{Answered, Client, Context, Failure, pb};
+use crate::{Client, Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use rswarm_control::model::{HTTP_LABEL, Node, Taint, Toleration};
 use rswarm_formats::short;

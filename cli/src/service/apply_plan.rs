@@ -3,7 +3,7 @@
 use super::dry_run;
 use super::results::{finish, follow};
 use super::wait;
-use crate::{Answered, Context, pb};
+use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use std::io::Write as _;
 use std::path::PathBuf;

@@ -9,7 +9,7 @@ use super::health::HealthOptions;
 use super::placement::Rules;
 use super::registry_flags::RegistryOptions;
 use super::wait;
-use crate::{Answered, Client, Context, pb};
+use crate::{Client, Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use rswarm_control::model::{Allow, Constraint, ContainerSpec, EndpointSpec, ServiceSpec, TaskSpec};
 use rswarm_control::model::{Mount, UpdateConfig};

@@ -3,7 +3,7 @@
 use crate::context::Color;
 use crate::output::table;
 use crate::output::units::{cpus, duration, memory, size};
-use crate::{Answered, Client, Context, Failure, pb};
+use crate::{Client, Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;

@@ -3,7 +3,9 @@
 use super::flags::edit;
 use super::removals::absent;
 use clap::ValueEnum;
-use rswarm_control::model::{Affinity, AffinityRule, Filling, Need, Preference, TaskSpec, Toleration};
+use rswarm_control::model::{
+    Affinity, AffinityRule, Filling, GenericResourceRequest, Preference, TaskSpec, Toleration,
+};
 
 /// The placement strategy, as an option's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -53,7 +55,7 @@ pub struct Rules {
     tolerations: Vec<Toleration>,
     /// Reserve generic resources that nodes advertise
     #[arg(long = "generic-resource", value_name = "KIND=NUMBER")]
-    generic: Vec<Need>,
+    generic: Vec<GenericResourceRequest>,
     #[command(flatten)]
     both: SharedOptions,
 }
@@ -120,7 +122,7 @@ pub struct Changes {
     toleration_rm: Vec<Toleration>,
     /// Reserve generic resources, or change their number
     #[arg(long, value_name = "KIND=NUMBER")]
-    generic_resource_add: Vec<Need>,
+    generic_resource_add: Vec<GenericResourceRequest>,
     /// Remove a generic resource reservation
     #[arg(long, value_name = "KIND")]
     generic_resource_rm: Vec<String>,

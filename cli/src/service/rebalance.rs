@@ -2,7 +2,7 @@
 
 use super::dry_run::DryRun;
 use super::wait;
-use crate::{Answered, Context, pb};
+use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use rswarm_proto::v1::planned_request::What;
 use std::io::Write as _;

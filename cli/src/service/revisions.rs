@@ -4,7 +4,7 @@ use super::dry_run::DryRun;
 use super::update::find;
 use super::wait;
 use crate::output::{Listing, Options, Struct, Value, units};
-use crate::{Answered, Context, pb};
+use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use rswarm_control::Timestamp;
 use rswarm_control::model::{ContainerSpec, Service, ServiceSpec};

@@ -2,7 +2,7 @@
 
 use super::wait;
 use crate::output::units::parse_duration;
-use crate::{Answered, Context, pb};
+use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use futures_util::{StreamExt, stream};
 use std::io::Write as _;

@@ -9,7 +9,7 @@ use super::placement::Changes;
 use super::registry_flags::RegistryOptions;
 use super::removals::absent;
 use super::wait;
-use crate::{Answered, Context, Failure, pb};
+use crate::{Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use rswarm_client::{Client, one};
 use rswarm_control::model::{Allow, Constraint, Mount, Service, ServiceSpec};

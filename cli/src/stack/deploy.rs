@@ -9,7 +9,7 @@ use crate::service::dry_run::DryRun;
 use crate::service::registry_flags::share_logins;
 use crate::service::results::finish;
 use crate::service::{anonymous, wait};
-use crate::{Answered, Context, pb};
+use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use rswarm_control::model::Mount;
 use rswarm_formats::files::Declared;

@@ -2,7 +2,7 @@
 //! the files that containers have written.
 
 use crate::content::list;
-use crate::{Answered, Client, Failure, pb};
+use crate::{Client, Failure, IntoMessage, pb};
 use anyhow::Result;
 use rswarm_client::checked;
 use rswarm_control::model::{ContentKind, Mount, Service, Upload};

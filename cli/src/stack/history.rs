@@ -6,7 +6,7 @@ use crate::service::dry_run::DryRun;
 use crate::service::ls::without_digest;
 use crate::service::results::finish;
 use crate::service::wait;
-use crate::{Answered, Context, pb};
+use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use rswarm_control::model::ReleaseOutcome;
 use rswarm_proto::v1::planned_request::What;

@@ -1,7 +1,7 @@
 //! `rswarm stack ls`
 
 use crate::output::{Listing, Options, Struct, filter, natural, units};
-use crate::{Answered, Context, pb};
+use crate::{Context, IntoMessage, pb};
 use anyhow::Result;
 
 /// List stacks, including those deployed with the Docker CLI

@@ -4,7 +4,7 @@ use crate::output::Options;
 use crate::service::logs::LogOptions;
 use crate::service::ls;
 use crate::service::ps::{PsOptions, print};
-use crate::{Answered, Client, Context, Failure, pb};
+use crate::{Client, Context, Failure, IntoMessage, pb};
 use anyhow::Result;
 
 /// List the tasks of a stack

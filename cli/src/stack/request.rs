@@ -1,7 +1,7 @@
 //! Builds a single request from all objects that the Compose files declare.
 
 use crate::content::list;
-use crate::{Answered, Client, Failure, pb};
+use crate::{Client, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use clap::ValueEnum;
 use pb::list_cluster_volumes_response::Listed;

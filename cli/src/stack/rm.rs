@@ -3,7 +3,7 @@
 use crate::service::dry_run::DryRun;
 use crate::service::results::finish;
 use crate::service::wait;
-use crate::{Answered, Client, Context, Failure, pb};
+use crate::{Client, Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use rswarm_proto::v1::planned_request::What;
 

@@ -3,7 +3,7 @@
 use super::deployed::{Deployed, check_aliases};
 use super::scan::{Scanned, TooLarge, is_ignored, modified_after};
 use crate::output::units;
-use crate::{Answered, Client, Context, Failure, pb};
+use crate::{Client, Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result, ensure};
 use rswarm_control::model::{Mount, OnConflict, Upload};
 use rswarm_formats::files::{Declared, MountedPath};

@@ -1,6 +1,6 @@
 //! The volumes of a stack. They are on the nodes where its tasks ran; the leader asks each node to remove its own.
 
-use crate::{Answered, Context, Failure, pb};
+use crate::{Context, Failure, IntoMessage, pb};
 use anyhow::Result;
 use pb::remove_set_volumes_response::{Kept, Removed};
 use rswarm_client::{Client, checked};

@@ -3,7 +3,7 @@
 use super::exec::{Raw, resize, window};
 use super::input::{Room, feed};
 use super::{enter, input, show};
-use crate::{Answered, Context, Ended, Exit, pb};
+use crate::{Context, Ended, Exit, IntoMessage, pb};
 use anyhow::{Context as _, Result, bail};
 use rswarm_proto::v1::enter_input::What as Input;
 use rswarm_proto::v1::enter_open::Door;

@@ -1,7 +1,7 @@
 //! `rswarm cp web.1:/etc/hosts .`, `rswarm cp site.tar web.1:/srv`, `rswarm cp web.1:/var/log - | tar t`
 
 use super::{enter, input};
-use crate::{Answered, Context, Failure, pb, refused};
+use crate::{Context, Failure, IntoMessage, pb, refused};
 use anyhow::{Context as _, Result, bail};
 use rswarm_proto::v1::enter_input::What as Input;
 use rswarm_proto::v1::enter_open::Door;

@@ -5,7 +5,7 @@ use super::{enter, input, show};
 use crate::service::env_file;
 use crate::service::flags::Env;
 use crate::stack::short_names;
-use crate::{Answered, Client, Context, Ended, Failure, pb};
+use crate::{Client, Context, Ended, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result, bail};
 use rswarm_proto::v1::enter_input::What as Input;
 use rswarm_proto::v1::enter_open::Door;

@@ -13,7 +13,7 @@ pub mod stop;
 pub mod top;
 
 use crate::local_tasks;
-use crate::{Answered, Client, Context, Ended, Failure, pb};
+use crate::{Client, Context, Ended, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result, bail};
 use input::Room;
 use rswarm_proto::v1::enter_input::What as Input;

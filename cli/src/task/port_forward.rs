@@ -1,7 +1,7 @@
 //! `rswarm port-forward web.1 8080:80`
 
 use super::{enter, input};
-use crate::{Answered, Client, Context, pb};
+use crate::{Client, Context, IntoMessage, pb};
 use anyhow::{Context as _, Result, bail};
 use rswarm_proto::v1::enter_input::What as Input;
 use rswarm_proto::v1::enter_open::Door;

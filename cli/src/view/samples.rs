@@ -38,7 +38,7 @@ pub fn node(hostname: &str, id: u64) -> Node {
             engine_version: "0.1.0".into(),
             warnings: Vec::new(),
             labels: Labels::new(),
-            generic: Stocks::new(),
+            generic: GenericResources::new(),
             devices: Default::default(),
             level: 2,
             packet_max: 1430,

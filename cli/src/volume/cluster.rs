@@ -1,6 +1,6 @@
 //! The managers' view of volumes, for the commands that need it.
 
-use crate::{Answered, Client, Context, pb};
+use crate::{Client, Context, IntoMessage, pb};
 use anyhow::Result;
 use pb::change_volume_request::Action;
 use std::collections::BTreeSet;
@@ -91,7 +91,7 @@ pub fn homed_on<'a>(
 }
 
 /// On a terminal, asks whether to abandon the data that services need on a node.
-pub async fn confirms_abandoning(cx: &mut Context, node: &str) -> Result<bool> {
+pub async fn confirm_abandoning(cx: &mut Context, node: &str) -> Result<bool> {
     // Removing a node must work in a broken cluster, too.
     let listed = if std::io::stdin().is_terminal() { list_if_known(cx).await.ok().flatten() } else { None };
     let needed =
@@ -99,7 +99,7 @@ pub async fn confirms_abandoning(cx: &mut Context, node: &str) -> Result<bool> {
     let needed: Vec<String> =
         needed.map(|(volume, services)| format!("{} ({})", volume.name, services.join(", "))).collect();
     Ok(needed.is_empty()
-        || cx.confirms_removal(&format!(
+        || cx.confirm_removal(&format!(
             "the node; its services will start without their data: {}",
             needed.join(", ")
         ))?)

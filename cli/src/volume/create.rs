@@ -1,7 +1,7 @@
 //! `rswarm volume create --label tier=db data` and
 //! `rswarm volume create --opt type=nfs --opt device=:/export --opt o=addr=192.0.2.1 shared`
 
-use crate::{Answered, Context, pb};
+use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use rswarm_formats::short;
 use std::io::Write as _;

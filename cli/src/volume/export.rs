@@ -1,7 +1,7 @@
 //! `rswarm volume export data -o data.tar`
 
 use crate::failure::refused;
-use crate::{Answered, Client, Context, Failure, pb};
+use crate::{Client, Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use rswarm_client::checked;
 use rswarm_control::model::{Mount, Service, Upload};

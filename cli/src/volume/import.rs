@@ -3,7 +3,7 @@
 use super::{cluster, relocate};
 use crate::failure::refused;
 use crate::output::units;
-use crate::{Answered, Client, Context, Failure, pb};
+use crate::{Client, Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use pb::change_volume_request::{Action, Adopt};
 use std::io::IsTerminal as _;

@@ -16,7 +16,7 @@ pub mod restore;
 pub mod rm;
 pub mod snapshot;
 
-use crate::{Answered, Context, pb};
+use crate::{Context, IntoMessage, pb};
 use anyhow::Result;
 
 group! {

@@ -1,7 +1,7 @@
 //! `rswarm volume prune --force`
 
 use crate::output::{Filter, filter};
-use crate::{Answered, Context, pb};
+use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use rswarm_control::model::Upload;
 use rswarm_control::model::is_generated_volume_name;
@@ -44,7 +44,7 @@ impl Prune {
         }
         let names: Vec<&str> = unwanted.iter().map(|volume| volume.name.as_str()).collect();
         if !self.force
-            && !cx.confirms_removal(&format!("these volumes and all their data: {}", names.join(", ")))?
+            && !cx.confirm_removal(&format!("these volumes and all their data: {}", names.join(", ")))?
         {
             return Ok(());
         }

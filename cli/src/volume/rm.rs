@@ -1,6 +1,6 @@
 //! `rswarm volume rm data`
 
-use crate::{Answered, Context, pb};
+use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use pb::change_volume_request::{Action, Plain};
 use std::io::Write as _;

@@ -139,7 +139,7 @@ pub struct DeviceRule {
 
 /// A limit that a machine cannot enforce, because it lacks the cgroup controller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lack {
+pub enum MissingController {
     /// The memory limit.
     Memory,
     /// The CPU limit.
@@ -150,12 +150,12 @@ pub enum Lack {
 
 impl Limits {
     /// The limits without those that the machine cannot enforce.
-    pub fn without(mut self, lacks: &[Lack]) -> Self {
+    pub fn without(mut self, lacks: &[MissingController]) -> Self {
         for lack in lacks {
             match lack {
-                Lack::Memory => self.memory_bytes = None,
-                Lack::Cpu => self.nano_cpus = None,
-                Lack::Pids => self.pids = None,
+                MissingController::Memory => self.memory_bytes = None,
+                MissingController::Cpu => self.nano_cpus = None,
+                MissingController::Pids => self.pids = None,
             }
         }
         self
@@ -194,14 +194,18 @@ impl Cgroup {
     }
 
     /// Limits that cannot be set here, although the cgroup exists.
-    pub fn lacks(&self) -> Vec<Lack> {
-        let files: [(Lack, &str, &str); 3] = if self.layout.unified_controls {
-            [(Lack::Memory, "", "memory.max"), (Lack::Cpu, "", "cpu.max"), (Lack::Pids, "", "pids.max")]
+    pub fn lacks(&self) -> Vec<MissingController> {
+        let files: [(MissingController, &str, &str); 3] = if self.layout.unified_controls {
+            [
+                (MissingController::Memory, "", "memory.max"),
+                (MissingController::Cpu, "", "cpu.max"),
+                (MissingController::Pids, "", "pids.max"),
+            ]
         } else {
             [
-                (Lack::Memory, "memory", "memory.limit_in_bytes"),
-                (Lack::Cpu, "cpu", "cpu.cfs_quota_us"),
-                (Lack::Pids, "pids", "pids.max"),
+                (MissingController::Memory, "memory", "memory.limit_in_bytes"),
+                (MissingController::Cpu, "cpu", "cpu.cfs_quota_us"),
+                (MissingController::Pids, "pids", "pids.max"),
             ]
         };
         let missing = |controller: &str, file: &str| {

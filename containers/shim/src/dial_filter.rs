@@ -35,7 +35,7 @@ const fn instruction(code: u16, skip: u8, k: u32) -> libc::sock_filter {
 
 /// Keeps a TCP socket that listens or is connected, and those that it accepts, from ever being connected to anything else.
 /// Nothing can undo this, and a second call fails.
-pub fn never_dial(socket: BorrowedFd<'_>) -> io::Result<()> {
+pub fn forbid_connect(socket: BorrowedFd<'_>) -> io::Result<()> {
     let program =
         libc::sock_fprog { len: DROP_SYN_ACK.len() as u16, filter: DROP_SYN_ACK.as_ptr().cast_mut() };
     set(socket, SO_ATTACH_FILTER, &program)?;

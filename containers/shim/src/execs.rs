@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use rswarm_shim::cgroup::Cgroup;
 use rswarm_shim::protocol::{Exec, Reply};
 
-use crate::beside::{ExecProcess, PendingExec};
 use crate::bundle::Bundle;
+use crate::exec_process::{ExecProcess, PendingExec};
 use crate::process::{Program, exit_code};
 use crate::reaper::REAP_TIMEOUT;
 use crate::sys::{self, Child, Failure};

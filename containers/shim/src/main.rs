@@ -5,10 +5,10 @@
 //! for one line, a `Ready`.
 
 mod attach;
-mod beside;
 mod bundle;
+mod cgroup_queue;
 mod container;
-mod errand;
+mod exec_process;
 mod execs;
 mod guard;
 mod init;
@@ -17,7 +17,7 @@ mod log;
 mod log_file;
 mod oci;
 mod overlay;
-mod places;
+mod paths;
 mod process;
 mod reaper;
 mod rootfs;

@@ -5,7 +5,7 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::Path;
 
 use crate::bundle::{Bundle, Mount};
-use crate::places::make;
+use crate::paths::make;
 use crate::sys::{
     self, Failure, FileSystem, RESOLVE_IN_ROOT, RESOLVE_NO_MAGICLINKS, Result, c_path, c_string, check,
     mount_legacy,

@@ -13,7 +13,7 @@ use rswarm_shim::protocol::{OWNED, ROOT_DIR};
 
 use crate::bundle::{Bundle, DeviceNode, Mount};
 use crate::overlay;
-use crate::places::{create_path, existing};
+use crate::paths::{create_path, existing};
 use crate::sys::{
     self, Failure, FileSystem, MOUNT_NODEV, MOUNT_NOEXEC, MOUNT_NOSUID, MOUNT_RDONLY, RESOLVE_IN_ROOT,
     RESOLVE_NO_SYMLINKS, Result, c_path, c_string, check, error_message, mount_legacy,

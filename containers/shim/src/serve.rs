@@ -15,8 +15,8 @@ use rswarm_shim::record;
 
 use crate::attach::{self, Attachment};
 use crate::bundle::Bundle;
+use crate::cgroup_queue::{CgroupQueue, Operation};
 use crate::container;
-use crate::errand::{CgroupQueue, Operation};
 use crate::execs::{Execs, Response};
 use crate::log::{Log, Stream, unix_ns};
 use crate::process::exit_code;

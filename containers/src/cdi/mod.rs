@@ -12,7 +12,7 @@ use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, Result, bail, ensure};
 use rswarm_control::assignment::AssignedTask;
-use rswarm_control::model::{ContainerSpec, Device, Stock, Stocks, cdi_name};
+use rswarm_control::model::{ContainerSpec, Device, GenericResource, GenericResources, cdi_name};
 
 use crate::executor::{ContainerRequest, Mount};
 use crate::host_path;
@@ -32,7 +32,7 @@ const DEVICES_MAX: usize = 1_000;
 pub struct Devices {
     known: BTreeMap<String, Definition>,
     /// Messages about unusable files, each with the file's path.
-    pub complaints: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 #[derive(Clone)]
@@ -62,7 +62,7 @@ impl Devices {
             return previous().insert(devices).clone();
         }
         let mut devices = previous().get_or_insert_default().clone();
-        devices.complaints.push(format!("timed out reading the CDI files in {directories:?}"));
+        devices.warnings.push(format!("timed out reading the CDI files in {directories:?}"));
         devices
     }
 
@@ -75,7 +75,7 @@ impl Devices {
             paths.sort();
             for path in paths {
                 if let Err(error) = devices.add(&path, directory_index) {
-                    devices.complaints.push(format!("{}: {error:#}", path.display()));
+                    devices.warnings.push(format!("{}: {error:#}", path.display()));
                 }
             }
         }
@@ -121,7 +121,7 @@ impl Devices {
     /// The devices that can be allocated exclusively to a task, by kind. Files may also define names for several
     /// devices at once, or several names for one device. A name is included only if it shares no device node with
     /// one that is already included.
-    pub fn stocks(&self) -> Stocks {
+    pub fn stocks(&self) -> GenericResources {
         let mut stocks: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         let mut taken: BTreeSet<(&str, &Path)> = BTreeSet::new();
         // Names with the fewest nodes come first: `0` before `all`.
@@ -138,7 +138,7 @@ impl Devices {
             taken.extend(nodes);
             stocks.entry(kind.to_owned()).or_default().insert(name.to_owned());
         }
-        stocks.into_iter().map(|(kind, names)| (kind, Stock::Named(names))).collect()
+        stocks.into_iter().map(|(kind, names)| (kind, GenericResource::Named(names))).collect()
     }
 
     /// Adds the devices to a container request: those that the spec names, and those that the scheduler has
@@ -280,7 +280,7 @@ mod tests {
     #[test]
     fn a_container_gets_the_edits_of_the_file_and_of_the_device() {
         let (_base, devices) = read(&[("etc/gpu.json", gpus())]);
-        assert!(devices.complaints.is_empty(), "{:?}", devices.complaints);
+        assert!(devices.warnings.is_empty(), "{:?}", devices.warnings);
         let request = give(&devices, "example.com/gpu=all").unwrap();
         assert_eq!(request.env, ["OTHER=1", "DRIVER=5", "ALL=1"]);
         let targets: Vec<&str> =
@@ -303,7 +303,9 @@ mod tests {
     fn names_of_the_same_device_count_once() {
         let (_base, devices) = read(&[("etc/gpu.json", gpus())]);
         assert_eq!(devices.names().len(), 4);
-        let Stock::Named(counted) = &devices.stocks()["example.com/gpu"] else { panic!("they have names") };
+        let GenericResource::Named(counted) = &devices.stocks()["example.com/gpu"] else {
+            panic!("they have names")
+        };
         assert_eq!(counted.iter().collect::<Vec<_>>(), ["0", "1"]);
     }
 
@@ -353,7 +355,7 @@ mod tests {
             ("etc/README", json!({})),
         ]);
         assert_eq!(devices.names().len(), 4);
-        assert_eq!(devices.complaints.len(), 3, "{:?}", devices.complaints);
-        assert!(devices.complaints.iter().any(|line| line.contains("nvidia.yaml") && line.contains("kind")));
+        assert_eq!(devices.warnings.len(), 3, "{:?}", devices.warnings);
+        assert!(devices.warnings.iter().any(|line| line.contains("nvidia.yaml") && line.contains("kind")));
     }
 }

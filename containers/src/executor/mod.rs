@@ -8,10 +8,10 @@ mod apparmor;
 mod attach;
 mod bundle;
 mod dial;
-mod ended_mounts;
 mod entry;
 mod eviction;
 mod exec;
+mod exited_mounts;
 mod host_network;
 mod leftovers;
 mod logs;
@@ -35,9 +35,9 @@ use std::time::{Duration, Instant};
 
 use crate::files::Ids;
 pub use attach::{AttachEnd, Attached};
-pub use ended_mounts::Bound;
 use entry::{Entry, Meta, PARTIAL, containers, partial, record_lost_exit, remove_directory, unix_ns};
 pub use exec::{ExecExit, Execution};
+pub use exited_mounts::BindMount;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use leftovers::Leftovers;
 pub use logs::{LogEntry, LogQuery, LogStream, Logs};
@@ -48,7 +48,7 @@ pub use probe::{Probe, ProbeOutcome};
 pub use request::device_numbers;
 pub use request::{ContainerRequest, Hook, IoLimit, Limits, LogDriver, LogOptions, Mount, Privileges};
 use rswarm_control::model::Userns;
-use rswarm_shim::cgroup::{Cgroup, Lack, Layout};
+use rswarm_shim::cgroup::{Cgroup, Layout, MissingController};
 pub use rswarm_shim::cgroup::{Pressure, Usage};
 use rswarm_shim::in_user_namespace;
 pub use rswarm_shim::protocol::{Exec, Exit, Running, WindowSize};
@@ -59,7 +59,7 @@ pub use seccomp::{check_seccomp, seccomp_filter};
 use shim::{Client, Program};
 use tokio::sync::broadcast;
 use tokio::time::timeout;
-pub use usage::{InUse, Traffic};
+pub use usage::{Traffic, UsageSample};
 pub use users::UserIds;
 
 /// The executor's own file in each container's directory.
@@ -234,7 +234,7 @@ struct Inner {
     config: Config,
     program: Program,
     layout: Option<Layout>,
-    lacks: Vec<Lack>,
+    lacks: Vec<MissingController>,
     unlimited: Option<String>,
     runtime: Option<Runtime>,
     apparmor: apparmor::AppArmor,
@@ -335,7 +335,7 @@ impl Executor {
     }
 
     /// The limits whose cgroup controllers are missing. Empty also if no cgroups can be used at all.
-    pub fn missing_controllers(&self) -> &[Lack] {
+    pub fn missing_controllers(&self) -> &[MissingController] {
         &self.inner.lacks
     }
 
@@ -814,7 +814,7 @@ impl Executor {
 }
 
 /// The usable cgroups, or the reason why there are none.
-fn usable_cgroups(config: &Config) -> std::result::Result<(Layout, Vec<Lack>), String> {
+fn usable_cgroups(config: &Config) -> std::result::Result<(Layout, Vec<MissingController>), String> {
     let mount = &config.cgroup_mount;
     let layout =
         Layout::detect(mount).ok_or_else(|| format!("no cgroups are mounted at {}", mount.display()))?;

@@ -10,8 +10,8 @@ use tokio::net::TcpStream;
 
 use crate::files::{self, Root};
 
-use super::ended_mounts::{self, Bound};
 use super::entry::containers;
+use super::exited_mounts::{self, BindMount};
 use super::{Error, Executor, Result, State, blocking, dial, io_error};
 
 /// The kernel reports CPU times in hundredths of a second, whatever its internal unit.
@@ -81,17 +81,17 @@ impl Executor {
             State::Created | State::Exited(_) => {
                 // Files on the disk have the container's own ids.
                 let directory = entry.directory.clone();
-                let open = move || ended_mounts::complete(&directory);
+                let open = move || exited_mounts::complete(&directory);
                 crate::host_path::run(id, open).await.flatten().map(Root::from).map_err(what)
             }
         }
     }
 
     /// The bind mounts of a container, including its volumes.
-    pub async fn bound(&self, id: &str) -> Result<Vec<Bound>> {
+    pub async fn bound(&self, id: &str) -> Result<Vec<BindMount>> {
         let what = io_error(format!("cannot read the mounts of container {id}"));
         let directory = self.entry(id)?.directory.clone();
-        blocking(move || ended_mounts::bound(&directory)).await.map_err(what)
+        blocking(move || exited_mounts::bound(&directory)).await.map_err(what)
     }
 
     /// The first process of a running container.

@@ -34,7 +34,7 @@ pub struct Traffic {
 
 /// A sample of CPU, memory and process usage. The other fields of [`Usage`] may be missing.
 #[derive(Clone, Debug, Default)]
-pub struct InUse {
+pub struct UsageSample {
     /// The total usage of all containers and their shims; `None` without cgroups.
     pub all: Option<Usage>,
     /// The usage of each running container.
@@ -91,12 +91,12 @@ impl Entry {
 
 impl Executor {
     /// The CPU, memory and process usage of containers, as far as the kernel reports it.
-    pub async fn in_use(&self) -> InUse {
+    pub async fn in_use(&self) -> UsageSample {
         let executor = self.clone();
         blocking(move || {
             let path = executor.inner.config.cgroup_parent.clone();
             let all = executor.inner.layout.clone().map(|layout| Cgroup { layout, path });
-            InUse {
+            UsageSample {
                 // This cgroup may be removed and recreated, so its files are not cached.
                 all: all.map(|all| all.meter(&mut OpenFiles::default()).brief_usage()),
                 each: executor.each(|entry| entry.meter(|meter| meter.brief_usage())),

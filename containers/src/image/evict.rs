@@ -20,7 +20,7 @@ pub struct Evictable {
 
 impl Store {
     /// The last image that could not be fetched because the disk was full, if there was one since the previous call.
-    pub fn take_unfitting(&self) -> Option<Reference> {
+    pub fn take_disk_full_image(&self) -> Option<Reference> {
         self.inner.last_disk_full.swap(None).map(|reference| (*reference).clone())
     }
 

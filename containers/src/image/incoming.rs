@@ -16,7 +16,7 @@ use super::{Digest, Store};
 
 /// The progress of a blob.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SoFar {
+pub struct BlobProgress {
     /// The bytes received so far.
     pub bytes: u64,
     /// The blob is complete, and has the right digest.
@@ -28,7 +28,7 @@ pub struct IncomingBlob {
     /// The file with the bytes received so far. It stays readable whatever happens to the blob.
     pub file: File,
     /// The progress. If its sender is dropped before the blob is complete, the transfer has failed.
-    pub so_far: watch::Receiver<SoFar>,
+    pub so_far: watch::Receiver<BlobProgress>,
 }
 
 /// The blobs that a store is receiving. If the same blob arrives twice at once, only the first is visible.
@@ -41,14 +41,14 @@ pub(super) struct IncomingBlobs {
 
 struct Download {
     path: PathBuf,
-    so_far: watch::Receiver<SoFar>,
+    so_far: watch::Receiver<BlobProgress>,
 }
 
 /// Publishes a blob's progress to readers until it is dropped.
 pub(super) struct ProgressPublisher {
     incoming_blobs: Arc<IncomingBlobs>,
     digest: Digest,
-    so_far: watch::Sender<SoFar>,
+    so_far: watch::Sender<BlobProgress>,
 }
 
 impl IncomingBlobs {
@@ -63,7 +63,7 @@ impl IncomingBlobs {
         if downloads.contains_key(digest) {
             return None;
         }
-        let (sender, so_far) = watch::channel(SoFar { bytes, whole: false });
+        let (sender, so_far) = watch::channel(BlobProgress { bytes, whole: false });
         downloads.insert(digest.clone(), Download { path, so_far });
         drop(downloads);
         self.added.send_replace(());
@@ -73,7 +73,7 @@ impl IncomingBlobs {
 
 impl ProgressPublisher {
     pub fn set_progress(&self, bytes: u64, whole: bool) {
-        self.so_far.send_replace(SoFar { bytes, whole });
+        self.so_far.send_replace(BlobProgress { bytes, whole });
     }
 }
 
@@ -129,7 +129,7 @@ impl Follower {
         self.until(|so_far| so_far.whole).map(drop)
     }
 
-    fn until(&mut self, enough: impl FnMut(&SoFar) -> bool) -> io::Result<SoFar> {
+    fn until(&mut self, enough: impl FnMut(&BlobProgress) -> bool) -> io::Result<BlobProgress> {
         let progress = self.runtime.block_on(self.arriving.so_far.wait_for(enough));
         let broken = |_| io::Error::new(io::ErrorKind::BrokenPipe, "the download was interrupted");
         progress.map(|progress| *progress).map_err(broken)
@@ -166,11 +166,11 @@ mod tests {
         other.announce(&digest);
         drop(other);
         let IncomingBlob { mut file, so_far } = store.arriving(&digest).unwrap();
-        assert_eq!(*so_far.borrow(), SoFar { bytes: 4, whole: false });
+        assert_eq!(*so_far.borrow(), BlobProgress { bytes: 4, whole: false });
         ingest.write_all(b"two").unwrap();
-        assert_eq!(*so_far.borrow(), SoFar { bytes: 7, whole: false });
+        assert_eq!(*so_far.borrow(), BlobProgress { bytes: 7, whole: false });
         ingest.commit(Some(&digest)).unwrap();
-        assert_eq!(*so_far.borrow(), SoFar { bytes: 7, whole: true });
+        assert_eq!(*so_far.borrow(), BlobProgress { bytes: 7, whole: true });
         assert!(store.arriving(&digest).is_none() && store.open_blob(&digest).is_ok());
         let mut text = String::new();
         file.read_to_string(&mut text).unwrap();

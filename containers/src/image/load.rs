@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::index::{Layer, Record};
 use super::scratch::{AddLock, Ingest, is_disk_error};
 use super::tarball::{Kind, Reader};
-use super::unpack::{Compression, decompress, plain};
+use super::unpack::{Compression, decompress, describe_error};
 use super::{Digest, Error, Image, IoContext, Platform, Reference, Result, Store, config, refused};
 
 /// The maximum number of blobs and links in an archive.
@@ -178,10 +178,10 @@ impl Store {
         if magic.is_empty() {
             return refused(WHAT, "it is empty");
         }
-        let archive = decompress(archive).or_else(|error| refused(WHAT, plain(&error)))?;
+        let archive = decompress(archive).or_else(|error| refused(WHAT, describe_error(&error)))?;
         let mut reader = Reader::new(archive.take(self.inner.limits.archive_bytes));
         let mut contents = Contents::default();
-        let read = |error: io::Error| Error::Refused { what: WHAT.into(), why: plain(&error) };
+        let read = |error: io::Error| Error::Refused { what: WHAT.into(), why: describe_error(&error) };
         while let Some(entry) = reader.next().map_err(read)? {
             if contents.files.len() + contents.links.len() >= FILES_MAX {
                 return refused(WHAT, format!("too many files (maximum {FILES_MAX})"));
@@ -458,7 +458,7 @@ fn copy(from: &mut impl Read, blob: &mut Ingest, path: &str) -> Result<()> {
     match io::copy(from, blob) {
         Ok(_) => Ok(()),
         Err(error) if is_disk_error(&error) => Err(error).io_context(|| format!("store `{path}`")),
-        Err(error) => refused(format!("`{path}` in the archive"), plain(&error)),
+        Err(error) => refused(format!("`{path}` in the archive"), describe_error(&error)),
     }
 }
 

@@ -25,7 +25,7 @@ const UNRESPONSIVE_MAX: usize = 1000;
 
 /// An image name, resolved at its registry.
 #[derive(Clone, Debug)]
-pub struct Found {
+pub struct ResolvedImage {
     /// The digest of the manifest, or of an index of manifests.
     pub digest: Digest,
     /// The platforms of the image, in order; empty if they are not known.
@@ -36,12 +36,12 @@ pub struct Found {
 
 /// The reason why a name could not be resolved.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("{words}")]
+#[error("{error_message}")]
 pub struct NotFound {
     /// The registry responded that the image does not exist.
     pub lacks: bool,
     /// The error, with the registry's own message.
-    pub words: String,
+    pub error_message: String,
 }
 
 /// Registries that were slow to fail, with the time and the error.
@@ -50,19 +50,22 @@ pub struct UnresponsiveHosts(Arc<Mutex<BTreeMap<String, (Instant, String)>>>);
 
 impl UnresponsiveHosts {
     /// The last error of a host that is currently being skipped.
-    pub(super) fn words(&self, host: &str) -> Option<String> {
+    pub(super) fn error_message(&self, host: &str) -> Option<String> {
         let mut unresponsive = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         unresponsive.retain(|_, (since, _)| since.elapsed() < SKIP_DURATION);
-        unresponsive.get(host).map(|(since, words)| {
-            format!("{words} (last attempt {} s ago; retrying after a minute)", since.elapsed().as_secs())
+        unresponsive.get(host).map(|(since, error_message)| {
+            format!(
+                "{error_message} (last attempt {} s ago; retrying after a minute)",
+                since.elapsed().as_secs()
+            )
         })
     }
 
     /// Records a host's failure, if it took long.
-    pub(super) fn failed(&self, host: &str, waited: Duration, words: &str) {
+    pub(super) fn failed(&self, host: &str, waited: Duration, error_message: &str) {
         let mut unresponsive = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if waited >= SLOW_FAILURE_THRESHOLD && unresponsive.len() < UNRESPONSIVE_MAX {
-            unresponsive.insert(host.to_owned(), (Instant::now(), words.to_owned()));
+            unresponsive.insert(host.to_owned(), (Instant::now(), error_message.to_owned()));
         }
     }
 
@@ -82,7 +85,7 @@ impl Store {
         &'a self,
         reference: &'a Reference,
         registries: &'a Registries,
-    ) -> BoxFuture<'a, Result<Found, NotFound>> {
+    ) -> BoxFuture<'a, Result<ResolvedImage, NotFound>> {
         // Boxed, so that the future is compiled once here instead of in every crate that awaits it.
         Box::pin(self.look_up_at_any(reference, registries))
     }
@@ -91,13 +94,13 @@ impl Store {
         &self,
         reference: &Reference,
         registries: &Registries,
-    ) -> Result<Found, NotFound> {
+    ) -> Result<ResolvedImage, NotFound> {
         let hosts = registries.hosts(reference.registry());
-        let mut why = NotFound { lacks: false, words: "no registry was contacted".into() };
+        let mut why = NotFound { lacks: false, error_message: "no registry was contacted".into() };
         for host in &hosts {
             let is_mirror = host != reference.registry();
-            if let Some(words) = registries.unresponsive.words(host) {
-                why = NotFound { lacks: false, words };
+            if let Some(error_message) = registries.unresponsive.error_message(host) {
+                why = NotFound { lacks: false, error_message };
                 continue;
             }
             match self
@@ -123,31 +126,32 @@ impl Store {
         reference: &Reference,
         registries: &Registries,
         timeout: Duration,
-    ) -> Result<Found, NotFound> {
+    ) -> Result<ResolvedImage, NotFound> {
         let workers = Workers::default();
         let request = async {
             let source = Source::connect(self, host, reference, registries, &workers).await;
-            let source = source.map_err(|error| NotFound { lacks: false, words: error.to_string() })?;
+            let source =
+                source.map_err(|error| NotFound { lacks: false, error_message: error.to_string() })?;
             match source.remote.digest(&source.name()).await {
                 Ok(digest) => Ok((source, digest)),
                 Err(request_error) => {
                     let lacks = matches!(request_error, RequestError::Status { status: 404, .. });
-                    Err(NotFound { lacks, words: source.failed(&request_error).to_string() })
+                    Err(NotFound { lacks, error_message: source.failed(&request_error).to_string() })
                 }
             }
         };
         let Ok(response) = tokio::time::timeout(timeout, request).await else {
             let (name, seconds) = (reference.familiar(), timeout.as_secs());
-            let words = format!("timed out after {seconds} s resolving `{name}` at {host}");
-            registries.unresponsive.failed(host, timeout, &words);
-            return Err(NotFound { lacks: false, words });
+            let error_message = format!("timed out after {seconds} s resolving `{name}` at {host}");
+            registries.unresponsive.failed(host, timeout, &error_message);
+            return Err(NotFound { lacks: false, error_message });
         };
         let (source, digest) = response?;
         registries.unresponsive.record_success(host);
         // Without the platform list, each node checks whether it can run the image.
         let platforms = tokio::time::timeout(PLATFORMS_TIMEOUT, source.platforms(&digest)).await;
         let platforms = platforms.ok().and_then(Result::ok).unwrap_or_default();
-        Ok(Found { digest, platforms, host: host.to_owned() })
+        Ok(ResolvedImage { digest, platforms, host: host.to_owned() })
     }
 }
 
@@ -160,11 +164,14 @@ mod tests {
         let unresponsive = UnresponsiveHosts::default();
         unresponsive.failed("fast", Duration::from_millis(3), "refused");
         unresponsive.failed("slow", RESOLVE_TIMEOUT, "it does not answer");
-        assert_eq!(unresponsive.words("fast"), None);
+        assert_eq!(unresponsive.error_message("fast"), None);
         assert!(
-            unresponsive.clone().words("slow").is_some_and(|words| words.starts_with("it does not answer ("))
+            unresponsive
+                .clone()
+                .error_message("slow")
+                .is_some_and(|error_message| error_message.starts_with("it does not answer ("))
         );
         unresponsive.record_success("slow");
-        assert_eq!(unresponsive.words("slow"), None);
+        assert_eq!(unresponsive.error_message("slow"), None);
     }
 }

@@ -3,7 +3,7 @@
 //! A [`Store`] is a directory. Each file in it is first checked against its digest and then renamed into
 //! place, so that a crash leaves no partial files. See [`Store`] for the layout.
 
-mod attempts;
+mod backoff;
 mod builtin;
 mod collect;
 mod config;
@@ -17,7 +17,7 @@ mod incoming;
 mod index;
 mod load;
 mod lookup;
-mod neighbours;
+mod peers;
 mod pull;
 mod push;
 mod reference;
@@ -35,20 +35,20 @@ pub use config::{Healthcheck, ImageConfig};
 pub use credentials::{Credentials, find as find_credentials};
 pub use digest::Digest;
 pub use evict::Evictable;
-pub use incoming::{IncomingBlob, SoFar};
+pub use incoming::{BlobProgress, IncomingBlob};
 pub use load::Loaded;
-pub use lookup::{Found, NotFound, UnresponsiveHosts};
-pub use neighbours::{Neighbours, NodeAddress, Pieces, Turn};
+pub use lookup::{NotFound, ResolvedImage, UnresponsiveHosts};
+pub use peers::{BlobPeers, ChunkStream, DownloadPermit, NodeAddress};
 pub use platform::{NotAPlatform, Platform};
 pub use pull::Progress;
 pub use push::Pushed;
 pub use reference::{Reference, ReferenceError};
 pub use registries::Registries;
-pub use retained::Named;
+pub use retained::ServiceImage;
 use rswarm_system::{platform, tarball};
 pub use save::{Details, LayerDetails};
-pub use store::{Image, Known, Limits, Store};
-pub use unpack::plain;
+pub use store::{Image, Limits, Store, StoredImage};
+pub use unpack::describe_error;
 
 use std::io;
 

@@ -15,11 +15,11 @@ use tokio_util::task::TaskTracker;
 
 use rswarm_control::model;
 
-use super::attempts::Backoff;
+use super::backoff::Backoff;
 use super::incoming::Follower;
 use super::load::{Descriptor, Manifest, UNPACKERS, distinct};
 use super::lookup::UnresponsiveHosts;
-use super::neighbours::{PeerFetch, PeerFetcher, Turn};
+use super::peers::{DownloadPermit, PeerFetch, PeerFetcher};
 use super::registry::{Remote, RequestError};
 use super::scratch::{AddLock, Ingest, is_disk_error};
 use super::store::DOCUMENT_MAX;
@@ -145,7 +145,7 @@ impl Store {
         let workers = Workers::adding(self).await?;
         let mut result = Err(Error::NotFound(reference.to_string()));
         for host in registries.hosts(reference.registry()) {
-            if host != reference.registry() && registries.unresponsive.words(&host).is_some() {
+            if host != reference.registry() && registries.unresponsive.error_message(&host).is_some() {
                 continue;
             }
             let source = Source::connect(self, &host, reference, registries, &workers).await;
@@ -411,7 +411,7 @@ impl<'a> Source<'a> {
         let error = Error::Registry {
             act: format!("pull `{}` from", self.reference.familiar()),
             registry: self.host.into(),
-            why: words(request_error, self.host),
+            why: error_message(request_error, self.host),
         };
         if matches!(request_error, RequestError::Unreachable { .. } | RequestError::Interrupted(_)) {
             self.unresponsive.failed(self.host, self.started.elapsed(), &error.to_string());
@@ -436,7 +436,7 @@ impl<'a> Source<'a> {
     fn should_defer_to_peers(&self, error: Option<&RequestError>) -> bool {
         let is_local_failure = match error {
             Some(error) => matches!(error, RequestError::Denied { .. } | RequestError::Unreachable { .. }),
-            None => self.unresponsive.words(self.host).is_some(),
+            None => self.unresponsive.error_message(self.host).is_some(),
         };
         // When a mirror fails, the registry itself is tried next.
         is_local_failure && self.host == self.reference.registry() && self.peers_may_fetch()
@@ -585,7 +585,7 @@ impl<'a> Source<'a> {
     async fn blob_from_registry(
         &self,
         blob: &Descriptor,
-        mut permit: Option<Turn>,
+        mut permit: Option<DownloadPermit>,
         report: Option<Report<'_>>,
     ) -> Result<Result<(), RequestError>> {
         let what = || format!("blob {}", blob.digest);
@@ -628,7 +628,7 @@ impl<'a> Source<'a> {
         &self,
         blob: &Descriptor,
         ingest: &mut Ingest,
-        mut permit: Option<&mut Turn>,
+        mut permit: Option<&mut DownloadPermit>,
         report: Option<Report<'_>>,
     ) -> Result<Result<(), RequestError>> {
         let mut stream = match self.remote.blob(&blob.digest, ingest.size()).await {
@@ -673,7 +673,7 @@ impl<'a> Source<'a> {
 }
 
 /// Formats a registry error, with a hint on how to fix it.
-pub(super) fn words(error: &RequestError, host: &str) -> String {
+pub(super) fn error_message(error: &RequestError, host: &str) -> String {
     match error {
         RequestError::Denied { .. } => format!("{error} (run `rswarm login {host}` on this node)"),
         other => other.to_string(),

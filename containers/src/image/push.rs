@@ -5,9 +5,9 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 
-use super::attempts::Backoff;
+use super::backoff::Backoff;
 use super::load::{Descriptor, Manifest};
-use super::pull::{DOWNLOADS, Workers, words};
+use super::pull::{DOWNLOADS, Workers, error_message};
 use super::registry::{Remote, RequestError};
 use super::{
     Digest, Error, Image, Progress, Reference, Registries, Result, Store, credentials, is_builtin, refused,
@@ -171,7 +171,7 @@ impl Push<'_> {
                     return Err(Error::Registry {
                         act: format!("push `{}` to", self.reference.familiar()),
                         registry: self.reference.registry().into(),
-                        why: words(&error, self.reference.registry()),
+                        why: error_message(&error, self.reference.registry()),
                     });
                 }
             }

@@ -99,7 +99,9 @@ impl Registries {
         let given = Credentials::Basic { username: username.into(), password: password.into() };
         let remote = Remote::new(&host, "", "", self, vec![given])?;
         remote.ping().await.map_err(|error| match error {
-            RequestError::Denied { words, .. } => failed(&host, &format!("registry error: {words}")),
+            RequestError::Denied { error_message, .. } => {
+                failed(&host, &format!("registry error: {error_message}"))
+            }
             other => failed(&host, &other.to_string()),
         })?;
         let Some(file) = &self.logins else { return Err(failed(&host, "no credentials file is configured")) };
@@ -217,8 +219,8 @@ mod tests {
             roots: [("localhost:5443".to_owned(), "/ca.pem".into())].into(),
             ..Registries::default()
         };
-        for plain in ["lan:5000", "http://old.lan/", "10.0.0.0/8"] {
-            registries.add_plain_http(plain);
+        for describe_error in ["lan:5000", "http://old.lan/", "10.0.0.0/8"] {
+            registries.add_plain_http(describe_error);
         }
         for (registry, insecure) in [
             ("localhost:5000", true),

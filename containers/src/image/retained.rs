@@ -7,7 +7,7 @@ use super::{Digest, Reference, Result, Store};
 
 /// An image that services reference.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Named {
+pub struct ServiceImage {
     /// The services' name for the image, with its digest if that is known.
     pub reference: Reference,
     /// The names of the services.
@@ -15,16 +15,16 @@ pub struct Named {
 }
 
 /// A function that returns the images that services currently reference.
-pub(super) struct Services(Box<dyn Fn() -> Vec<Named> + Send + Sync>);
+pub(super) struct Services(Box<dyn Fn() -> Vec<ServiceImage> + Send + Sync>);
 
 impl Store {
     /// Retains the images that `services` returns from now on, unless their removal is forced.
-    pub fn keep_for(&self, services: Option<Box<dyn Fn() -> Vec<Named> + Send + Sync>>) {
+    pub fn retain_for_services(&self, services: Option<Box<dyn Fn() -> Vec<ServiceImage> + Send + Sync>>) {
         self.inner.services.store(services.map(|services| std::sync::Arc::new(Services(services))));
     }
 
     /// The images that services currently reference.
-    pub(super) fn named(&self) -> Vec<Named> {
+    pub(super) fn named(&self) -> Vec<ServiceImage> {
         self.inner.services.load_full().map_or_else(Vec::new, |services| (services.0)())
     }
 
@@ -57,7 +57,7 @@ impl Store {
     }
 }
 
-pub(super) fn services(index: &Index, named: &[Named], digest: &Digest) -> Vec<String> {
+pub(super) fn services(index: &Index, named: &[ServiceImage], digest: &Digest) -> Vec<String> {
     let of_it = named.iter().filter(|named| resolves_to(index, &named.reference, digest));
     let services: BTreeSet<&String> = of_it.flat_map(|named| &named.services).collect();
     services.into_iter().map(|service| format!("service {service}")).collect()

@@ -11,7 +11,7 @@ use rustix::fs::{FlockOperation, XattrFlags};
 
 use super::incoming::{Follower, IncomingBlobs};
 use super::index::{Index, Record};
-use super::neighbours::{Neighbours, PeerFetcher};
+use super::peers::{BlobPeers, PeerFetcher};
 use super::retained::Services;
 use super::scratch::{AddLock, Ingest, Lock, Scratch, is_disk_error, sync_directory, sync_tree, unique};
 use super::unpack::{self, XattrNamespace};
@@ -106,7 +106,7 @@ pub(super) struct Inner {
 
 /// An image that this store has under a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Known {
+pub struct StoredImage {
     /// The digest under which all nodes find the image: the registry's, or else that of its manifest.
     pub digest: Digest,
     /// The operating system; this and the architecture are empty if the image may be for several platforms.
@@ -200,7 +200,7 @@ impl Store {
     }
 
     /// The digest by which other nodes can find the image that this store has under `name`, or under this id.
-    pub fn known_as(&self, name: &str) -> Option<Known> {
+    pub fn known_as(&self, name: &str) -> Option<StoredImage> {
         let reference = name.parse::<Reference>().ok()?;
         let index = self.index().ok()?;
         let named = index.find(&reference);
@@ -211,14 +211,14 @@ impl Store {
         let digest = pinned.and_then(|pinned| pinned.digest()).unwrap_or(&image.digest).clone();
         if digest != image.digest {
             // The digest of an index, which may hold images for other platforms as well.
-            return Some(Known { digest, os: String::new(), architecture: String::new(), by_service });
+            return Some(StoredImage { digest, os: String::new(), architecture: String::new(), by_service });
         }
         let config = self.config(&image).ok()?;
-        Some(Known { digest, os: config.os, architecture: config.architecture, by_service })
+        Some(StoredImage { digest, os: config.os, architecture: config.architecture, by_service })
     }
 
     /// Sets the peers from which blobs are fetched before falling back to a registry.
-    pub fn ask_first(&self, neighbours: Option<Arc<dyn Neighbours>>) {
+    pub fn set_peers(&self, neighbours: Option<Arc<dyn BlobPeers>>) {
         self.inner.peer_fetcher.store(neighbours.map(|at| Arc::new(PeerFetcher::new(at))));
     }
 
@@ -453,7 +453,7 @@ impl Store {
                 Err(error) if is_disk_error(&error) => {
                     Err(error).io_context(|| format!("unpack layer {blob}"))
                 }
-                Err(error) => refused(format!("layer {blob}"), unpack::plain(&error)),
+                Err(error) => refused(format!("layer {blob}"), unpack::describe_error(&error)),
             }
         });
         filled.map(drop)

@@ -69,7 +69,7 @@ pub fn layer(
     let mut reader = Reader::new(Metered::new(decompress(blob)?, max_bytes));
     while let Some(entry) = reader.next()? {
         unpacker.entry(&entry, &mut reader).map_err(|error| {
-            io::Error::new(error.kind(), format!("entry `{}`: {}", entry.name(), plain(&error)))
+            io::Error::new(error.kind(), format!("entry `{}`: {}", entry.name(), describe_error(&error)))
         })?;
     }
     unpacker.date_directories();
@@ -119,7 +119,7 @@ fn bad(why: impl Into<String>) -> io::Error {
 }
 
 /// Formats an error, with a readable message for a truncated layer.
-pub fn plain(error: &io::Error) -> String {
+pub fn describe_error(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::UnexpectedEof => "unexpected end of data".into(),
         _ => error.to_string(),

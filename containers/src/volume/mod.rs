@@ -589,7 +589,7 @@ impl Volumes {
         let copy = || {
             fs::create_dir(&made)?;
             copy::tree(&copy::directory(from)?, &copy::directory(&made)?)?;
-            mount_point(&made)
+            publish(&made)
         };
         let copied = copy();
         if copied.is_err() {

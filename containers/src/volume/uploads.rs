@@ -17,7 +17,7 @@ impl Volumes {
     }
 
     /// Checks that a snapshot of the volume fits on its disk.
-    pub fn check_snapshot_room(&self, name: &str) -> Result<()> {
+    pub fn check_snapshot_space(&self, name: &str) -> Result<()> {
         const SHARING_BLOCKS: [u32; 2] = [0x5846_5342, 0x9123_683e]; // XFS and btrfs
         let check = |data: &Path| {
             let (disk, needed) = (rustix::fs::statfs(data)?, super::sync::usage(data)?.bytes);

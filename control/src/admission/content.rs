@@ -8,7 +8,7 @@ use crate::model::{
     Payload, ServiceSpec,
 };
 use crate::spelling::shown;
-use crate::state::{Change, State, UNNAMED_FOR};
+use crate::state::{Change, State, UNREFERENCED_PAYLOAD_TTL};
 use crate::support;
 use crate::time::Timestamp;
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ pub(super) fn add_payload(state: &State, bytes: &Opaque, now: Timestamp) -> Admi
     }
     // The client has yet to reference the payload, so do not reuse one that is about to be garbage-collected.
     let is_retained = |existing: &Payload| {
-        existing.added_at.after(UNNAMED_FOR / 2) > now
+        existing.added_at.after(UNREFERENCED_PAYLOAD_TTL / 2) > now
             || state.contents().any(|content| content.current().1.payload == existing.id)
     };
     if let Some(existing) =

@@ -6,7 +6,7 @@ use crate::level;
 use crate::model::{Mount, NodeStatus, Service, Volume, VolumeKind, VolumeOrigin, VolumeScope};
 use crate::state::{Change, State, Turn};
 use crate::time::Timestamp;
-use crate::volume_use::{Index, Unit, Use, contradiction, is_standalone, list};
+use crate::volume_use::{Index, Use, VolumeSlot, contradiction, is_standalone, list};
 use crate::volumes::{moves, needed_on};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -161,8 +161,8 @@ fn is_per_node(state: &State, used: &Use) -> bool {
 /// The volume that a slot's new constraints would leave behind, with the message for the user.
 fn stranded<'a>(
     state: &'a State,
-    unit: &Unit,
-    former: Option<&Unit>,
+    unit: &VolumeSlot,
+    former: Option<&VolumeSlot>,
     used: &Use,
     policy: DataPolicy,
 ) -> Option<(&'a Volume, String)> {

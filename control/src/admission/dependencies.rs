@@ -2,7 +2,7 @@
 //! others still reference it.
 
 use super::{DeclaredService, DeclaredSet, Refused, validate};
-use crate::model::{Dependencies, ServiceSpec, circle_through, dependency_order};
+use crate::model::{Dependencies, ServiceSpec, cycle_through, dependency_order};
 use crate::state::State;
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ pub(super) fn check(state: &State, spec: &ServiceSpec, before: Option<&ServiceSp
     };
     // A new service can be on a cycle only if another one still references it.
     let is_named = || state.services().any(|other| other.spec.depends_on.contains_key(&spec.name));
-    let cycle = if added.is_empty() || !is_named() { None } else { circle_through(&spec.name, of) };
+    let cycle = if added.is_empty() || !is_named() { None } else { cycle_through(&spec.name, of) };
     cycle.map_or(Ok(()), reject_cycle)
 }
 
@@ -58,7 +58,7 @@ pub(super) fn check_set(state: &State, set: &DeclaredSet) -> Result<(), Refused>
     let cycle = cyclic
         .into_iter()
         .filter(|name| declared.contains_key(name))
-        .find_map(|name| circle_through(name, of));
+        .find_map(|name| cycle_through(name, of));
     cycle.map_or(Ok(()), reject_cycle)
 }
 

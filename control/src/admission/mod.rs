@@ -27,7 +27,7 @@ mod volume;
 
 pub use crate::address_pools::DEFAULT_NETWORK;
 pub use crate::lookup::{
-    AskedTasks, find_any, find_content, find_network, find_node, find_running_task, find_service,
+    TaskSelection, find_any, find_content, find_network, find_node, find_running_task, find_service,
     find_started_task, find_task,
 };
 pub use crate::model::{ContentSpec, DeclaredService, DeclaredSet, Joined, NetworkSpec};
@@ -41,7 +41,7 @@ pub use node::{Join, NodeUpdate, Session};
 pub use offline::EmptyCluster;
 pub(crate) use pending::activate;
 pub use profile::{LOG_BYTES_MIN, LOG_FILES_MAX, log_bytes, log_options};
-pub use restore::{Founder, LEAP, Restored, number_leap, restore};
+pub use restore::{BootstrapNode, RESTORE_OFFSET, Restored, restore, restore_number_offset};
 pub use uploads::introduced as introduced_uploads;
 pub use volume::VolumeAction;
 

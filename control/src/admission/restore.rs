@@ -10,21 +10,21 @@ use crate::time::Timestamp;
 
 /// The offset added to the log index and to the next object number. Objects created after the backup are not in it,
 /// but some may still exist on nodes, so their ids and versions must not be reused.
-pub const LEAP: u64 = 1 << 30;
+pub const RESTORE_OFFSET: u64 = 1 << 30;
 
 /// The offset added to the next Raft member ID, for the same reason.
 const RAFT_ID_OFFSET: u64 = 1000;
 
 /// The offset added to the next object number. It grows with time, faster than a cluster creates objects, because
 /// nodes may still have tasks from an earlier restore of the same backup.
-pub fn number_leap(backup: &State, now: Timestamp) -> u64 {
+pub fn restore_number_offset(backup: &State, now: Timestamp) -> u64 {
     const NUMBERS_PER_MS: u64 = 64;
-    LEAP + now.0.saturating_sub(backup.clock().0).min(u64::MAX >> 20) * NUMBERS_PER_MS
+    RESTORE_OFFSET + now.0.saturating_sub(backup.clock().0).min(u64::MAX >> 20) * NUMBERS_PER_MS
 }
 
 /// The machine on which the cluster is restored.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Founder {
+pub struct BootstrapNode {
     /// The machine's hostname.
     pub hostname: String,
     /// The address at which other nodes reach it, `ip:port`.
@@ -53,14 +53,14 @@ pub struct Restored {
 /// If the backup contains no cluster, or the bootstrap node's address is invalid.
 pub fn restore(
     backup: &State,
-    bootstrap_node: &Founder,
+    bootstrap_node: &BootstrapNode,
     incarnation: u64,
     now: Timestamp,
 ) -> Result<Restored, Refused> {
     let cluster = backup.cluster().ok_or_else(no_cluster)?;
     let mut snapshot = backup.snapshot();
-    snapshot.index += LEAP;
-    snapshot.next_number += number_leap(backup, now);
+    snapshot.index += RESTORE_OFFSET;
+    snapshot.next_number += restore_number_offset(backup, now);
     snapshot.next_raft += RAFT_ID_OFFSET;
     let mut state = State::restore(snapshot);
 
@@ -113,8 +113,8 @@ mod tests {
     use crate::testing::{Testbed, port, spec};
     use crate::time::Timestamp;
 
-    fn founder() -> Founder {
-        Founder {
+    fn founder() -> BootstrapNode {
+        BootstrapNode {
             hostname: "fresh".into(),
             addr: "192.0.2.77:2377".into(),
             availability: Availability::Active,
@@ -175,7 +175,9 @@ mod tests {
         let later: Vec<NodeId> = (0..5).map(|n| testbed.node(&format!("w{n}"), 64)).collect();
         let restored = restore(&backup, &founder(), 1 << 32, Timestamp(0)).expect("a cluster");
         assert!(!later.contains(&restored.node));
-        assert!(restored.state.index() > testbed.state.index() && restored.state.next_number() > LEAP);
+        assert!(
+            restored.state.index() > testbed.state.index() && restored.state.next_number() > RESTORE_OFFSET
+        );
         assert!(restored.state.clock() >= backup.clock(), "time does not go back");
     }
 
@@ -185,7 +187,7 @@ mod tests {
         assert!(matches!(nothing, Err(Refused::FailedPrecondition(_))), "{nothing:?}");
         let same = restore(&Testbed::new().state, &founder(), 1, Timestamp(0));
         assert!(matches!(same, Err(Refused::FailedPrecondition(_))), "{same:?}");
-        let nowhere = Founder { addr: "nowhere".into(), ..founder() };
+        let nowhere = BootstrapNode { addr: "nowhere".into(), ..founder() };
         restore(&Testbed::new().state, &nowhere, 1 << 32, Timestamp(0)).expect_err("no address");
     }
 }

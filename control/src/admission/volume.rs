@@ -10,7 +10,7 @@ use crate::state::{Change, State, Turn};
 use crate::support;
 use crate::time::Timestamp;
 use crate::volume_use::{Index, contradiction, list};
-use crate::volumes::{Listed, find, moves};
+use crate::volumes::{VolumeListing, find, moves};
 use std::time::Duration;
 
 /// An operation on a volume.
@@ -166,7 +166,7 @@ fn adopt(
     Ok(vec![volume.placed_on(node.id, copies, now).change(true)])
 }
 
-fn remove_stale(state: &State, listed: &Listed, mut volume: Volume) -> Result<Vec<Change>, Refused> {
+fn remove_stale(state: &State, listed: &VolumeListing, mut volume: Volume) -> Result<Vec<Change>, Refused> {
     let name = &listed.name;
     if matches!(volume.state, VolumeState::Undecided | VolumeState::Conflicted | VolumeState::Lost) {
         return Err(Refused::FailedPrecondition(volume.absence(state)));

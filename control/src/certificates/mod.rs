@@ -12,13 +12,13 @@ mod tests;
 
 pub(crate) use issuer::follow_settings;
 pub use issuer::{INTERNAL_CA_SECRET, Issuer, NoIssuer, PRIVATE_DOMAINS, internal_ca, issuer};
-pub use progress::{Setback, renewal};
+pub use progress::{OrderError, renewal};
 pub use renew::{request_renewal, to_renew};
 
 use crate::http;
 use crate::level;
 use crate::model::{
-    Acme, CERTIFICATE_LABEL, ContentKind, HostCertificate, ORDERED_LABEL, OrderFailure, Protocol, Service,
+    ACME_LABEL, Acme, CERTIFICATE_LABEL, ContentKind, HostCertificate, OrderFailure, Protocol, Service,
 };
 use crate::refused::Refused;
 use crate::state::{Change, State};
@@ -208,7 +208,7 @@ pub fn stored_by<'a>(state: &'a State, changes: &'a [Change]) -> Vec<(&'a str, &
         };
         let is_certificate = content.kind == ContentKind::Secret && labels.contains_key(CERTIFICATE_LABEL);
         let bytes = &state.payload(payload).filter(|_| is_certificate)?.bytes.0;
-        Some((content.name.as_str(), &**bytes, labels.contains_key(ORDERED_LABEL)))
+        Some((content.name.as_str(), &**bytes, labels.contains_key(ACME_LABEL)))
     });
     stored.collect()
 }
@@ -239,7 +239,7 @@ pub(crate) fn is_there(state: &State, record: &HostCertificate) -> bool {
 
 /// An ACME challenge type.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Proof {
+pub enum ChallengeMethod {
     /// DNS-01: a TXT record.
     Dns(dns::Writer),
     /// HTTP-01: a response on port 80.
@@ -251,8 +251,8 @@ pub enum Proof {
 /// The challenge for the next attempt, if any. Wildcards require DNS-01. For hosts, the next type is tried after each
 /// failure: a firewall may allow only one of the ports, and a domain may be hosted by another DNS provider. Gateways do
 /// not listen on a port that a service publishes.
-pub fn proof(state: &State, host: &str) -> Option<Proof> {
-    let by_dns = dns::writer(state, host).map(Proof::Dns);
+pub fn challenge_method(state: &State, host: &str) -> Option<ChallengeMethod> {
+    let by_dns = dns::writer(state, host).map(ChallengeMethod::Dns);
     if host.starts_with(WILDCARD) {
         return by_dns;
     }
@@ -260,9 +260,9 @@ pub fn proof(state: &State, host: &str) -> Option<Proof> {
         service.endpoint.ports.iter().any(|of| of.published == port && of.protocol == Protocol::Tcp)
     };
     let is_taken = |port| state.services().any(|service| has_port(service, port));
-    let by_http = (!is_taken(80)).then_some(Proof::Http);
-    let by_tls = (by_http.is_none() || !is_taken(443)).then_some(Proof::Tls);
-    let mut challenges: Vec<Proof> = [by_dns, by_http, by_tls].into_iter().flatten().collect();
+    let by_http = (!is_taken(80)).then_some(ChallengeMethod::Http);
+    let by_tls = (by_http.is_none() || !is_taken(443)).then_some(ChallengeMethod::Tls);
+    let mut challenges: Vec<ChallengeMethod> = [by_dns, by_http, by_tls].into_iter().flatten().collect();
     let failures = |record: &HostCertificate| match &record.failure {
         Some(failure) => failure.count as usize,
         // `rswarm http renew` clears the failure, so the orders that led to no certificate count instead.

@@ -29,7 +29,7 @@ const SHORT_LIVED: Duration = Duration::from_secs(10 * 24 * 3600);
 
 /// A failure of an order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Setback {
+pub struct OrderError {
     /// The error message.
     pub words: String,
     /// How long the CA has asked to wait before retrying, if it has.
@@ -75,7 +75,7 @@ impl HostCertificate {
     }
 
     /// The order has failed.
-    pub fn fail(mut self, error: &Setback, now: Timestamp) -> Self {
+    pub fn fail(mut self, error: &OrderError, now: Timestamp) -> Self {
         let (since, count) = self.failure.as_ref().map_or((now, 0), |last| (last.since, last.count));
         let count = count.saturating_add(u32::from(!error.is_transient));
         let retry_after = error.pause.unwrap_or_default().min(RETRY_AFTER_MAX);

@@ -75,7 +75,7 @@ fn orders_that_always_fail_stay_below_the_limits_of_authorities() {
         let now = testbed.now;
         ordered.push(now);
         record(&mut testbed, "a.test", |known| known.begin(PayloadId(1), now));
-        let error = Setback { is_final: true, ..Setback::default() };
+        let error = OrderError { is_final: true, ..OrderError::default() };
         record(&mut testbed, "a.test", |known| known.fail(&error, now));
     }
     let max = |window: Duration| {
@@ -90,11 +90,11 @@ fn orders_that_always_fail_stay_below_the_limits_of_authorities() {
 fn an_authority_that_wants_a_pause_gets_it_from_every_leader() {
     let mut testbed = cluster(&["a.test", "b.test"]);
     let now = testbed.now;
-    let busy = |minutes: u32| Setback {
+    let busy = |minutes: u32| OrderError {
         pause: Some(minutes * MINUTE),
         is_final: true,
         for_all: true,
-        ..Setback::default()
+        ..OrderError::default()
     };
     record(&mut testbed, "a.test", |known| known.begin(PayloadId(1), now).fail(&busy(10), now));
     assert_eq!(look(&testbed), Due { next: Some(now.after(10 * MINUTE)), ..Due::default() });
@@ -103,7 +103,7 @@ fn an_authority_that_wants_a_pause_gets_it_from_every_leader() {
     assert!(!is_closed(&testbed.state, testbed.now));
     assert_eq!(look(&testbed).hosts, ["b.test", "a.test"], "those that fail do not hold others up");
     let now = testbed.now;
-    record(&mut testbed, "a.test", |known| known.fail(&Setback { for_all: false, ..busy(10) }, now));
+    record(&mut testbed, "a.test", |known| known.fail(&OrderError { for_all: false, ..busy(10) }, now));
     assert_eq!(look(&testbed).hosts, ["b.test"], "the limit of one domain holds up no other");
     let renew = Request::RenewCertificates { hosts: vec!["a.test".into()] };
     assert!(testbed.words(&renew).contains("allows the next order in 10 min"));
@@ -114,9 +114,9 @@ fn a_host_that_has_often_failed_holds_up_no_other_when_the_authority_is_busy() {
     let mut testbed = cluster(&["a.test", "b.test"]);
     let now = testbed.now;
     for _ in 0..8 {
-        record(&mut testbed, "a.test", |known| known.fail(&Setback::default(), now));
+        record(&mut testbed, "a.test", |known| known.fail(&OrderError::default(), now));
     }
-    let busy = Setback { pause: Some(MINUTE), for_all: true, ..Setback::default() };
+    let busy = OrderError { pause: Some(MINUTE), for_all: true, ..OrderError::default() };
     record(&mut testbed, "a.test", |known| known.fail(&busy, now));
     assert_eq!(look(&testbed), Due { next: Some(now.after(MINUTE)), ..Due::default() });
     testbed.pass(MINUTE);
@@ -127,15 +127,19 @@ fn a_host_that_has_often_failed_holds_up_no_other_when_the_authority_is_busy() {
 #[test]
 fn a_host_is_checked_at_a_port_that_gateways_have() {
     let mut testbed = cluster(&["a.test"]);
-    assert_eq!(proof(&testbed.state, "a.test"), Some(Proof::Http));
+    assert_eq!(challenge_method(&testbed.state, "a.test"), Some(ChallengeMethod::Http));
     let now = testbed.now;
-    record(&mut testbed, "a.test", |known| known.fail(&Setback::default(), now));
-    assert_eq!(proof(&testbed.state, "a.test"), Some(Proof::Tls), "the other port may be open");
-    for (published, expected) in [(443, Proof::Http), (80, Proof::Tls)] {
+    record(&mut testbed, "a.test", |known| known.fail(&OrderError::default(), now));
+    assert_eq!(
+        challenge_method(&testbed.state, "a.test"),
+        Some(ChallengeMethod::Tls),
+        "the other port may be open"
+    );
+    for (published, expected) in [(443, ChallengeMethod::Http), (80, ChallengeMethod::Tls)] {
         let mut other = spec(&format!("on-{published}"), 1);
         other.endpoint.ports.push(port(Some(published), 80, PortMode::Ingress));
         testbed.service(other);
-        assert_eq!(proof(&testbed.state, "a.test"), Some(expected));
+        assert_eq!(challenge_method(&testbed.state, "a.test"), Some(expected));
     }
 }
 
@@ -160,7 +164,7 @@ fn another_leader_goes_on_with_an_order() {
     testbed.pass(DAY);
     testbed.tick();
     assert!(testbed.state.payload(key).is_some(), "the certificate will need its key");
-    let (now, error) = (testbed.now, Setback { is_final: true, ..Setback::default() });
+    let (now, error) = (testbed.now, OrderError { is_final: true, ..OrderError::default() });
     let before = testbed.state.clone();
     record(&mut testbed, "a.test", |known| known.fail(&error, now));
     assert!(followed(&before, &testbed.state, node).is_empty());
@@ -204,7 +208,7 @@ fn a_certificate_is_ordered_at_once_when_it_is_removed_or_requested_or_the_ca_ch
         let (mut testbed, _) = certified();
         let now = testbed.now;
         for _ in 0..5 {
-            record(&mut testbed, "a.test", |known| known.fail(&Setback::default(), now));
+            record(&mut testbed, "a.test", |known| known.fail(&OrderError::default(), now));
         }
         if matches!(request, Request::RemoveContent { .. }) {
             record(&mut testbed, "a.test", |known| HostCertificate { failure: None, ..known });
@@ -237,22 +241,22 @@ fn a_ca_that_cannot_be_reached_is_tried_again_within_seconds_in_the_same_way() {
     let mut testbed = cluster(&["a.test"]);
     let now = testbed.now;
     record(&mut testbed, "a.test", |known| {
-        known.fail(&Setback { is_transient: true, ..Setback::default() }, now)
+        known.fail(&OrderError { is_transient: true, ..OrderError::default() }, now)
     });
     assert_eq!(look(&testbed).next, Some(now.after(Duration::from_secs(5))));
-    assert_eq!(proof(&testbed.state, "a.test"), Some(Proof::Http));
+    assert_eq!(challenge_method(&testbed.state, "a.test"), Some(ChallengeMethod::Http));
 }
 
 #[test]
 fn a_failed_host_takes_an_import_and_a_requested_retry_uses_the_next_challenge() {
     let mut testbed = cluster(&["a.test"]);
     let now = testbed.now;
-    let error = Setback { is_final: true, ..Setback::default() };
+    let error = OrderError { is_final: true, ..OrderError::default() };
     record(&mut testbed, "a.test", |known| HostCertificate { ordered: vec![now], ..known }.fail(&error, now));
     assert!(accepts_import(&testbed.state, "a.test"));
     let request = request_renewal(&testbed.state, "a.test", now).expect("no limit applies");
     testbed.commit(vec![request]).expect("a request");
-    assert_eq!(proof(&testbed.state, "a.test"), Some(Proof::Tls));
+    assert_eq!(challenge_method(&testbed.state, "a.test"), Some(ChallengeMethod::Tls));
 }
 
 #[test]
@@ -299,7 +303,7 @@ fn a_host_without_a_route_is_forgotten_when_its_certificate_has_expired() {
 #[test]
 fn failures_are_shown_at_once_without_a_certificate_and_after_days_with_one() {
     let mut testbed = cluster(&["a.test"]);
-    let error = Setback { words: "no address".into(), ..Setback::default() };
+    let error = OrderError { words: "no address".into(), ..OrderError::default() };
     let told = |testbed: &Testbed| -> Vec<String> {
         let all = problems(&testbed.state, testbed.now).into_iter();
         all.filter(|problem| problem.command == "rswarm http ls").map(|problem| problem.words).collect()
@@ -356,13 +360,16 @@ fn dns_service(name: &str, domains: &str) -> crate::model::ServiceSpec {
 fn a_whole_domain_is_certified_once_something_writes_its_records() {
     let mut testbed = cluster(&["*.a.test", "x.a.test", "b.test", "*.test"]);
     assert_eq!(look(&testbed).hosts, ["b.test", "x.a.test"]);
-    assert_eq!(proof(&testbed.state, "*.a.test"), None);
+    assert_eq!(challenge_method(&testbed.state, "*.a.test"), None);
     testbed.service(dns_service("dns", "c.test, A.test"));
     assert_eq!(look(&testbed).hosts, ["*.a.test", "b.test"], "one certificate will do for the domain");
     let now = testbed.now;
-    record(&mut testbed, "*.a.test", |known| known.fail(&Setback::default(), now));
+    record(&mut testbed, "*.a.test", |known| known.fail(&OrderError::default(), now));
     assert_eq!(look(&testbed).hosts, ["b.test", "x.a.test"], "hosts do not wait for what fails");
-    assert!(matches!(proof(&testbed.state, "*.a.test"), Some(Proof::Dns(_))), "there is no other way");
+    assert!(
+        matches!(challenge_method(&testbed.state, "*.a.test"), Some(ChallengeMethod::Dns(_))),
+        "there is no other way"
+    );
 }
 
 #[test]
@@ -384,10 +391,16 @@ fn records_are_written_by_the_writer_with_the_closest_domain() {
     let now = testbed.now;
     let mut tried = Vec::new();
     for _ in 0..4 {
-        tried.extend(proof(&testbed.state, "a.test"));
-        record(&mut testbed, "a.test", |known| known.fail(&Setback::default(), now));
+        tried.extend(challenge_method(&testbed.state, "a.test"));
+        record(&mut testbed, "a.test", |known| known.fail(&OrderError::default(), now));
     }
-    assert!(matches!(tried[..], [Proof::Dns(_), Proof::Http, Proof::Tls, Proof::Dns(_)]), "{tried:?}");
+    assert!(
+        matches!(
+            tried[..],
+            [ChallengeMethod::Dns(_), ChallengeMethod::Http, ChallengeMethod::Tls, ChallengeMethod::Dns(_)]
+        ),
+        "{tried:?}"
+    );
 }
 
 #[test]

@@ -334,8 +334,9 @@ impl Entries<'_> {
         ];
         lists.into_iter().chain([("dns_opt", &dns.options)]).for_each(|(key, list)| self.items(key, list));
         self.items("dns", &dns.servers);
-        let address =
-            |at: &std::net::IpAddr| if *at == OWN_NODE { "host-gateway".into() } else { at.to_string() };
+        let address = |at: &std::net::IpAddr| {
+            if *at == HOST_GATEWAY_ADDR { "host-gateway".into() } else { at.to_string() }
+        };
         self.items("extra_hosts", hosts.iter().map(|(name, at)| format!("{name}={}", address(at))));
         sysctls.iter().for_each(|(name, value)| self.set(&format!("sysctls.{name}"), value));
         let limit = |value: u64| if value == Ulimit::UNLIMITED { "-1".into() } else { value.to_string() };

@@ -110,7 +110,7 @@ impl Simulation {
     fn touched_since(&self, before: &State) -> BTreeSet<NodeId> {
         match affected_nodes::between(before, &self.state) {
             AffectedNodes::These(nodes) => nodes,
-            AffectedNodes::Everyone => self.state.nodes().map(|node| node.id).collect(),
+            AffectedNodes::All => self.state.nodes().map(|node| node.id).collect(),
         }
     }
 

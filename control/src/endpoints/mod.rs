@@ -4,17 +4,17 @@
 //! receives parts of a [`Directory`], which are the same for all nodes, first in full and then as deltas, and
 //! derives its [`Table`] from them.
 
+mod delta;
 mod directory;
 mod names;
-mod news;
 
+pub(crate) use delta::is_routed;
+pub use delta::{NodesNews, PartDelta, SectionNews, between, is_published, parts, removes_backends, whole};
 pub use directory::{
     Directory, GATEWAYS, Mismatch, NetworkAddress, NodeEntry, Part, Section, ServiceAccess, TaskEntry,
     TrafficState,
 };
 pub use names::Discovery;
-pub(crate) use news::is_routed;
-pub use news::{NodesNews, Piece, SectionNews, between, is_published, parts, takes_out, whole};
 
 use crate::assignment;
 use crate::http::{self, Candidate, HttpSource};
@@ -394,7 +394,7 @@ mod tests {
         let mut spec = testbed.state.service(service).expect("it is there").spec.clone();
         spec.endpoint.allow.push("front:8080".parse().expect("an entry"));
         testbed.update(spec.clone());
-        let [(_, Piece::Section(_, news))] =
+        let [(_, PartDelta::Section(_, news))] =
             &between(&before, &testbed.state).into_iter().collect::<Vec<_>>()[..]
         else {
             panic!("news of the network, and of nothing else")

@@ -8,7 +8,7 @@ mod node;
 mod service;
 mod task;
 
-pub use crate::lookup::About;
+pub use crate::lookup::ObjectRef;
 
 use crate::control_loop;
 use crate::ids::NodeId;
@@ -75,12 +75,17 @@ pub struct Past {
 const WAITS_MAX: usize = 20;
 
 /// Explains an object's state; `None` if it does not exist. `heartbeats` are those that the leader has received.
-pub fn explain(state: &State, heartbeats: &Heartbeats, now: Timestamp, about: About) -> Option<Explanation> {
+pub fn explain(
+    state: &State,
+    heartbeats: &Heartbeats,
+    now: Timestamp,
+    about: ObjectRef,
+) -> Option<Explanation> {
     let explainer = Explainer { state, heartbeats, now, holds: control_loop::holds(state, heartbeats, now) };
     match about {
-        About::Task(task) => state.task(task).map(|task| explainer.task(task)),
-        About::Service(service) => state.service(service).map(|service| explainer.service(service)),
-        About::Node(node) => state.node(node).map(|node| explainer.node(node)),
+        ObjectRef::Task(task) => state.task(task).map(|task| explainer.task(task)),
+        ObjectRef::Service(service) => state.service(service).map(|service| explainer.service(service)),
+        ObjectRef::Node(node) => state.node(node).map(|node| explainer.node(node)),
     }
 }
 
@@ -119,7 +124,7 @@ impl Explainer<'_> {
     }
 }
 
-fn words(why: HoldReason) -> &'static str {
+fn hold_reason(why: HoldReason) -> &'static str {
     match why {
         HoldReason::Restart => "the restart delay",
         HoldReason::UpdateDelay => "the update delay after this slot",

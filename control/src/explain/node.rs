@@ -1,7 +1,7 @@
 //! Explains a node's state: whether it responds, what runs on it, why tasks are not scheduled on it, and what
 //! blocks its drain.
 
-use super::{Explainer, Explanation, Past, Wait, truncate_waits, words};
+use super::{Explainer, Explanation, Past, Wait, hold_reason, truncate_waits};
 use crate::conditions;
 use crate::model::{Availability, Effect, Node, NodeStatus, Task};
 use crate::plan::HoldSubject;
@@ -103,7 +103,7 @@ impl Explainer<'_> {
                 let subject = HoldSubject::Slot(task.service, task.slot);
                 found.extend(self.holds(subject).map(|hold| Wait {
                     who: task.name(),
-                    what: words(hold.why).into(),
+                    what: hold_reason(hold.why).into(),
                     since: Some(node.meta.updated_at),
                     next: hold.until,
                 }));

@@ -1,6 +1,6 @@
 //! Explains a service's state: the progress of its update, and what its slots wait for.
 
-use super::{Explainer, Explanation, Past, Wait, truncate_waits, words};
+use super::{Explainer, Explanation, Past, Wait, hold_reason, truncate_waits};
 use crate::convergence;
 use crate::model::{Service, UpdateStatus};
 use crate::nowhere;
@@ -74,12 +74,12 @@ impl Explainer<'_> {
         for hold in self.holds(HoldSubject::Service(service.id)) {
             let who = if hold.why == HoldReason::Deadline { "the update (deadline)" } else { "the update" };
             let since = status.map(|status| status.since);
-            waits.push(Wait { who: who.into(), what: words(hold.why).into(), since, next: hold.until });
+            waits.push(Wait { who: who.into(), what: hold_reason(hold.why).into(), since, next: hold.until });
         }
         let mut slots: Vec<_> = slots(self.state, service.id).into_iter().collect();
         // Slots that need a decision come first.
         slots.sort_by_key(|(_, tasks)| {
-            !tasks.iter().any(|task| task.is_live() && self.state.keeps_place(task))
+            !tasks.iter().any(|task| task.is_live() && self.state.keeps_slot(task))
         });
         for (slot, tasks) in slots {
             let found = match tasks.iter().rfind(|task| task.is_live() && task.is_wanted()).or(tasks.last()) {
@@ -92,7 +92,7 @@ impl Explainer<'_> {
                 let since = status.map(|status| status.since);
                 waits.extend(holds.map(|hold| Wait {
                     who: who.clone(),
-                    what: words(hold.why).into(),
+                    what: hold_reason(hold.why).into(),
                     since,
                     next: hold.until,
                 }));

@@ -1,6 +1,6 @@
 //! Explains a task's state.
 
-use super::{Explainer, Explanation, Past, Wait, words};
+use super::{Explainer, Explanation, Past, Wait, hold_reason};
 use crate::model::{Actor, Desired, NodeStatus, Observed, OnNodeLoss, Service, Step, Task, UpdateOrder};
 use crate::orchestrator::is_given_up;
 use crate::plan::{HoldReason, HoldSubject};
@@ -79,7 +79,7 @@ impl Explainer<'_> {
     /// The user's options for a task that keeps its slot on a lost node.
     pub(super) fn decision(&self, task: &Task) -> Option<String> {
         let waits = task.is_live() && task.is_wanted() && self.state.node_loss(task) == OnNodeLoss::Wait;
-        let node = &self.state.home(task).filter(|_| waits && self.state.keeps_place(task))?.hostname;
+        let node = &self.state.home(task).filter(|_| waits && self.state.keeps_slot(task))?.hostname;
         let result = if self.volumes(task).is_empty() { "" } else { " without its data" };
         Some(format!(
             "bring {node} back, or run `rswarm node rm --force {node}` to start {} elsewhere{result}",
@@ -195,7 +195,7 @@ impl Explainer<'_> {
                     self.state.service(task.service).and_then(|service| service.update_status.as_ref());
                 let requested_at =
                     update.filter(|_| hold.why == HoldReason::Turn).map_or(since, |status| status.since);
-                waits.push(wait(status_text(hold.why).into(), requested_at, hold.until));
+                waits.push(wait(hold_reason(hold.why).into(), requested_at, hold.until));
             }
         }
         waits
@@ -212,7 +212,8 @@ impl Explainer<'_> {
             };
             return Some(wait(format!("the restart delay{failures}"), Some(task.start_at)));
         }
-        let start_first = |service: &Arc<Service>| service.pace().order == UpdateOrder::StartFirst;
+        let start_first =
+            |service: &Arc<Service>| service.active_update_config().order == UpdateOrder::StartFirst;
         let overlaps = self.state.service(task.service).is_some_and(start_first);
         let holder = self.others(task).find(|other| {
             other.is_live()
@@ -240,7 +241,7 @@ impl Explainer<'_> {
             return vec![wait(what.into(), None)];
         }
         let holds = self.holds(HoldSubject::Slot(task.service, task.slot));
-        holds.map(|hold| wait(status_text(hold.why).into(), hold.until)).collect()
+        holds.map(|hold| wait(hold_reason(hold.why).into(), hold.until)).collect()
     }
 
     fn past(&self, task: &Task) -> Vec<Past> {

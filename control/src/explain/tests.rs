@@ -5,7 +5,7 @@ use crate::testing::{MIB, Testbed, spec, with_task};
 use std::time::Duration;
 
 fn told(testbed: &Testbed, task: TaskId) -> Explanation {
-    explain(&testbed.state, &testbed.heartbeats, testbed.now, About::Task(task)).expect("it exists")
+    explain(&testbed.state, &testbed.heartbeats, testbed.now, ObjectRef::Task(task)).expect("it exists")
 }
 
 #[test]
@@ -107,8 +107,8 @@ fn the_brake_is_named() {
     testbed.pass(Duration::from_secs(3));
     testbed.heartbeats.beat(nodes[0], testbed.now);
     testbed.tick();
-    let silent =
-        explain(&testbed.state, &testbed.heartbeats, testbed.now, About::Node(nodes[1])).expect("a member");
+    let silent = explain(&testbed.state, &testbed.heartbeats, testbed.now, ObjectRef::Node(nodes[1]))
+        .expect("a member");
     let wait = &silent.waits[0];
     assert!(
         wait.what.contains("5 of 7 nodes stopped responding") || wait.what.contains("5 of 6"),

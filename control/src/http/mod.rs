@@ -33,7 +33,7 @@ pub struct Routed<'a> {
 
 /// Whether a node serves HTTP. Earlier versions have no gateway.
 pub fn has_gateway(node: &Node) -> bool {
-    node.answers_http()
+    node.serves_http()
         && node.status != NodeStatus::Left
         && level::of(&node.description) >= level::HTTP_ROUTES
 }

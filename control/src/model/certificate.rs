@@ -5,7 +5,7 @@ use crate::time::Timestamp;
 use std::time::Duration;
 
 /// The label of a secret with a certificate that the cluster obtained through ACME. Its value is the host.
-pub const ORDERED_LABEL: &str = "rswarm.acme";
+pub const ACME_LABEL: &str = "rswarm.acme";
 
 declare! {
     /// The ACME CA from which the cluster obtains certificates.

@@ -154,13 +154,13 @@ impl ContentFile {
     pub const MODE: u32 = 0o444;
 
     /// The target as a user would write it: the content's name if there is no other.
-    pub fn shown_target(&self) -> &str {
+    pub fn display_target(&self) -> &str {
         if self.target.is_empty() { &self.name } else { &self.target }
     }
 
     /// The file's absolute path in the container. Secrets are in `/run/secrets`, configs in `/`.
     pub fn path(&self, kind: ContentKind) -> String {
-        let target = self.shown_target();
+        let target = self.display_target();
         let directory = if kind == ContentKind::Secret { "/run/secrets/" } else { "/" };
         if target.starts_with('/') { target.to_owned() } else { format!("{directory}{target}") }
     }

@@ -6,14 +6,14 @@ use std::fmt;
 
 /// A node's inventory of one kind of generic resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Stock {
+pub enum GenericResource {
     /// A number of interchangeable units.
     Count(u64),
     /// Named units, each of which is assigned to one task at a time.
     Named(BTreeSet<String>),
 }
 
-impl Stock {
+impl GenericResource {
     /// The number of units.
     pub fn len(&self) -> u64 {
         match self {
@@ -29,7 +29,7 @@ impl Stock {
 }
 
 /// A node's generic resources, by kind.
-pub type Stocks = BTreeMap<String, Stock>;
+pub type GenericResources = BTreeMap<String, GenericResource>;
 
 /// The named generic resources that a task was given, by kind.
 pub type Claims = BTreeMap<String, BTreeSet<String>>;
@@ -64,16 +64,18 @@ fn split(text: &str) -> Result<(String, &str), ParseGenericResourceError> {
 }
 
 /// Parses a node's generic resources, each written as `gpu=4` or `nic=eth1`.
-pub fn stocks<T: AsRef<str>>(texts: &[T]) -> Result<Stocks, ParseGenericResourceError> {
-    let mut stocks = Stocks::new();
+pub fn stocks<T: AsRef<str>>(texts: &[T]) -> Result<GenericResources, ParseGenericResourceError> {
+    let mut stocks = GenericResources::new();
     for text in texts {
         let (kind, value) = split(text.as_ref())?;
         let count = value.parse::<u64>().ok();
         match (stocks.get_mut(&kind), count) {
-            (None, Some(count)) => drop(stocks.insert(kind, Stock::Count(count))),
-            (None, None) => drop(stocks.insert(kind, Stock::Named(BTreeSet::from([value.into()])))),
-            (Some(Stock::Named(names)), None) if names.len() < KINDS_MAX => drop(names.insert(value.into())),
-            (Some(Stock::Count(_)), Some(_)) => return Err(ParseGenericResourceError::Twice(kind)),
+            (None, Some(count)) => drop(stocks.insert(kind, GenericResource::Count(count))),
+            (None, None) => drop(stocks.insert(kind, GenericResource::Named(BTreeSet::from([value.into()])))),
+            (Some(GenericResource::Named(names)), None) if names.len() < KINDS_MAX => {
+                names.insert(value.into());
+            }
+            (Some(GenericResource::Count(_)), Some(_)) => return Err(ParseGenericResourceError::Twice(kind)),
             (Some(_), _) => return Err(ParseGenericResourceError::Mixed(kind)),
         }
         if stocks.len() > KINDS_MAX {
@@ -84,24 +86,24 @@ pub fn stocks<T: AsRef<str>>(texts: &[T]) -> Result<Stocks, ParseGenericResource
 }
 
 /// Formats generic resources as the strings that [`stocks`] parses, sorted.
-pub fn stock_texts(stocks: &Stocks) -> Vec<String> {
+pub fn format_generic_resources(stocks: &GenericResources) -> Vec<String> {
     let texts = stocks.iter().flat_map(|(kind, stock)| match stock {
-        Stock::Count(count) => vec![format!("{kind}={count}")],
-        Stock::Named(names) => names.iter().map(|name| format!("{kind}={name}")).collect(),
+        GenericResource::Count(count) => vec![format!("{kind}={count}")],
+        GenericResource::Named(names) => names.iter().map(|name| format!("{kind}={name}")).collect(),
     });
     texts.collect()
 }
 
 /// A task's request for one kind of generic resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Need {
+pub struct GenericResourceRequest {
     /// The kind.
     pub kind: String,
     /// The number; at least 1.
     pub count: u64,
 }
 
-impl std::str::FromStr for Need {
+impl std::str::FromStr for GenericResourceRequest {
     type Err = ParseGenericResourceError;
 
     fn from_str(text: &str) -> Result<Self, ParseGenericResourceError> {
@@ -114,7 +116,7 @@ impl std::str::FromStr for Need {
     }
 }
 
-impl fmt::Display for Need {
+impl fmt::Display for GenericResourceRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}={}", self.kind, self.count)
     }
@@ -130,7 +132,7 @@ mod tests {
         let read = stocks(&texts).expect("all make sense");
         assert_eq!(read["gpu"].len(), 4);
         assert_eq!(read["nic"].len(), 2);
-        assert_eq!(stock_texts(&read), texts);
+        assert_eq!(format_generic_resources(&read), texts);
     }
 
     #[test]
@@ -141,11 +143,11 @@ mod tests {
         assert!(why(&["gpu=1", "gpu=a"]).contains("both counted and named"));
         assert!(
             "gpu=a"
-                .parse::<Need>()
+                .parse::<GenericResourceRequest>()
                 .expect_err("a name")
                 .to_string()
                 .contains("cannot request a generic resource by name")
         );
-        assert!("gpu=0".parse::<Need>().is_err());
+        assert!("gpu=0".parse::<GenericResourceRequest>().is_err());
     }
 }

@@ -36,9 +36,7 @@ mod volume;
 
 pub use access::{Allow, ParseAllowError};
 pub use api_socket::{API_LABEL, ApiSocket};
-pub use certificate::{
-    Acme, CertificateOrder, ChallengeAnswer, HostCertificate, ORDERED_LABEL, OrderFailure,
-};
+pub use certificate::{ACME_LABEL, Acme, CertificateOrder, ChallengeAnswer, HostCertificate, OrderFailure};
 pub use cluster::{Cluster, JoinTokens, Rotation, Secret, Settings};
 pub use cluster_volume::{
     CopyLocation, MoveStage, StaleCopy, Volume, VolumeCopy, VolumeKind, VolumeMove, VolumeOrigin,
@@ -53,9 +51,12 @@ pub use content::{
     CERTIFICATE_LABEL, Content, ContentFile, ContentKind, ContentVersion, OnChange, Opaque, Payload,
 };
 pub use declaration::{ComposeProject, Declaration, STACK_LABEL};
-pub use dependency::{Condition, Dependencies, circle_through, dependency_order};
+pub use dependency::{Condition, Dependencies, cycle_through, dependency_order};
 pub use endpoint::{Endpoint, EndpointMode, EndpointSpec, PortMode, PortSpec, Protocol, PublishedPort};
-pub use generic::{Claims, Need, ParseGenericResourceError, Stock, Stocks, stock_texts, stocks};
+pub use generic::{
+    Claims, GenericResource, GenericResourceRequest, GenericResources, ParseGenericResourceError,
+    format_generic_resources, stocks,
+};
 pub use health::{Health, HealthCheck, HealthSpec, HealthTest, HttpProbe, Probe, Readiness};
 pub use http::{
     EXPOSE_LABEL, HttpReference, HttpRoute, HttpSettings, InternalCa, ParseHttpRouteError, auth_host,
@@ -69,7 +70,7 @@ pub use placement::{
 };
 pub use placement::{Taint, Toleration, WEIGHT_MAX};
 pub use profile::{
-    Device, DnsConfig, LOG_DRIVERS, LogDriver, OWN_NODE, Profile, Seccomp, Ulimit, Userns, cdi_name,
+    Device, DnsConfig, HOST_GATEWAY_ADDR, LOG_DRIVERS, LogDriver, Profile, Seccomp, Ulimit, Userns, cdi_name,
     is_namespaced,
 };
 pub use rollout::{PendingSpec, ReleaseOutcome, Rollout};
@@ -112,7 +113,7 @@ macro_rules! each_declared {
 }
 
 // Protobuf messages store most of these as one string, which a daemon rejects unless it can parse all of it.
-values!(Affinity, Constraint, Opaque, Preference, Secret, Stock, Subnet, Taint, Toleration);
+values!(Affinity, Constraint, Opaque, Preference, Secret, GenericResource, Subnet, Taint, Toleration);
 values!(with default: GatewaySettings);
 values!(LabelSettings);
 

@@ -1,6 +1,6 @@
 //! The machines of a cluster.
 
-use super::{Labels, Meta, Resources, Stocks, Subnet, Taint};
+use super::{GenericResources, Labels, Meta, Resources, Subnet, Taint};
 use crate::ids::{NodeId, RaftId};
 use crate::time::Timestamp;
 use std::collections::BTreeSet;
@@ -72,7 +72,7 @@ impl Node {
     }
 
     /// Whether the node serves HTTP for the services of the cluster.
-    pub fn answers_http(&self) -> bool {
+    pub fn serves_http(&self) -> bool {
         self.labels.get(HTTP_LABEL).is_none_or(|answer| answer != "false")
     }
 }
@@ -147,7 +147,7 @@ declare! {
         /// Labels from the daemon's configuration, which constraints read as `engine.labels.KEY`.
         pub labels: Labels,
         /// Generic resources from the daemon's configuration.
-        pub generic: Stocks,
+        pub generic: GenericResources,
         /// The names of devices in the machine's CDI files, as `KIND=NAME`.
         pub devices: BTreeSet<String>,
         /// The highest feature level that the daemon supports; 0 if it does not report one. See

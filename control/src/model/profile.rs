@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 /// In a line of `/etc/hosts`, the address of the container's own node, which Docker calls `host-gateway`. No
 /// machine has this address.
-pub const OWN_NODE: IpAddr = IpAddr::V4(Ipv4Addr::BROADCAST);
+pub const HOST_GATEWAY_ADDR: IpAddr = IpAddr::V4(Ipv4Addr::BROADCAST);
 
 declare! {
     /// The options of a container other than its image and command; none by default.
@@ -16,7 +16,7 @@ declare! {
         pub groups: Vec<String> [json "Groups"],
         /// Whether standard input stays open, for clients that attach.
         pub stdin: bool [json "OpenStdin"],
-        /// Entries for `/etc/hosts`: a name and its address, which may be [`OWN_NODE`](crate::model::OWN_NODE).
+        /// Entries for `/etc/hosts`: a name and its address, which may be [`HOST_GATEWAY_ADDR`](crate::model::HOST_GATEWAY_ADDR).
         pub hosts: Vec<(String, IpAddr)> [json "Hosts" by hosts],
         /// How names outside the cluster are resolved.
         pub dns: DnsConfig [wire dns_servers, dns_search, dns_options] [json "DNSConfig"],
@@ -101,7 +101,7 @@ impl Profile {
 
     /// `host-gateway` entries require a higher feature level than other entries of `/etc/hosts`.
     fn level_of_hosts(&self) -> u32 {
-        if self.hosts.iter().any(|(_, at)| *at == OWN_NODE) { 6 } else { 0 }
+        if self.hosts.iter().any(|(_, at)| *at == HOST_GATEWAY_ADDR) { 6 } else { 0 }
     }
 }
 

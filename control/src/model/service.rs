@@ -113,7 +113,7 @@ impl Service {
     pub const PREVIOUS_MAX: usize = 10;
 
     /// The current settings for replacing tasks: those for updates, or for rollbacks during one.
-    pub fn pace(&self) -> &UpdateConfig {
+    pub fn active_update_config(&self) -> &UpdateConfig {
         match &self.update_status {
             Some(status) if status.state.is_rollback() => &self.spec.rollback,
             Some(_) | None => &self.spec.update,

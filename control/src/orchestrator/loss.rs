@@ -13,7 +13,7 @@ impl State {
     /// task keeps it until it has certainly stopped, and is ended then. If only the service was changed to be
     /// fenced, the node does not stop the task by itself, and the task keeps the slot until the node is back.
     /// A task that waits for its node keeps it until the service's constraints exclude that node.
-    pub(crate) fn keeps_place(&self, task: &Task) -> bool {
+    pub(crate) fn keeps_slot(&self, task: &Task) -> bool {
         let keeps_it = |node: &Arc<Node>| node.status == NodeStatus::Down && !self.is_sent_away(task, node);
         task.has_begun()
             && self.home(task).is_some_and(keeps_it)
@@ -39,12 +39,11 @@ pub(super) fn explain(builder: &mut PlanBuilder, id: ServiceId) {
     if let Some(service) = builder.state().service(id).cloned() {
         placed.extend(builder.unsettled(&service).values().flatten().cloned());
     }
-    let says = |task: &Task| !task.note.is_empty() || builder.state().keeps_place(task);
+    let says = |task: &Task| !task.note.is_empty() || builder.state().keeps_slot(task);
     placed.retain(|task| task.is_live() && task.node.is_some() && says(task));
     placed.sort_by_key(|task| task.id);
     for task in placed {
-        let note = match builder.state().keeps_place(&task) && task.is_wanted() && task.slot.node().is_none()
-        {
+        let note = match builder.state().keeps_slot(&task) && task.is_wanted() && task.slot.node().is_none() {
             true => why(builder.state(), &task),
             false => String::new(),
         };

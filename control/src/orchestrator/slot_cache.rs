@@ -199,7 +199,7 @@ impl CachedService {
 fn is_settled(service: &Service, history: usize, tasks: &[Arc<Task>], now: Timestamp) -> bool {
     let mut live = tasks.iter().filter(|task| task.is_live());
     let (Some(task), None) = (live.next(), live.next()) else { return false };
-    let proved = |at: Timestamp| at.after(service.pace().rest()) <= now;
+    let proved = |at: Timestamp| at.after(service.active_update_config().rest()) <= now;
     (task.observed, task.desired) == (Observed::Running, Desired::Running)
         && task.node.is_some()
         && task.note.is_empty()

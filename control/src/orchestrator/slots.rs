@@ -64,7 +64,7 @@ fn best(tasks: &[Arc<Task>]) -> Option<&Arc<Task>> {
 /// new task has not run for long enough. If both would write to the same volume, the new task is only
 /// prepared, and the old one then stops first.
 fn overlap(builder: &mut PlanBuilder, service: &Service, present: &[Arc<Task>]) -> Option<Vec<Arc<Task>>> {
-    if service.pace().order != UpdateOrder::StartFirst {
+    if service.active_update_config().order != UpdateOrder::StartFirst {
         return None;
     }
     let outgoing = |task: &Arc<Task>| update::is_outgoing(builder.state(), service, task);
@@ -79,7 +79,7 @@ fn overlap(builder: &mut PlanBuilder, service: &Service, present: &[Arc<Task>]) 
         return Some(if may_begin { vec![new] } else { vec![old, new] });
     }
     let running_at = new.status.running_at.filter(|_| new.observed == Observed::Running);
-    match running_at.map(|at| at.after(service.pace().healthy_time)) {
+    match running_at.map(|at| at.after(service.active_update_config().healthy_time)) {
         Some(due) if due <= builder.now => None,
         Some(due) => {
             builder.hold(HoldSubject::Slot(service.id, new.slot), due, HoldReason::HealthyTime);
@@ -97,7 +97,7 @@ pub(super) fn refill(builder: &mut PlanBuilder, service: &Arc<Service>) {
         let mut filled = false;
         for task in tasks.iter().filter(|task| task.is_live() && task.is_wanted()) {
             if builder.state().is_lost(task) {
-                filled |= builder.state().keeps_place(task);
+                filled |= builder.state().keeps_slot(task);
                 continue;
             }
             if may_stay(builder.state(), task) {
@@ -151,8 +151,8 @@ pub(crate) fn has_finished(state: &State, service: &Service, tasks: &[Arc<Task>]
 /// for it to complete, it is a broken server, for example one that has daemonized itself.
 pub(crate) fn has_quit_early(state: &State, service: &Service, task: &Task) -> bool {
     let ran = |task: &Task| task.status.running_at.map(|since| task.status.at.since(since));
-    let is_early =
-        task.observed == Observed::Completed && ran(task).is_none_or(|ran| ran < service.pace().monitor);
+    let is_early = task.observed == Observed::Completed
+        && ran(task).is_none_or(|ran| ran < service.active_update_config().monitor);
     if !is_early || !service.may_complete() {
         return false;
     }
@@ -178,7 +178,7 @@ pub(super) fn release(builder: &mut PlanBuilder, id: ServiceId) {
         return;
     }
     let mut occupied = builder.state().occupied(id);
-    if service.pace().order == UpdateOrder::StartFirst {
+    if service.active_update_config().order == UpdateOrder::StartFirst {
         let state = builder.state();
         let collides = |task: &Task| {
             let next = |new: &Arc<Task>| new.slot == task.slot && new.id != task.id;

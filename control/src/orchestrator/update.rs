@@ -63,7 +63,7 @@ pub(super) fn roll(builder: &mut PlanBuilder, id: ServiceId) -> bool {
     leaving.sort_by_key(|slot| {
         (slot.runs() && !slot.tasks.iter().any(|task| task.is_kept_unhealthy()), slot.slot)
     });
-    let width = match service.pace().parallelism {
+    let width = match service.active_update_config().parallelism {
         0 => usize::MAX,
         width => width as usize,
     };
@@ -253,7 +253,8 @@ fn replace(builder: &mut PlanBuilder, service: &Service, leaving: &Leaving, task
     let is_bound =
         |task: &Arc<Task>| state.node_loss(task) == OnNodeLoss::Wait && volume_use::is_pinned(state, task);
     let stays = leaving.drained && leaving.tasks.iter().any(is_bound);
-    let overlaps = service.pace().order == UpdateOrder::StartFirst && leaving.runs() && !stays;
+    let overlaps =
+        service.active_update_config().order == UpdateOrder::StartFirst && leaving.runs() && !stays;
     for task in &leaving.tasks {
         if !(overlaps && task.observed == Observed::Running) {
             builder.dismiss(task);
@@ -290,7 +291,7 @@ fn is_busy(builder: &mut PlanBuilder, service: &Service, tasks: &[Arc<Task>]) ->
     }
     let running_at = new.status.running_at.filter(|_| new.observed == Observed::Running);
     let Some(running_at) = running_at else { return true };
-    let due = running_at.after(service.pace().rest());
+    let due = running_at.after(service.active_update_config().rest());
     if due > builder.now {
         builder.hold(HoldSubject::Slot(service.id, new.slot), due, HoldReason::UpdateDelay);
     }
@@ -300,7 +301,7 @@ fn is_busy(builder: &mut PlanBuilder, service: &Service, tasks: &[Arc<Task>]) ->
 /// Whether a task that must be replaced is on a lost node: it is replaced when the node is back.
 fn is_away(state: &State, service: &Service, all: &Slots) -> bool {
     let mut kept = all.values().flatten().filter(|task| task.is_live() && task.is_wanted());
-    kept.any(|task| state.keeps_place(task) && !is_current(state, service, task))
+    kept.any(|task| state.keeps_slot(task) && !is_current(state, service, task))
 }
 
 /// Whether the current spec has run in any slot. A rollback keeps the tasks that the update had not reached: their version
@@ -328,7 +329,7 @@ fn is_awaited(state: &State, all: &Slots, stalled: &BTreeSet<Slot>) -> bool {
 /// Whether the first tasks with a new spec are still in their monitor period. Until one of them has run long
 /// enough, no other slot is replaced.
 fn is_in_monitor_period(builder: &mut PlanBuilder, service: &Service, all: &Slots) -> bool {
-    let update_config = service.pace();
+    let update_config = service.active_update_config();
     if update_config.failure_action == FailureAction::Continue {
         return false;
     }
@@ -386,7 +387,7 @@ fn problem(
         builder.hold(HoldSubject::Service(service.id), due, HoldReason::Deadline);
         return None;
     }
-    let deadline = service.pace().progress_deadline;
+    let deadline = service.active_update_config().progress_deadline;
     let current = all.values().flatten().filter(|task| task.spec_version == service.spec_version);
     let waiting = current.filter(|task| task.is_live() && task.status.running_at.is_none());
     let waiting = waiting.min_by_key(|task| task.meta.number);
@@ -398,7 +399,7 @@ fn problem(
 
 /// When the update fails if no task starts before; `None` without a deadline.
 fn due(state: &State, service: &Service, status: &UpdateStatus, all: &Slots) -> Option<Timestamp> {
-    let update_config = service.pace();
+    let update_config = service.active_update_config();
     let firsts = || all.values().filter_map(|tasks| tasks.first());
     if update_config.progress_deadline.is_zero()
         || firsts().any(|task| data::moving(state, service, task).is_some())
@@ -447,7 +448,7 @@ fn too_many_failures<'a>(
     status: &UpdateStatus,
     all: &'a Slots,
 ) -> Option<&'a Arc<Task>> {
-    let update_config = service.pace();
+    let update_config = service.active_update_config();
     if update_config.failure_action == FailureAction::Continue {
         return None;
     }
@@ -465,7 +466,7 @@ fn too_many_failures<'a>(
 
 /// Whether a task exited within the monitor period, or keeps running although it has never become healthy.
 fn failed_early(state: &State, service: &Service, task: &Task) -> bool {
-    let monitor = service.pace().monitor;
+    let monitor = service.active_update_config().monitor;
     let early = task.status.running_at.is_none_or(|began| task.status.at.since(began) < monitor);
     match task.observed {
         Observed::Failed | Observed::Rejected => early,
@@ -552,7 +553,9 @@ fn end(
         .filter(|task| task.is_live() && task.spec_version == service.spec_version)
         .filter_map(|task| task.status.running_at)
         .max();
-    if let Some(due) = newest.map(|at| at.after(service.pace().monitor)).filter(|due| *due > builder.now) {
+    if let Some(due) =
+        newest.map(|at| at.after(service.active_update_config().monitor)).filter(|due| *due > builder.now)
+    {
         builder.hold(HoldSubject::Service(service.id), due, HoldReason::MonitorPeriod);
         return false;
     }
@@ -584,7 +587,10 @@ pub(crate) fn unblock(builder: &mut PlanBuilder) -> BTreeSet<ServiceId> {
         |task: &&Arc<Task>| task.observed == Observed::Pending && task.is_wanted() && !task.note.is_empty();
     for new in builder.state().unplaced().filter(waits) {
         let service = builder.state().service(new.service);
-        let Some(service) = service.filter(|s| s.pace().order == UpdateOrder::StartFirst) else { continue };
+        let Some(service) = service.filter(|s| s.active_update_config().order == UpdateOrder::StartFirst)
+        else {
+            continue;
+        };
         let old = builder.state().tasks_of(service.id).find(|old| {
             old.slot == new.slot
                 && old.id != new.id

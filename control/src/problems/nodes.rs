@@ -41,7 +41,7 @@ fn liveness_problem(state: &State, node: &Node, now: Timestamp) -> Option<Proble
         }
         NodeStatus::Down => {
             let waiting = state.tasks_on(node.id).filter(|task| {
-                task.is_live() && task.is_wanted() && task.slot.node().is_none() && state.keeps_place(task)
+                task.is_live() && task.is_wanted() && task.slot.node().is_none() && state.keeps_slot(task)
             });
             let text = match waiting.count() {
                 0 => "is not responding; its tasks are rescheduled on other nodes where possible".into(),
@@ -95,8 +95,8 @@ fn drain_problem(state: &State, node: &Node) -> Option<Problem> {
 }
 
 fn brake(state: &State, now: Timestamp) -> Option<Problem> {
-    let brake = liveness::brake_by(state, now).filter(|brake| brake.until.is_none())?;
-    let (silent, nodes, hold) = (brake.silent, brake.nodes, liveness::BRAKE_HOLD.as_secs());
+    let brake = liveness::rescheduling_pause_from_state(state, now).filter(|brake| brake.until.is_none())?;
+    let (silent, nodes, hold) = (brake.silent, brake.nodes, liveness::RESCHEDULING_PAUSE.as_secs());
     let suspects = || state.nodes().filter(|node| node.status == NodeStatus::Suspect);
     // After a restore, nodes only return if an administrator rejoins them.
     let (text, command) = match suspects().any(|node| is_dropped_from_raft(node)) {

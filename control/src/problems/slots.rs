@@ -90,7 +90,7 @@ impl<'a> SlotInspector<'a> {
         if let Some(problem) = next.and_then(|task| self.unschedulable(task)) {
             return Some(problem);
         }
-        if let Some(pinned) = wanted().rfind(|task| next.is_none() && self.state.keeps_place(task)) {
+        if let Some(pinned) = wanted().rfind(|task| next.is_none() && self.state.keeps_slot(task)) {
             return self.pinned_to_lost_node(pinned);
         }
         if is_given_up(service, tasks) {

@@ -5,7 +5,7 @@ use crate::level;
 use crate::model::{Mount, Service, VolumeScope, VolumeState};
 use crate::state::State;
 use crate::volume_use::{is_standalone, list, runs_on_one_node};
-use crate::volumes::{Listed, inventory};
+use crate::volumes::{VolumeListing, inventory};
 use std::collections::BTreeSet;
 
 const LIST: &str = "rswarm volume ls --cluster";
@@ -18,7 +18,7 @@ pub(super) fn problems(state: &State) -> Vec<Problem> {
     of_volumes.chain(state.services().filter_map(|service| unpinned(state, service))).collect()
 }
 
-fn of_volume(state: &State, listed: &Listed) -> Vec<Problem> {
+fn of_volume(state: &State, listed: &VolumeListing) -> Vec<Problem> {
     let Some(volume) = &listed.volume else { return Vec::new() };
     let (what, name) = (volume.describe(), &volume.name);
     let host = |node| state.node(node).map(|node| node.hostname.as_str());

@@ -4,7 +4,7 @@ use super::{Inspector, RouteProblem, exposure};
 use crate::certificates;
 use crate::http::{self, Routed};
 use crate::ids::ServiceId;
-use crate::model::{ORDERED_LABEL, Service, Settings};
+use crate::model::{ACME_LABEL, Service, Settings};
 use crate::state::State;
 use rswarm_routes::{Middleware, Route, labels};
 use std::collections::BTreeSet;
@@ -28,7 +28,7 @@ pub fn service_warnings(state: &State, id: ServiceId) -> Vec<String> {
     warnings
         .extend(gaps.filter(|(names, _)| names.contains(&service.spec.name.as_str())).map(|(_, text)| text));
     let Some(routed) = all.iter().find(|routed| routed.service.id == id) else { return warnings };
-    let has_own = state.contents().any(|it| it.is_certificate() && !it.labels.contains_key(ORDERED_LABEL));
+    let has_own = state.contents().any(|it| it.is_certificate() && !it.labels.contains_key(ACME_LABEL));
     let uncertified = routed.routes.iter().filter(|it| it.requires_tls() && !has_own).filter_map(|route| {
         let host = certificates::name_of(route).filter(|host| state.certificate(host).is_none())?;
         let reason = certificates::issuer(state, settings, &host).err()?;

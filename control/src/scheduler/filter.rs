@@ -91,7 +91,7 @@ pub(super) fn full(
     if wanted.memory_bytes > capacity.free.memory_bytes {
         return Some(Refusal::Memory);
     }
-    let left = |kind| capacity.generic.get(kind).map_or(0, crate::model::Stock::len);
+    let left = |kind| capacity.generic.get(kind).map_or(0, crate::model::GenericResource::len);
     if let Some((kind, _)) = spec.resources.generic.iter().find(|(kind, count)| **count > left(*kind)) {
         return Some(Refusal::Generic(kind.clone()));
     }
@@ -165,8 +165,8 @@ fn miss(refusal: &Refusal, capacity: &NodeCapacity, spec: &TaskSpec) -> Option<(
         }
         Refusal::Generic(kind) => {
             let requested = spec.resources.generic.get(kind).copied().unwrap_or(0);
-            let missing =
-                requested - capacity.generic.get(kind).map_or(0, crate::model::Stock::len).min(requested);
+            let missing = requested
+                - capacity.generic.get(kind).map_or(0, crate::model::GenericResource::len).min(requested);
             (8, share(missing, requested), format!("{host} lacks {missing} {kind}"))
         }
         Refusal::HostPort(port) => (9, 0, format!("{host} has port {port} in use")),

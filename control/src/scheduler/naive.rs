@@ -89,7 +89,9 @@ fn ports(state: &State, task: &Task) -> BTreeSet<(u16, Protocol)> {
 
 /// The names of a kind that no task on the node holds.
 fn free_names(state: &State, node: &Node, kind: &str) -> BTreeSet<String> {
-    let Some(Stock::Named(names)) = node.description.generic.get(kind) else { return BTreeSet::new() };
+    let Some(GenericResource::Named(names)) = node.description.generic.get(kind) else {
+        return BTreeSet::new();
+    };
     let mut names = names.clone();
     for task in held(state, node.id) {
         names.retain(|name| !task.claims.get(kind).is_some_and(|claimed| claimed.contains(name)));
@@ -98,7 +100,8 @@ fn free_names(state: &State, node: &Node, kind: &str) -> BTreeSet<String> {
 }
 
 fn claims(state: &State, node: &Node, task: &Task) -> Claims {
-    let named = |kind: &&String| matches!(node.description.generic.get(*kind), Some(Stock::Named(_)));
+    let named =
+        |kind: &&String| matches!(node.description.generic.get(*kind), Some(GenericResource::Named(_)));
     let kinds = task.spec.resources.generic.keys().filter(named);
     let first = |kind: &String| {
         let count = task.spec.resources.generic[kind] as usize;
@@ -117,8 +120,8 @@ fn can(state: &State, node: &Node, task: &Task) -> bool {
     let generic =
         task.spec.resources.generic.iter().all(|(kind, count)| match node.description.generic.get(kind) {
             None => false,
-            Some(Stock::Named(_)) => free_names(state, node, kind).len() as u64 >= *count,
-            Some(Stock::Count(there)) => {
+            Some(GenericResource::Named(_)) => free_names(state, node, kind).len() as u64 >= *count,
+            Some(GenericResource::Count(there)) => {
                 let used: u64 = held.iter().filter_map(|task| task.spec.resources.generic.get(kind)).sum();
                 used + count <= *there
             }

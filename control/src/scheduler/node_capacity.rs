@@ -2,7 +2,8 @@
 
 use crate::ids::{ServiceId, TaskId};
 use crate::model::{
-    Claims, Node, Observed, PortMode, Protocol, Resources, Service, Stock, Stocks, Task, TaskSpec,
+    Claims, GenericResource, GenericResources, Node, Observed, PortMode, Protocol, Resources, Service, Task,
+    TaskSpec,
 };
 use crate::state::State;
 use crate::time::Timestamp;
@@ -41,7 +42,7 @@ pub(super) struct NodeCapacity {
     pub(super) free: Resources,
     /// The reserved resources, which may exceed the node's capacity.
     used: Resources,
-    pub(super) generic: Stocks,
+    pub(super) generic: GenericResources,
     /// Number of tasks that are not being stopped.
     pub(super) total: u32,
     pub(super) by_service: BTreeMap<ServiceId, u32>,
@@ -114,8 +115,8 @@ impl NodeCapacity {
         self.update_free();
         for (kind, count) in &spec.resources.generic {
             match self.generic.get_mut(kind) {
-                Some(Stock::Count(left)) => *left = left.saturating_sub(*count),
-                Some(Stock::Named(names)) => {
+                Some(GenericResource::Count(left)) => *left = left.saturating_sub(*count),
+                Some(GenericResource::Named(names)) => {
                     let held = claims.get(kind);
                     names.retain(|name| held.is_none_or(|held| !held.contains(name)));
                 }
@@ -132,10 +133,10 @@ impl NodeCapacity {
         self.update_free();
         for (kind, count) in &spec.resources.generic {
             match (self.generic.get_mut(kind), self.node.description.generic.get(kind)) {
-                (Some(Stock::Count(left)), Some(Stock::Count(all))) => {
+                (Some(GenericResource::Count(left)), Some(GenericResource::Count(all))) => {
                     *left = left.saturating_add(*count).min(*all);
                 }
-                (Some(Stock::Named(names)), Some(Stock::Named(all))) => {
+                (Some(GenericResource::Named(names)), Some(GenericResource::Named(all))) => {
                     let held = claims.get(kind).into_iter().flatten();
                     names.extend(held.filter(|name| all.contains(*name)).cloned());
                 }
@@ -170,11 +171,11 @@ impl NodeCapacity {
     /// The named resources that a task would get: the first free ones.
     pub(super) fn claims(&self, spec: &TaskSpec) -> Claims {
         let claim = |(kind, count): (&String, &u64)| match self.generic.get(kind) {
-            Some(Stock::Named(names)) => {
+            Some(GenericResource::Named(names)) => {
                 let count = usize::try_from(*count).unwrap_or(usize::MAX);
                 Some((kind.clone(), names.iter().take(count).cloned().collect()))
             }
-            Some(Stock::Count(_)) | None => None,
+            Some(GenericResource::Count(_)) | None => None,
         };
         spec.resources.generic.iter().filter_map(claim).collect()
     }

@@ -35,7 +35,9 @@ pub(super) fn note_leaving(state: &State, capacities: &mut [NodeCapacity]) {
 }
 
 fn overlaps(state: &State, service: ServiceId) -> bool {
-    state.service(service).is_some_and(|service| service.pace().order == UpdateOrder::StartFirst)
+    state
+        .service(service)
+        .is_some_and(|service| service.active_update_config().order == UpdateOrder::StartFirst)
 }
 
 impl NodeSet {

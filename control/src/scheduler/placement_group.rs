@@ -6,12 +6,12 @@ use crate::ids::NodeId;
 use crate::model::{Node, Task, VolumeKind, VolumeState};
 use crate::plan::PlanBuilder;
 use crate::state::State;
-use crate::volume_use::{self, Index, Unit, list};
+use crate::volume_use::{self, Index, VolumeSlot, list};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Why a node cannot run all of these slots, including those that have no task yet.
-pub(crate) fn obstacle(state: &State, units: &[&Unit], node: &Arc<Node>) -> Option<String> {
+pub(crate) fn obstacle(state: &State, units: &[&VolumeSlot], node: &Arc<Node>) -> Option<String> {
     let host = &node.hostname;
     if !node.accepts_tasks() {
         return Some(format!("{host} takes no tasks"));

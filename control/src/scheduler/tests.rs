@@ -102,7 +102,7 @@ fn rule(name: &str, nodes: &str, services: &[&str], outcome: Expect) {
 fn equip(node: &mut Node, part: &str) {
     match (part.strip_suffix('+'), part.parse::<Taint>()) {
         (Some(stock), _) => {
-            let mut all = stock_texts(&node.description.generic);
+            let mut all = format_generic_resources(&node.description.generic);
             all.push(stock.into());
             node.description.generic = stocks(&all).expect("a stock");
         }
@@ -130,7 +130,7 @@ fn set(task: &mut TaskSpec, option: &str) {
         "fill" => placement.filling = Some(Filling::BinPack).filter(|_| value == "binpack"),
         "memory" => task.resources.reservations.memory_bytes = value.parse::<u64>().expect("MiB") * MIB,
         "generic" => {
-            let need: Need = value.parse().expect("a need");
+            let need: GenericResourceRequest = value.parse().expect("a need");
             task.resources.generic.insert(need.kind, need.count);
         }
         "device" => task.containers[0].profile.devices.push(Device::named(value)),

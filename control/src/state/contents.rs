@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a new payload may stay unreferenced before it is dropped.
-pub const UNNAMED_FOR: Duration = Duration::from_secs(600);
+pub const UNREFERENCED_PAYLOAD_TTL: Duration = Duration::from_secs(600);
 
 /// Maximum total size of unreferenced payloads; the oldest are dropped early. Each manager holds them in memory,
 /// including those of rejected requests.
@@ -118,7 +118,7 @@ impl State {
         unreferenced.sort_by_key(|payload| Reverse(payload.number));
         let mut remaining_bytes = UNREFERENCED_BYTES_MAX;
         for payload in unreferenced {
-            let due = payload.added_at.after(UNNAMED_FOR);
+            let due = payload.added_at.after(UNREFERENCED_PAYLOAD_TTL);
             let waits = due > now && !dropped.contains(&payload.id);
             match remaining_bytes.checked_sub(payload.bytes.0.len()).filter(|_| waits) {
                 Some(left) => {

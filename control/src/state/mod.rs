@@ -2,7 +2,6 @@
 //!
 //! Its maps are persistent data structures, so a clone is a snapshot and costs almost nothing.
 
-mod answer;
 mod apply;
 mod certificates;
 mod change;
@@ -13,15 +12,16 @@ mod indexes;
 mod level;
 mod releases;
 mod requests;
+mod response;
 mod snapshot;
 mod tables;
 mod volumes;
 
-pub use answer::Answer;
 pub(crate) use apply::Turn;
 pub use change::{Change, NewTask, Proposal, Report, Rollback};
-pub use contents::UNNAMED_FOR;
-pub use requests::{NotARequestId, REQUEST_RETENTION, RETAINED_REQUESTS_MAX, RequestId, Requests};
+pub use contents::UNREFERENCED_PAYLOAD_TTL;
+pub use requests::{ParseRequestIdError, REQUEST_RETENTION, RETAINED_REQUESTS_MAX, RequestId, Requests};
+pub use response::Answer;
 pub use snapshot::Snapshot;
 
 use crate::ids::*;
@@ -178,7 +178,7 @@ impl State {
     }
 
     /// When a request was applied, if it is still stored.
-    pub fn answered_at(&self, request: RequestId) -> Option<Timestamp> {
+    pub fn request_applied_at(&self, request: RequestId) -> Option<Timestamp> {
         self.requests.time(request)
     }
 
@@ -303,7 +303,7 @@ impl State {
 
     /// Whether the two states may differ in more than tasks. The comparison only looks at pointers, so `true`
     /// may be wrong.
-    pub fn differs_beside_tasks(&self, other: &Self) -> bool {
+    pub fn differs_outside_tasks(&self, other: &Self) -> bool {
         let same_cluster = match (&self.cluster, &other.cluster) {
             (Some(one), Some(other)) => Arc::ptr_eq(one, other),
             (one, other) => one.is_none() && other.is_none(),

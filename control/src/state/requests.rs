@@ -30,15 +30,15 @@ impl fmt::Debug for RequestId {
 /// The error for an invalid request ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a request ID must be 32 hexadecimal digits")]
-pub struct NotARequestId;
+pub struct ParseRequestIdError;
 
 impl FromStr for RequestId {
-    type Err = NotARequestId;
+    type Err = ParseRequestIdError;
 
-    fn from_str(text: &str) -> Result<Self, NotARequestId> {
+    fn from_str(text: &str) -> Result<Self, ParseRequestIdError> {
         let digits = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         let number = digits.then(|| u128::from_str_radix(text, 16).ok()).flatten();
-        number.map(Self).ok_or(NotARequestId)
+        number.map(Self).ok_or(ParseRequestIdError)
     }
 }
 
@@ -133,7 +133,7 @@ mod tests {
         let id = RequestId(0xabc);
         assert_eq!(id.to_string().parse(), Ok(id));
         for bad in ["", "abc", &"g".repeat(32), &"0".repeat(33), "+0000000000000000000000000000abc"] {
-            assert_eq!(bad.parse::<RequestId>(), Err(NotARequestId), "{bad}");
+            assert_eq!(bad.parse::<RequestId>(), Err(ParseRequestIdError), "{bad}");
         }
     }
 }

@@ -19,7 +19,7 @@ const NAMES_MAX: usize = 5;
 pub(crate) type Copies = [(NodeId, VolumeCopy)];
 
 /// A slot that uses volumes.
-pub(crate) struct Unit {
+pub(crate) struct VolumeSlot {
     pub(crate) service: Arc<Service>,
     pub(crate) slot: Slot,
     /// The slot's tasks, oldest first.
@@ -28,7 +28,7 @@ pub(crate) struct Unit {
     pub(crate) uses: Vec<Use>,
 }
 
-impl Unit {
+impl VolumeSlot {
     /// Whether the slot has or will have a task. The slot of a service with no replicas, or of a container that has
     /// exited, does not affect where its volumes are placed.
     pub(crate) fn is_active(&self) -> bool {
@@ -76,7 +76,7 @@ impl Unit {
 /// The users and the copies of all volumes.
 #[derive(Default)]
 pub(crate) struct Index {
-    pub(crate) units: Vec<Unit>,
+    pub(crate) units: Vec<VolumeSlot>,
     /// For each volume, the positions of its units and of their uses.
     users: BTreeMap<String, Vec<(usize, usize)>>,
     copies: BTreeMap<String, Vec<(NodeId, VolumeCopy)>>,
@@ -118,7 +118,7 @@ impl Index {
         self.copies.keys()
     }
 
-    pub(crate) fn users(&self, name: &str) -> impl Iterator<Item = (&Unit, &Use)> + Clone + use<'_> {
+    pub(crate) fn users(&self, name: &str) -> impl Iterator<Item = (&VolumeSlot, &Use)> + Clone + use<'_> {
         let users = self.users.get(name).into_iter().flatten();
         users.map(|(unit, used)| (&self.units[*unit], &self.units[*unit].uses[*used]))
     }
@@ -134,7 +134,7 @@ impl Index {
 
     /// The placement group of a volume: its active members, their other volumes that have one current copy, the
     /// members of those, and so on.
-    pub(crate) fn group(&self, state: &State, name: &str) -> (Vec<&Unit>, BTreeSet<String>) {
+    pub(crate) fn group(&self, state: &State, name: &str) -> (Vec<&VolumeSlot>, BTreeSet<String>) {
         self.group_by(name, |used| state.volume(&used.name).is_some_and(|it| it.scope == VolumeScope::Single))
     }
 
@@ -143,7 +143,7 @@ impl Index {
         &self,
         name: &str,
         links: impl Fn(&Use) -> bool,
-    ) -> (Vec<&Unit>, BTreeSet<String>) {
+    ) -> (Vec<&VolumeSlot>, BTreeSet<String>) {
         let (mut units, mut names) = (BTreeSet::new(), BTreeSet::from([name.to_owned()]));
         let mut open = vec![name];
         while let Some(name) = open.pop() {
@@ -189,7 +189,7 @@ impl Index {
             for (position, used) in uses.iter().enumerate() {
                 self.users.entry(used.name.clone()).or_default().push((self.units.len(), position));
             }
-            self.units.push(Unit { service: service.clone(), slot, tasks, uses });
+            self.units.push(VolumeSlot { service: service.clone(), slot, tasks, uses });
         }
     }
 
@@ -200,8 +200,8 @@ impl Index {
 }
 
 /// Why these slots can never run on one node, although each can run somewhere.
-pub(crate) fn contradiction(state: &State, units: &[&Unit]) -> Option<String> {
-    let services: BTreeMap<&str, &Unit> =
+pub(crate) fn contradiction(state: &State, units: &[&VolumeSlot]) -> Option<String> {
+    let services: BTreeMap<&str, &VolumeSlot> =
         units.iter().map(|unit| (unit.service.spec.name.as_str(), *unit)).collect();
     if services.len() < 2 {
         return None;

@@ -2,7 +2,7 @@
 
 mod index;
 
-pub(crate) use index::{Copies, Index, Unit, contradiction, list};
+pub(crate) use index::{Copies, Index, VolumeSlot, contradiction, list};
 
 use crate::ids::NodeId;
 use crate::level;

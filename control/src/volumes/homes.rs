@@ -10,7 +10,7 @@ use crate::model::{
 use crate::plan::PlanBuilder;
 use crate::state::State;
 use crate::time::Timestamp;
-use crate::volume_use::{Copies, Index, Unit, contradiction, has_run, is_standalone};
+use crate::volume_use::{Copies, Index, VolumeSlot, contradiction, has_run, is_standalone};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -142,7 +142,7 @@ impl Facts<'_> {
             VolumeState::Conflicted | VolumeState::Lost => false,
         };
         // A new service may reuse a name on another node. A stack or an update that would do so is rejected.
-        let is_new = |unit: &Unit| {
+        let is_new = |unit: &VolumeSlot| {
             let is_checked = unit.service.declaration.is_some() || unit.service.revision > 1;
             (!is_checked || volume.kind == VolumeKind::HostPath)
                 && unit.tasks.iter().all(|task| task.node.is_none())
@@ -162,7 +162,7 @@ impl Facts<'_> {
     fn is_split(&self, volume: &Volume) -> bool {
         let home = volume.home.and_then(|home| self.state.node(home));
         let is_away =
-            |unit: &Unit| is_standalone(&unit.service) && home.is_some_and(|home| !unit.allows(home));
+            |unit: &VolumeSlot| is_standalone(&unit.service) && home.is_some_and(|home| !unit.allows(home));
         self.members().any(is_away)
             && self.index.users(self.name).any(|(unit, _)| !is_standalone(&unit.service))
             || contradiction(self.state, &self.index.group(self.state, self.name).0).is_some()
@@ -249,7 +249,7 @@ impl Facts<'_> {
     fn fails_over(&self, volume: &Volume, home: &Node) -> bool {
         let writers = self.writers();
         let may_write =
-            |unit: &&Unit| unit.tasks_with(self.state, self.name).any(|task| self.state.may_run(task));
+            |unit: &&VolumeSlot| unit.tasks_with(self.state, self.name).any(|task| self.state.may_run(task));
         let is_barred = match home.status {
             NodeStatus::Down => !writers.iter().any(may_write),
             _ => moves::must_leave(&writers, home) && moves::obstacle(self.state, volume).is_some(),
@@ -328,7 +328,7 @@ impl Facts<'_> {
         };
         volume.stale.retain(|copy| is_there(copy.node, copy.generation));
         let is_healthy = || {
-            let serves = |unit: &Unit| {
+            let serves = |unit: &VolumeSlot| {
                 unit.service.spec.mode.is_job()
                     || unit.tasks.iter().any(|task| task.is_live() && task.serves())
             };
@@ -355,7 +355,7 @@ impl Facts<'_> {
                 || has_no_data && volume.notice.is_empty() && self.copies.iter().all(is_removed))
     }
 
-    fn members(&self) -> impl Iterator<Item = &Unit> {
+    fn members(&self) -> impl Iterator<Item = &VolumeSlot> {
         self.index
             .users(self.name)
             .filter(|(unit, used)| used.member && unit.is_active())
@@ -363,7 +363,7 @@ impl Facts<'_> {
     }
 
     /// The members that write. Containers of `rswarm run` are included only if no service writes.
-    fn writers(&self) -> Vec<&Unit> {
+    fn writers(&self) -> Vec<&VolumeSlot> {
         let all =
             self.index.users(self.name).filter(|(_, used)| used.member && used.writes).map(|(unit, _)| unit);
         let (standalone, services): (Vec<_>, Vec<_>) = all.partition(|unit| is_standalone(&unit.service));

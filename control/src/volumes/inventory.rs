@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 /// A volume with its copies and users.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listed {
+pub struct VolumeListing {
     /// The volume's name.
     pub name: String,
     /// Its record. There is none until a service that runs on one node writes to it.
@@ -22,7 +22,7 @@ pub struct Listed {
     pub services: Vec<String>,
 }
 
-impl Listed {
+impl VolumeListing {
     /// Whether a copy holds files that no task will get, and that nobody has decided on.
     pub fn is_forgotten(&self, node: NodeId, copy: &VolumeCopy) -> bool {
         let Some(volume) = self.volume.as_ref().filter(|volume| volume.kind.is_managed()) else {
@@ -50,10 +50,10 @@ impl Listed {
 }
 
 /// All volumes that have a record or a copy, by name.
-pub fn inventory(state: &State) -> Vec<Listed> {
+pub fn inventory(state: &State) -> Vec<VolumeListing> {
     let index = Index::new(state);
     let names: BTreeSet<&String> = index.copied().chain(state.volume_map().keys()).collect();
-    let listed = names.into_iter().map(|name| Listed {
+    let listed = names.into_iter().map(|name| VolumeListing {
         name: name.clone(),
         volume: state.volume(name).cloned(),
         copies: index
@@ -84,7 +84,7 @@ pub(crate) fn needed_on(state: &State, node: NodeId) -> Vec<(Arc<Volume>, Vec<St
 /// Describes the data that a node takes with it when it leaves the cluster. `after` is the state without the node.
 pub fn left_behind(before: &State, after: &State, node: NodeId) -> Vec<String> {
     let Some(host) = before.node(node).map(|node| &node.hostname) else { return Vec::new() };
-    let describe = |listed: Listed| {
+    let describe = |listed: VolumeListing| {
         let is_here = |(on, copy): &(NodeId, VolumeCopy)| {
             *on == node && copy.location == CopyLocation::Active && !copy.empty
         };
@@ -136,14 +136,14 @@ pub fn holder(state: &State, name: &str) -> Result<Arc<Node>, Refused> {
     }
 }
 
-pub(crate) fn find(state: &State, name: &str) -> Result<Listed, Refused> {
+pub(crate) fn find(state: &State, name: &str) -> Result<VolumeListing, Refused> {
     inventory(state).into_iter().find(|listed| listed.name == name).ok_or_else(|| {
         Refused::NotFound(format!("no such volume: {}; `rswarm volume ls --cluster` lists them", shown(name)))
     })
 }
 
 /// The volumes that services outside the set of `owner` reference, even services without tasks.
-pub fn needed_beside(state: &State, owner: &str) -> Vec<String> {
+pub fn needed_outside(state: &State, owner: &str) -> Vec<String> {
     let is_other = |name: &String| {
         state.service_named(name).is_some_and(|it| it.declaration.as_ref().is_none_or(|it| it.owner != owner))
     };

@@ -10,7 +10,7 @@ pub(crate) mod moves;
 mod warnings;
 
 pub use crate::model::VOLUMES_MAX;
-pub use inventory::{Listed, holder, inventory, left_behind, moving_with, needed_beside};
+pub use inventory::{VolumeListing, holder, inventory, left_behind, moving_with, needed_outside};
 pub(crate) use inventory::{find, needed_on};
 pub use warnings::missed;
 pub(crate) use warnings::warnings;

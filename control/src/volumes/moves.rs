@@ -13,7 +13,7 @@ use crate::plan::PlanBuilder;
 use crate::scheduler::placement_group;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
-use crate::volume_use::{Index, Unit, list};
+use crate::volume_use::{Index, VolumeSlot, list};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -135,7 +135,7 @@ pub(crate) fn aborted(volume: Volume) -> Volume {
 }
 
 /// Whether these members cannot stay on a node. Those that fail over also leave a drained node by themselves.
-pub(super) fn must_leave(units: &[&Unit], node: &Node) -> bool {
+pub(super) fn must_leave(units: &[&VolumeSlot], node: &Node) -> bool {
     let is_drained = node.availability == Availability::Drain && !units.is_empty();
     units.iter().any(|unit| !unit.allows(node)) || is_drained && units.iter().all(|unit| unit.fails_over())
 }
@@ -175,14 +175,14 @@ fn delay(state: &State, index: &Index, volume: &Volume) -> Option<String> {
     }
 }
 
-fn target_obstacle(state: &State, units: &[&Unit], target: &Arc<Node>) -> Option<String> {
+fn target_obstacle(state: &State, units: &[&VolumeSlot], target: &Arc<Node>) -> Option<String> {
     too_old(target).or_else(|| placement_group::obstacle(state, units, target))
 }
 
 /// The node that has some of the volumes already, or else the one with the fewest tasks.
 fn choose_target<'a>(
     state: &'a State,
-    units: &[&Unit],
+    units: &[&VolumeSlot],
     volumes: &[&Arc<Volume>],
 ) -> Result<&'a Arc<Node>, String> {
     let homes: BTreeSet<NodeId> = volumes.iter().filter_map(|volume| volume.home).collect();
@@ -205,7 +205,7 @@ fn choose_target<'a>(
 }
 
 /// Whether a slot has a task that waits for a node, or one that is about to be replaced.
-fn wants_node(state: &State, unit: &Unit) -> bool {
+fn wants_node(state: &State, unit: &VolumeSlot) -> bool {
     let is_paused = unit.service.update_status.as_ref().is_some_and(|status| status.state.is_paused());
     let leaves = |task: &Arc<Task>| {
         let is_barred = state.home(task).is_some_and(|node| must_leave(&[unit], node));

@@ -9,7 +9,7 @@ use crate::model::{
 use crate::scheduler::{Claim, claims, may_hold};
 use crate::state::State;
 use crate::template::Placeholders;
-use crate::volume_use::{self, Index, Unit, Use, contradiction, list};
+use crate::volume_use::{self, Index, Use, VolumeSlot, contradiction, list};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
@@ -98,7 +98,7 @@ fn discarded(state: &State, service: &Service) -> Vec<String> {
     warnings
 }
 
-fn of_use(state: &State, index: &Index, unit: &Unit, used: &Use) -> Option<String> {
+fn of_use(state: &State, index: &Index, unit: &VolumeSlot, used: &Use) -> Option<String> {
     let (service, name) = (&unit.service.spec.name, &used.name);
     let volume = state.volume(name);
     if !used.member {

@@ -247,7 +247,7 @@ fn new_versions_of_files_are_sent_to_running_tasks() {
     check(worker.assign(&with(1)), expect![""]);
     check(worker.assign(&with(2)), expect!["retune 1"]);
     check(worker.assign(&with(2)), expect![""]);
-    worker.observe(T1, Observation::Untuned("no memory".into()));
+    worker.observe(T1, Observation::UpdateRejected("no memory".into()));
     assert_eq!(worker.reports()[0].error, "has not been given the limits and files asked for: no memory");
 }
 
@@ -259,7 +259,7 @@ fn refused_limits_are_reported_once_and_retried_with_growing_delays() {
         Arc::make_mut(&mut task.spec).resources.limits.memory_bytes = memory_bytes;
         assigned([task])
     };
-    let refusal = || Observation::Untuned("too much is in use".into());
+    let refusal = || Observation::UpdateRejected("too much is in use".into());
     let error = |worker: &Worker| worker.reports()[0].error.clone();
     let mut worker = running();
     check(worker.assign(&with(9)), expect!["retune 1"]);
@@ -272,11 +272,11 @@ fn refused_limits_are_reported_once_and_retried_with_growing_delays() {
     check(worker.observe(T1, refusal()), expect!["retune 1 after 60s"]);
     // Different limits replace the refused ones at once, and a refusal is reported again.
     check(worker.assign(&with(10)), expect!["retune 1"]);
-    check(worker.observe(T1, Observation::Untuned("no such disk".into())), expect!["report 1 running, retune 1 after 2s"]);
+    check(worker.observe(T1, Observation::UpdateRejected("no such disk".into())), expect!["report 1 running, retune 1 after 2s"]);
     assert_eq!(error(&worker), "has not been given the limits asked for: no such disk");
-    check(worker.observe(T1, Observation::Retuned), expect!["report 1 running"]);
+    check(worker.observe(T1, Observation::UpdatedInPlace), expect!["report 1 running"]);
     assert_eq!(error(&worker), "");
-    check(worker.observe(T1, Observation::Retuned), expect![""]);
+    check(worker.observe(T1, Observation::UpdatedInPlace), expect![""]);
     // A task that is no longer wanted gets no new limits.
     check(worker.assign(&with(11)), expect!["retune 1"]);
     check(worker.assign(&assigned([started(task(1, Desired::Shutdown))])), expect!["stop 1 within 3s"]);

@@ -150,7 +150,7 @@ pub fn command(world: &mut World, words: &[&str], out: &mut String) -> Result<()
             let seen = match words[0] {
                 "healthy" => Observation::Healthy,
                 "unhealthy" => Observation::Unhealthy(said),
-                "ailing" => Observation::Ailing(said),
+                "ailing" => Observation::StartupProbeFailed(said),
                 "ready" => Observation::Ready,
                 _ => Observation::Unready(said),
             };
@@ -171,7 +171,9 @@ pub fn command(world: &mut World, words: &[&str], out: &mut String) -> Result<()
         "spare" => spare(world, out),
         "problems" => crate::why::problems(world, out),
         "brake" => {
-            if let Some(brake) = rswarm_control::liveness::brake_by(&world.state, world.now) {
+            if let Some(brake) =
+                rswarm_control::liveness::rescheduling_pause_from_state(&world.state, world.now)
+            {
                 say!(out, "  {} of {} nodes are silent", brake.silent, brake.nodes);
             }
         }

@@ -255,7 +255,8 @@ impl World {
     pub fn restore(&mut self, backup: &State) {
         let incarnation = self.state.cluster().expect("a cluster").incarnation + 1;
         let mut snapshot = backup.snapshot();
-        snapshot.next_number += rswarm_control::admission::number_leap(backup, self.now) + self.index;
+        snapshot.next_number +=
+            rswarm_control::admission::restore_number_offset(backup, self.now) + self.index;
         self.state = State::restore(snapshot);
         self.followers = [1, 7, 60].map(Follower::new);
         let (node, addr) = (self.node_named(FOUNDER), "10.9.0.1:2377".into());
@@ -515,7 +516,7 @@ impl World {
             | Observation::Degraded(_)
             | Observation::Ready
             | Observation::Unready(_)
-            | Observation::Ailing(_) => {}
+            | Observation::StartupProbeFailed(_) => {}
             _ => drop(machine.containers.insert(task, seen.clone())),
         }
         let effects = machine.worker.observe(task, seen);

@@ -4,7 +4,7 @@ use super::value::{Struct, Value};
 use super::{Keys as _, object};
 use crate::named::Named as _;
 use rswarm_control::model::NodeStatus;
-use rswarm_control::model::{Node, Stock, Stocks};
+use rswarm_control::model::{GenericResource, GenericResources, Node};
 
 /// The state of a manager, as the answering manager knows it.
 #[derive(Clone, Copy, Debug)]
@@ -64,17 +64,17 @@ pub fn node(node: &Node, manager: Option<Manager>, state: &str, root: &str) -> S
         .maybe("ManagerStatus", manager)
 }
 
-fn generic(stocks: &Stocks) -> Vec<Struct> {
+fn generic(stocks: &GenericResources) -> Vec<Struct> {
     let named = |kind: &String, value: &String| {
         let one = Struct::new("NamedGenericResource").with("Kind", kind).with("Value", value);
         Struct::new("GenericResource").with("NamedResourceSpec", one)
     };
-    let stock = |(kind, stock): (&String, &Stock)| match stock {
-        Stock::Count(count) => {
+    let stock = |(kind, stock): (&String, &GenericResource)| match stock {
+        GenericResource::Count(count) => {
             let all = Struct::new("DiscreteGenericResource").with("Kind", kind).with("Value", *count);
             vec![Struct::new("GenericResource").with("DiscreteResourceSpec", all)]
         }
-        Stock::Named(names) => names.iter().map(|name| named(kind, name)).collect(),
+        GenericResource::Named(names) => names.iter().map(|name| named(kind, name)).collect(),
     };
     stocks.iter().flat_map(stock).collect()
 }

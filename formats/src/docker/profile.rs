@@ -74,7 +74,7 @@ pub(super) fn config_files(all: &[ContentFile]) -> Vec<Struct> {
 fn files([id, name]: [&'static str; 2], files: &[ContentFile]) -> Vec<Struct> {
     let file = |file: &ContentFile| {
         let place = Struct::new("ReferenceFileTarget")
-            .with("Name", file.shown_target())
+            .with("Name", file.display_target())
             .with("UID", file.uid.to_string())
             .with("GID", file.gid.to_string())
             .with("Mode", file.mode);

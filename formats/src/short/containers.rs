@@ -1,6 +1,6 @@
 //! Settings of single containers.
 
-use rswarm_control::model::{Device, OWN_NODE, Ulimit, Userns, cdi_name};
+use rswarm_control::model::{Device, HOST_GATEWAY_ADDR, Ulimit, Userns, cdi_name};
 use std::net::IpAddr;
 
 /// A label: `KEY=VALUE`, or `KEY` with an empty value.
@@ -26,12 +26,12 @@ const HOST_GATEWAY: &str = "host-gateway";
 
 /// The address in a line of `/etc/hosts`: an address, or `host-gateway`.
 pub fn host_address(text: &str) -> Option<IpAddr> {
-    if text == HOST_GATEWAY { Some(OWN_NODE) } else { text.parse().ok() }
+    if text == HOST_GATEWAY { Some(HOST_GATEWAY_ADDR) } else { text.parse().ok() }
 }
 
 /// The text that [`host_address`] reads.
 pub fn host_address_text(address: IpAddr) -> String {
-    if address == OWN_NODE { HOST_GATEWAY.into() } else { address.to_string() }
+    if address == HOST_GATEWAY_ADDR { HOST_GATEWAY.into() } else { address.to_string() }
 }
 
 /// A limit of processes: `NAME=SOFT[:HARD]`; -1 is no limit.
@@ -93,8 +93,11 @@ mod tests {
     fn settings_are_read() {
         let address = |text: &str| text.parse::<IpAddr>().expect("an address");
         assert_eq!(host("db:192.0.2.7"), Ok(("db".into(), address("192.0.2.7"))));
-        assert_eq!(host("host.docker.internal:host-gateway"), Ok(("host.docker.internal".into(), OWN_NODE)));
-        assert_eq!([OWN_NODE, address("::1")].map(host_address_text), ["host-gateway", "::1"]);
+        assert_eq!(
+            host("host.docker.internal:host-gateway"),
+            Ok(("host.docker.internal".into(), HOST_GATEWAY_ADDR))
+        );
+        assert_eq!([HOST_GATEWAY_ADDR, address("::1")].map(host_address_text), ["host-gateway", "::1"]);
         assert_eq!(host("six=[::1]"), Ok(("six".into(), address("::1"))));
         assert_eq!(ulimit("nofile=10:20"), Ok(("nofile".into(), Ulimit { soft: 10, hard: 20 })));
         let none = Ulimit { soft: Ulimit::UNLIMITED, hard: Ulimit::UNLIMITED };

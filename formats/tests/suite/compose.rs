@@ -3,9 +3,9 @@
 use proptest::prelude::*;
 use rswarm_control::admission::field_names;
 use rswarm_control::model::{
-    Condition, ContainerSpec, ContentFile, ContentKind, Device, EndpointMode, EnvVar, HealthTest, Mode,
-    Mount, OWN_NODE, OnChange, PortMode, PortSpec, Probe, Propagation, Protocol, RestartCondition, Seccomp,
-    ServiceSpec, Swap, TaskSpec, Ulimit, UpdateOrder, Userns, VolumeSpec,
+    Condition, ContainerSpec, ContentFile, ContentKind, Device, EndpointMode, EnvVar, HOST_GATEWAY_ADDR,
+    HealthTest, Mode, Mount, OnChange, PortMode, PortSpec, Probe, Propagation, Protocol, RestartCondition,
+    Seccomp, ServiceSpec, Swap, TaskSpec, Ulimit, UpdateOrder, Userns, VolumeSpec,
 };
 use rswarm_formats::compose::load::{load, write};
 use rswarm_formats::compose::{Loading, Options, keys, read};
@@ -190,7 +190,7 @@ const CONTAINER: &[Case] = &[
         container(s).profile.hosts = vec![("db".into(), "192.0.2.7".parse().expect("an address"))];
     }),
     ("extra_hosts: ['host.docker.internal:host-gateway']", |s| {
-        container(s).profile.hosts = vec![("host.docker.internal".into(), OWN_NODE)];
+        container(s).profile.hosts = vec![("host.docker.internal".into(), HOST_GATEWAY_ADDR)];
     }),
     ("gpus: all", |s| container(s).profile.devices = vec![Device::named("nvidia.com/gpu=all")]),
     ("group_add: [audio, 44]", |s| container(s).profile.groups = texts(&["audio", "44"])),

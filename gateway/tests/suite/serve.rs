@@ -1,7 +1,7 @@
 //! A gateway between clients and tasks, all on the loopback device.
 
-use rswarm_gateway::table::{Answer, Certificate, Service, Table, Task};
-use rswarm_gateway::{Call, Daemon, Gateway, NO_WAY, Patience, REACHED, Ways};
+use rswarm_gateway::table::{Certificate, HttpChallenge, Service, Table, Task};
+use rswarm_gateway::{Call, ClientTimeouts, Connector, Daemon, Gateway, REACHED, UNREACHABLE};
 use rswarm_routes::{BasicAuth, Middleware, Route};
 use rustls::RootCertStore;
 use rustls::pki_types::ServerName;
@@ -31,8 +31,8 @@ impl Drop for Door {
     }
 }
 
-async fn door(table: &Table, is_tls: bool, timeouts: Patience) -> Door {
-    door_of(Gateway::new(Ways::Direct, timeouts), table, is_tls).await
+async fn door(table: &Table, is_tls: bool, timeouts: ClientTimeouts) -> Door {
+    door_of(Gateway::new(Connector::Direct, timeouts), table, is_tls).await
 }
 
 async fn door_of(gateway: Arc<Gateway>, table: &Table, is_tls: bool) -> Door {
@@ -143,7 +143,7 @@ async fn a_request_reaches_the_service_of_its_route() {
     guarded.middlewares.push(Middleware::BasicAuth(BasicAuth { users, ..BasicAuth::default() }));
     let routes = vec![route("a.test/api", port), shut, guarded];
     let services = vec![service("web", routes, 1), service("idle", vec![route("idle.test", port)], 0)];
-    let door = door(&Table { services, ..Table::default() }, false, Patience::default()).await;
+    let door = door(&Table { services, ..Table::default() }, false, ClientTimeouts::default()).await;
     let answer = ask(&door, "GET /api/%78?y=1", "A.test").await;
     assert!(answer.starts_with("HTTP/1.1 200 OK\r\n"), "{answer}");
     for line in ["GET /api/x?y=1 HTTP/1.1\r\n", "host: A.test\r\n", "x-forwarded-for: 127.0.0.1\r\n"] {
@@ -168,10 +168,10 @@ async fn an_authority_gets_the_answer_for_a_host_whatever_its_route() {
     let (port, _) = tasks(&[Manner::Repeats]).await;
     let mut moved = route("a.test", port);
     moved.middlewares.push(Middleware::Blocked("auth@file".into()));
-    let answer = Answer { host: "a.test".into(), token: "x-7_Y".into(), text: "x-7_Y.thumb".into() };
+    let answer = HttpChallenge { host: "a.test".into(), token: "x-7_Y".into(), text: "x-7_Y.thumb".into() };
     let services = vec![service("web", vec![moved, route("b.test", port)], 1)];
     let table = Table { services, answers: vec![answer], ..Table::default() };
-    let door = door(&table, false, Patience::default()).await;
+    let door = door(&table, false, ClientTimeouts::default()).await;
     let told = ask(&door, "GET /.well-known/acme-challenge/x-7_Y", "a.test").await;
     assert!(told.starts_with("HTTP/1.1 200 ") && told.ends_with("\r\n\r\nx-7_Y.thumb\n"), "{told}");
     let told = ask(&door, "GET /.well-known/acme-challenge/x-7_Y", "b.test").await;
@@ -184,7 +184,7 @@ async fn an_authority_gets_the_answer_for_a_host_whatever_its_route() {
 async fn only_requests_that_tasks_may_see_twice_are_repeated() {
     let (port, seen) = tasks(&[Manner::Dies, Manner::Repeats]).await;
     let table = Table { services: vec![service("web", vec![route("a.test", port)], 2)], ..Table::default() };
-    let door = door(&table, false, Patience::default()).await;
+    let door = door(&table, false, ClientTimeouts::default()).await;
     let died = || seen[0].load(Ordering::SeqCst);
     while died() == 0 {
         assert!(ask(&door, "GET /", "a.test").await.starts_with("HTTP/1.1 200 "));
@@ -205,7 +205,7 @@ async fn a_request_without_a_way_to_its_task_goes_to_the_task_of_the_next_table(
     let daemon = UnixListener::bind(&socket).expect("a socket");
     let mut table =
         Table { services: vec![service("web", vec![route("a.test", 80)], 1)], ..Table::default() };
-    let gateway = Gateway::new(Ways::Daemon(Daemon::at(socket)), Patience::default());
+    let gateway = Gateway::new(Connector::Daemon(Daemon::at(socket)), ClientTimeouts::default());
     let door = door_of(gateway, &table, false).await;
     let next = Task { network: 1, address: Ipv4Addr::new(127, 0, 0, 2) };
     let serve = async {
@@ -224,7 +224,7 @@ async fn a_request_without_a_way_to_its_task_goes_to_the_task_of_the_next_table(
                 table.services[0].tasks = vec![next];
                 door.gateway.apply(&table);
             }
-            stream.write_u8(NO_WAY).await.expect("it listens");
+            stream.write_u8(UNREACHABLE).await.expect("it listens");
         }
     };
     let (answer, served) = tokio::join!(ask(&door, "POST /", "a.test"), timeout(SOON, serve));
@@ -238,7 +238,7 @@ async fn a_client_stays_with_its_task_by_a_cookie() {
     sticky.cookie = Some("home".into());
     let table =
         |tasks| Table { services: vec![service("web", vec![sticky.clone()], tasks)], ..Table::default() };
-    let door = door(&table(2), false, Patience::default()).await;
+    let door = door(&table(2), false, ClientTimeouts::default()).await;
     let ask = async |cookie: &str| {
         let stream = TcpStream::connect(door.port).await.expect("the gateway listens");
         let request =
@@ -265,7 +265,7 @@ async fn a_client_stays_with_its_task_by_a_cookie() {
 async fn a_tunnel_outlives_other_routes_and_its_own() {
     let (port, _) = tasks(&[Manner::Echoes]).await;
     let table = Table { services: vec![service("web", vec![route("a.test", port)], 1)], ..Table::default() };
-    let door = door(&table, false, Patience::default()).await;
+    let door = door(&table, false, ClientTimeouts::default()).await;
     let mut stream = TcpStream::connect(door.port).await.expect("the gateway listens");
     let request = "GET / HTTP/1.1\r\nhost: a.test\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\r\n";
     stream.write_all(request.as_bytes()).await.expect("it is sent");
@@ -289,7 +289,7 @@ async fn a_tunnel_outlives_other_routes_and_its_own() {
 
 #[tokio::test]
 async fn a_client_that_stops_within_a_head_is_left() {
-    let timeouts = Patience { header: Duration::from_millis(50), ..Patience::default() };
+    let timeouts = ClientTimeouts { header: Duration::from_millis(50), ..ClientTimeouts::default() };
     let door = door(&Table::default(), false, timeouts).await;
     let stream = TcpStream::connect(door.port).await.expect("the gateway listens");
     assert_eq!(exchange(stream, "GET / HTTP/1.1\r\nhost: a").await, "");
@@ -297,7 +297,7 @@ async fn a_client_that_stops_within_a_head_is_left() {
 
 #[tokio::test]
 async fn a_client_that_has_just_come_is_served_by_a_gateway_that_closes() {
-    let door = door(&Table::default(), false, Patience::default()).await;
+    let door = door(&Table::default(), false, ClientTimeouts::default()).await;
     let mut stream = TcpStream::connect(door.port).await.expect("the gateway listens");
     // It has accepted the connection once it answers another that came later.
     assert!(ask(&door, "GET /", "a.test").await.starts_with("HTTP/1.1 404 "));
@@ -316,7 +316,7 @@ async fn each_host_has_its_certificate() {
     let certificates = vec![Certificate { name: "a".into(), pem }];
     let services = vec![service("web", vec![route("a.test", port), route("b.test", port)], 1)];
     let table = Table { services, certificates, ..Table::default() };
-    let door = door(&table, true, Patience::default()).await;
+    let door = door(&table, true, ClientTimeouts::default()).await;
     let mut roots = RootCertStore::empty();
     roots.add(made.cert.der().clone()).expect("a certificate");
     let provider = Arc::new(rustls::crypto::ring::default_provider());

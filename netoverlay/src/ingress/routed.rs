@@ -42,7 +42,7 @@ pub struct RelayedStream(Stream);
 
 /// Why a connection to a task failed.
 #[derive(Debug, thiserror::Error)]
-pub enum Unreached {
+pub enum ReachError {
     /// The table names no such port.
     #[error("no route to this task and port")]
     Unknown,
@@ -60,7 +60,7 @@ pub enum Unreached {
     There,
 }
 
-impl Unreached {
+impl ReachError {
     /// Whether the task refused the connection. Otherwise it is currently unreachable.
     pub fn is_refusal(&self) -> bool {
         match self {
@@ -111,26 +111,26 @@ impl Ingress {
         &self,
         network: NetworkId,
         task: SocketAddrV4,
-    ) -> Result<Reached, Unreached> {
+    ) -> Result<Reached, ReachError> {
         let mut view = self.view.clone();
         // A daemon that has just started has no routes yet, although its gateway still has them.
         let has_routes = view.wait_for(|view| routed(&view.table, network, task.port()).next().is_some());
         let _ = timeout(CONNECT_TIMEOUT, has_routes).await;
-        let node = node_of(&self.view.borrow().table, network, task).ok_or(Unreached::Unknown)?;
+        let node = node_of(&self.view.borrow().table, network, task).ok_or(ReachError::Unknown)?;
         if let Some(connected) = self.reach_directly(network, task).await {
             return Ok(Reached::Here(connected));
         }
         let client = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         if node == self.node {
             let connected = timeout(CONNECT_TIMEOUT, self.connector.connect(network, client, task)).await;
-            return Ok(Reached::Here(connected.map_err(|_| Unreached::Silent)??));
+            return Ok(Reached::Here(connected.map_err(|_| ReachError::Silent)??));
         }
         let request = Request { protocol: Protocol::Tcp, network, target: task, client };
         let opened =
-            timeout(CONNECT_TIMEOUT, self.ask(&node, request)).await.map_err(|_| Unreached::Silent)?;
+            timeout(CONNECT_TIMEOUT, self.ask(&node, request)).await.map_err(|_| ReachError::Silent)?;
         let stream = opened.map_err(|error| match error {
-            Unreachable::Open(error) => Unreached::Cut(error),
-            Unreachable::Reset(_) | Unreachable::Refused => Unreached::There,
+            Unreachable::Open(error) => ReachError::Cut(error),
+            Unreachable::Reset(_) | Unreachable::Refused => ReachError::There,
         })?;
         Ok(Reached::There(RelayedStream(stream)))
     }

@@ -29,7 +29,7 @@ pub fn now() -> Timestamp {
 pub fn after(seen: Timestamp) -> Timestamp {
     let uptime = clock_gettime(ClockId::Boottime).tv_sec;
     let is_synchronized: &dyn Fn() -> bool =
-        &|| CAN_BE_SET_BACK.load(Ordering::Relaxed) && wall_clock::is_synchronised();
+        &|| CAN_BE_SET_BACK.load(Ordering::Relaxed) && wall_clock::is_synchronized();
     CLOCK.after(now(), Instant::now(), seen, (uptime < BOOT_WINDOW_SECS).then_some(is_synchronized))
 }
 

@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use rswarm_containers::cdi;
 use rswarm_containers::executor::UserIds;
 use rswarm_control::disk::Thresholds;
-use rswarm_control::model::{Labels, Stocks, stocks};
+use rswarm_control::model::{GenericResources, Labels, stocks};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -153,7 +153,7 @@ pub struct Config {
     /// The labels that constraints read as `engine.labels.KEY`.
     pub labels: Labels,
     /// The generic resources that this machine offers to tasks.
-    pub generic: Stocks,
+    pub generic: GenericResources,
     /// Per-registry settings, by "host" or "host:port".
     pub registries: BTreeMap<String, Registry>,
     /// The OpenTelemetry collector. If `None`, nothing is exported.

@@ -5,7 +5,7 @@ use crate::identity::ca;
 use anyhow::{Context as _, Result, ensure};
 use rswarm_control::admission::Refused;
 use rswarm_control::certificates;
-use rswarm_control::model::ORDERED_LABEL;
+use rswarm_control::model::ACME_LABEL;
 use rswarm_control::route_status::HostsCertificate;
 use rswarm_control::state::{Change, State};
 
@@ -17,7 +17,7 @@ pub fn all(state: &State) -> (Vec<HostsCertificate>, Vec<(String, String)>) {
     let (mut usable, mut unusable) = (Vec::new(), Vec::new());
     for content in state.contents().filter(|content| content.is_certificate()) {
         let Some(payload) = state.payload(content.current().1.payload) else { continue };
-        let is_renewed = content.labels.contains_key(ORDERED_LABEL);
+        let is_renewed = content.labels.contains_key(ACME_LABEL);
         // Loading a key is slow, so skip keys that the cluster generated itself.
         match parse(&content.name, &payload.bytes.0, is_renewed, !is_renewed) {
             Ok(certificate) => usable.push(certificate),

@@ -3,7 +3,7 @@
 use crate::host::HostServices;
 use rswarm_containers::cdi::Devices;
 use rswarm_control::level;
-use rswarm_control::model::{Description, Resources, Stock, Stocks};
+use rswarm_control::model::{Description, GenericResource, GenericResources, Resources};
 use rswarm_netoverlay::peer::Underlay;
 use rswarm_shim::huge_pages;
 
@@ -37,7 +37,7 @@ pub async fn describe(host_services: &HostServices, underlay: Underlay) -> Descr
             .map(|condition| condition.to_string())
             .into_iter()
             .chain(host_services.config.obsolete.iter().cloned())
-            .chain(devices.complaints.iter().cloned())
+            .chain(devices.warnings.iter().cloned())
             .chain(crate::supervisor::warning())
             .collect(),
         labels: host_services.config.labels.clone(),
@@ -59,8 +59,8 @@ pub async fn describe(host_services: &HostServices, underlay: Underlay) -> Descr
 }
 
 /// The machine's huge pages, as resources that tasks can reserve.
-fn huge_pages(sizes: Vec<u64>, count: impl Fn(u64) -> u64) -> Stocks {
-    let there = sizes.into_iter().map(|size| (huge_pages::kind(size), Stock::Count(count(size))));
+fn huge_pages(sizes: Vec<u64>, count: impl Fn(u64) -> u64) -> GenericResources {
+    let there = sizes.into_iter().map(|size| (huge_pages::kind(size), GenericResource::Count(count(size))));
     there.filter(|(_, stock)| !stock.is_empty()).collect()
 }
 
@@ -125,7 +125,7 @@ mod tests {
     #[test]
     fn huge_pages_are_there_to_be_reserved_by_their_size() {
         let there = huge_pages(vec![2 << 20, 1 << 30], |size| if size == 2 << 20 { 8 } else { 0 });
-        assert_eq!(there, [("hugepages-2MB".to_owned(), Stock::Count(8))].into());
+        assert_eq!(there, [("hugepages-2MB".to_owned(), GenericResource::Count(8))].into());
     }
 
     #[test]

@@ -14,7 +14,7 @@ use crate::host::HostServices;
 use crate::identity::tls::Credentials;
 use crate::identity::{Identity, ManagerAddr};
 use crate::manager::cluster::refused_status;
-use crate::manager::{self, Manager, believed, heard_within};
+use crate::manager::{self, Manager, leader_hint, leader_seen_within};
 use crate::rpc::access::Roles;
 use crate::rpc::dial::{Dialer, Purpose};
 use crate::rpc::forward::{FindLeader, Leader};
@@ -128,7 +128,7 @@ impl Member {
                 match Manager::start(location, dialer.clone(), None).await {
                     Ok(manager) => Some(manager),
                     Err(error) => {
-                        let Some(message) = manager::log_seat::lost(&error) else { return Err(error) };
+                        let Some(message) = manager::log_identity::lost(&error) else { return Err(error) };
                         tracing::error!(
                             why = message,
                             "this manager has lost its Raft log and does not vote until it gets a new member ID"
@@ -183,7 +183,7 @@ impl Member {
         serve(&member, listener)?;
         let managers = member.agent.known_managers();
         let nodes = Nodes::new(node, member.dialer.clone(), Box::new(managers));
-        member.host_services.images.ask_first(Some(Arc::new(nodes)));
+        member.host_services.images.set_peers(Some(Arc::new(nodes)));
         let (images, registries) =
             (member.host_services.images.clone(), member.host_services.registries.clone());
         let this = Arc::downgrade(&member);
@@ -253,7 +253,7 @@ impl Member {
         }
         self.stop.cancel();
         self.manager.store(None);
-        self.host_services.images.ask_first(None);
+        self.host_services.images.set_peers(None);
         self.tracker.close();
         self.tracker.wait().await;
         self.agent.hand_over().await
@@ -431,14 +431,14 @@ impl FindLeader for Member {
                 loop {
                     status.mark_unchanged();
                     let now = log.status();
-                    match believed(&now) {
+                    match leader_hint(&now) {
                         Some(leader) if leader.node == self.node.to_string() => {
                             let is_active = leadership.borrow_and_update().is_some();
                             if is_active {
                                 return Ok(Leader::Me);
                             }
                         }
-                        Some(leader) if heard_within(&now, fresh(&now)).is_some() => {
+                        Some(leader) if leader_seen_within(&now, fresh(&now)).is_some() => {
                             let channel = self.dialer.channel(&leader.node, &leader.addr, Purpose::Calls);
                             return channel
                                 .map(|channel| Leader::Other { node: leader.node, channel })

@@ -11,7 +11,7 @@ use hyper_util::server::conn::auto;
 use rswarm_control::http::{Candidate, HttpSource, compile};
 use rswarm_control::model::{HttpSettings, LabelSettings, Labels};
 use rswarm_gateway::table::{Certificate, Service, Table, Task};
-use rswarm_gateway::{Gateway, Patience, Ways};
+use rswarm_gateway::{ClientTimeouts, Connector, Gateway};
 use rswarm_routes::Route;
 use rustls::pki_types::{PrivateKeyDer, ServerName};
 use serde_json::{Value, json};
@@ -167,7 +167,7 @@ impl Proxies {
             ..Service::default()
         });
         let certificates = vec![Certificate { name: "all".into(), pem: pem.clone() }];
-        let gateway = Gateway::new(Ways::Direct, Patience::default());
+        let gateway = Gateway::new(Connector::Direct, ClientTimeouts::default());
         gateway.apply(&Table { services: services.collect(), certificates, ..Table::default() });
         for (port, is_tls) in GATEWAY.into_iter().zip([false, true]) {
             let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.expect("a free port");

@@ -7,12 +7,12 @@ mod brief;
 mod container;
 mod content;
 mod declared;
+mod delta;
 mod field;
 mod health;
 mod insight;
 mod message;
 mod network;
-mod news;
 mod node;
 mod placement;
 mod profile;
@@ -22,9 +22,9 @@ mod table;
 mod task;
 
 pub use brief::{Tasks, brief_service, brief_tasks, service_bytes};
+pub use delta::{part, piece, pieces};
 pub(crate) use field::{OnWire, by_key, field};
 pub(crate) use message::{choices, messages, nested, pair, put, take};
-pub use news::{part, piece, pieces};
 pub use task::report;
 pub(crate) use task::{task, task_without_spec};
 

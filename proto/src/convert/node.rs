@@ -1,11 +1,11 @@
 //! Generic resources of nodes.
 
 use super::{Invalid, OnWire, Problem};
-use rswarm_control::model::{Stocks, stock_texts, stocks};
+use rswarm_control::model::{GenericResources, format_generic_resources, stocks};
 
-impl OnWire<Vec<String>> for Stocks {
+impl OnWire<Vec<String>> for GenericResources {
     fn to_wire(&self) -> Vec<String> {
-        stock_texts(self)
+        format_generic_resources(self)
     }
 
     fn from_wire(wire: Vec<String>) -> Result<Self, Invalid> {

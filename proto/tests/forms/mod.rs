@@ -9,7 +9,7 @@ use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use prost::Message;
 use rswarm_control::assignment::{Assignment, Difference};
-use rswarm_control::endpoints::{NodesNews, Part, Piece, SectionNews, Table};
+use rswarm_control::endpoints::{NodesNews, Part, PartDelta, SectionNews, Table};
 use rswarm_control::model::Node;
 use rswarm_control::{
     Change, NetworkId, NodeId, PayloadId, Proposal, Report, Snapshot, State, TaskId, Timestamp,
@@ -213,8 +213,8 @@ fn to_node() -> BTreeMap<String, Vec<u8>> {
     let difference = drawn(Difference::sample(), |all| pb::AssignmentDifference::from(all).encoded_len());
     let table = drawn(Table::sample(), |table| pb::Table::from(table).encoded_len());
     let size = |piece: &_| part(piece).len();
-    let section = <(Part, SectionNews)>::sample().prop_map(|(part, news)| Piece::Section(part, news));
-    let pieces = [drawn(NodesNews::sample().prop_map(Piece::Nodes), size), drawn(section, size)];
+    let section = <(Part, SectionNews)>::sample().prop_map(|(part, news)| PartDelta::Section(part, news));
+    let pieces = [drawn(NodesNews::sample().prop_map(PartDelta::Nodes), size), drawn(section, size)];
     let manager = pb::Manager {
         node_id: NodeId(7).to_string(),
         addr: "192.0.2.1:2377".into(),

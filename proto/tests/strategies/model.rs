@@ -32,7 +32,7 @@ structs! {
 
 samples! {
     Opaque = vec(any::<u8>(), 0..20).prop_map(|bytes| Opaque(bytes.into()));
-    Stock = wrapped(Stock::Count);
+    GenericResource = wrapped(GenericResource::Count);
     Taint = written(&["gpu:no-schedule", "a=b:no-execute", "gpu=x:prefer-no-schedule"]);
     Toleration = written(&["*", "gpu", "a=b:no-execute"]);
     Preference = written(&["spread=node.labels.zone", "prefer=node.role==worker,weight=-7"]);

@@ -4,8 +4,8 @@ use super::sample::{Sample, keyed, wrapped};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use rswarm_control::endpoints::{
-    Backend, Discovery, NetworkTable, NodeEntry, NodesNews, Part, Piece, PublishedPort, Route, RoutedService,
-    SectionNews, ServiceAccess, ServiceEntry, Table, TaskEntry, TrafficState,
+    Backend, Discovery, NetworkTable, NodeEntry, NodesNews, Part, PartDelta, PublishedPort, Route,
+    RoutedService, SectionNews, ServiceAccess, ServiceEntry, Table, TaskEntry, TrafficState,
 };
 use rswarm_control::http::HttpSource;
 use rswarm_control::model::Slot;
@@ -65,9 +65,9 @@ samples! {
         news.rows_gone.sort_by_key(|(vni, _)| *vni);
         news
     });
-    Piece = prop_oneof![
-        wrapped(Piece::Nodes),
-        (Part::sample(), SectionNews::sample()).prop_map(|(part, news)| Piece::Section(part, news)),
+    PartDelta = prop_oneof![
+        wrapped(PartDelta::Nodes),
+        (Part::sample(), SectionNews::sample()).prop_map(|(part, news)| PartDelta::Section(part, news)),
     ];
 }
 

@@ -242,7 +242,7 @@ async fn a_lost_leader_is_replaced_and_catches_up_when_it_returns() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_of_five_managers_may_be_lost_and_a_third_loss_stops_the_cluster() {
-    let mut cluster = Cluster::start_tuned(5, |config| config.patience = Duration::from_secs(2)).await;
+    let mut cluster = Cluster::start_tuned(5, |config| config.request_timeout = Duration::from_secs(2)).await;
     cluster.propose("five").await;
     for _ in 0..2 {
         let leader = cluster.leader().await;
@@ -371,7 +371,7 @@ async fn a_follower_that_was_cut_off_is_caught_up_by_a_snapshot() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_cut_off_from_the_majority_refuses_and_submits() {
-    let cluster = Cluster::start_tuned(3, |config| config.patience = Duration::from_secs(60)).await;
+    let cluster = Cluster::start_tuned(3, |config| config.request_timeout = Duration::from_secs(60)).await;
     let old = cluster.leader().await;
     cluster.network.partition(&[RaftId(old)]);
     let begun = Instant::now();
@@ -393,7 +393,7 @@ async fn a_leader_cut_off_from_the_majority_refuses_and_submits() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reads_on_any_member_see_acknowledged_entries() {
-    let cluster = Cluster::start_tuned(3, |config| config.patience = Duration::from_secs(2)).await;
+    let cluster = Cluster::start_tuned(3, |config| config.request_timeout = Duration::from_secs(2)).await;
     for n in 0..50 {
         let command = format!("{n}");
         let proposed = cluster.propose(&command).await;
@@ -633,7 +633,7 @@ async fn nothing_acknowledged_is_lost_in_a_storm() {
         (state >> 33) % below
     };
     let mut cluster = Cluster::start_tuned(5, |config| {
-        config.patience = Duration::from_millis(800);
+        config.request_timeout = Duration::from_millis(800);
         config.snapshot_after_entries = 60;
         config.keep_entries = 30;
         config.segment_bytes = 64 << 10;

@@ -61,13 +61,13 @@ mod tests {
 
     #[test]
     fn an_address_without_tls_becomes_one_with_tls() {
-        for (plain, with) in [
+        for (describe_error, with) in [
             ("http://harbor.lan/service/token", "https://harbor.lan/service/token"),
             ("http://harbor.lan:80?x", "https://harbor.lan?x"),
             ("http://harbor.lan:8080/x", "https://harbor.lan:8080/x"),
             ("https://harbor.lan/x", "https://harbor.lan/x"),
         ] {
-            assert_eq!(with_tls(plain), with);
+            assert_eq!(with_tls(describe_error), with);
         }
     }
 

@@ -53,7 +53,7 @@ impl Http {
         match tokio::time::timeout(self.idle_timeout + more, self.client.request(request)).await {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(error)) if error.is_connect() => {
-                Err(RequestError::Unreachable { words: chain(&error), closed: is_closed(&error) })
+                Err(RequestError::Unreachable { error_message: chain(&error), closed: is_closed(&error) })
             }
             Ok(Err(error)) => Err(RequestError::Interrupted(chain(&error))),
             Err(_) => Err(self.timeout_error()),

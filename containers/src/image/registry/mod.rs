@@ -6,12 +6,12 @@
 
 mod address;
 pub(super) mod auth;
+mod authenticate;
 mod connect;
-mod entry;
 mod http;
-mod pause;
+mod request_error;
+mod retry_after;
 mod tls;
-mod trouble;
 mod upload;
 
 use std::path::Path;
@@ -30,8 +30,8 @@ use hyper::body::Incoming;
 
 use self::address::{first_byte, is_same_host, location, origin, with_tls};
 use self::http::{Http, full_body};
-pub use self::trouble::RequestError;
-use self::trouble::error_detail;
+pub use self::request_error::RequestError;
+use self::request_error::error_detail;
 use self::upload::{Payload, Upload};
 use super::credentials::Credentials;
 use super::store::DOCUMENT_MAX;
@@ -272,7 +272,9 @@ impl Remote {
                     let has_token = self
                         .authorization()
                         .is_some_and(|authorization| authorization.as_bytes().starts_with(b"Bearer "));
-                    return Err(self.words(response, has_token || status == StatusCode::FORBIDDEN).await);
+                    return Err(self
+                        .error_message(response, has_token || status == StatusCode::FORBIDDEN)
+                        .await);
                 }
             }
         }
@@ -289,9 +291,9 @@ impl Remote {
     }
 
     /// Converts an error response. `is_authenticated` says whether the credentials themselves were accepted before.
-    async fn words(&self, response: Response<Incoming>, is_authenticated: bool) -> RequestError {
+    async fn error_message(&self, response: Response<Incoming>, is_authenticated: bool) -> RequestError {
         let status = response.status();
-        let after = pause::parse_retry_after(response.headers());
+        let after = retry_after::parse_retry_after(response.headers());
         let retry_hint = after.map_or(String::new(), |seconds| format!("; retry after {seconds} s"));
         let body = self.http.read(response.into_body(), SMALL_BODY_MAX).await.unwrap_or_default();
         let error_detail = error_detail(&body);
@@ -299,7 +301,7 @@ impl Remote {
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
                 let given = *self.credentials() != Credentials::None;
                 RequestError::Denied {
-                    words: error_detail.unwrap_or_else(|| format!("HTTP status {}", status.as_u16())),
+                    error_message: error_detail.unwrap_or_else(|| format!("HTTP status {}", status.as_u16())),
                     given,
                     unknown: self.actions == "pull" && (is_authenticated || !given),
                 }
@@ -317,7 +319,7 @@ impl Remote {
                 };
                 RequestError::Status {
                     status: status.as_u16(),
-                    words: message,
+                    error_message: message,
                     after: after.map(Duration::from_secs),
                 }
             }

@@ -172,7 +172,7 @@ fn a_content_in_use_is_not_removed_and_a_removed_one_can_be_returned_to() {
     );
     testbed.update(spec("web", 1));
     assert_eq!(testbed.words(&remove), "done");
-    testbed.pass(UNNAMED_FOR * 2);
+    testbed.pass(UNREFERENCED_PAYLOAD_TTL * 2);
     testbed.tick();
     testbed.ask(&Request::RollbackService { service: "web".into(), to: None }).expect("its bytes are kept");
     let current = testbed.state.service_named("web").expect("it exists").spec.clone();

@@ -1,5 +1,5 @@
 use crate::admission::Request;
-use crate::explain::{About, explain};
+use crate::explain::{ObjectRef, explain};
 use crate::ids::ServiceId;
 use crate::model::{Condition, Health, Mode, Observed, RestartCondition, ServiceSpec};
 use crate::rollout::{self, Awaited, Stage};
@@ -137,7 +137,7 @@ fn a_service_that_waits_in_vain_counts_as_failed_and_starts_as_soon_as_it_can() 
         let (stage, reason) = status(testbed, web);
         ((stage == Stage::TimedOut).then_some(reason), of_web)
     };
-    let why = explain(&testbed.state, &testbed.heartbeats, testbed.now, About::Service(web));
+    let why = explain(&testbed.state, &testbed.heartbeats, testbed.now, ObjectRef::Service(web));
     let why = why.expect("it is there");
     assert_eq!(why.summary, "waits for db to be healthy");
     let (wait, until) = (&why.waits[0], began.after(Duration::from_secs(600)));

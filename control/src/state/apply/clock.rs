@@ -29,7 +29,7 @@ fn set_back(mut snapshot: Snapshot, now: Timestamp) -> Snapshot {
 
 #[cfg(test)]
 mod tests {
-    use crate::certificates::Setback;
+    use crate::certificates::OrderError;
     use crate::ids::{ContentId, PayloadId};
     use crate::model::{Desired, HostCertificate, Observed};
     use crate::state::Change;
@@ -86,7 +86,7 @@ mod tests {
         testbed.upgrade();
         testbed.pass(180 * MINUTE);
         let (ahead, expires_at) = (testbed.now, testbed.now.after(129_600 * MINUTE));
-        let busy = Setback { pause: Some(10 * MINUTE), is_final: true, ..Setback::default() };
+        let busy = OrderError { pause: Some(10 * MINUTE), is_final: true, ..OrderError::default() };
         let failed = HostCertificate::new("a.test").begin(PayloadId(1), ahead).fail(&busy, ahead);
         let issued = HostCertificate::new("b.test").issue(ContentId(1), expires_at, expires_at, ahead);
         testbed.commit(vec![failed.change(), issued.change()]).expect("nobody else writes");

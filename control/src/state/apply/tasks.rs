@@ -3,7 +3,7 @@
 use super::{Turn, reason};
 use crate::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use crate::model::matching;
-use crate::model::{Actor, Claims, Desired, Observed, Step, Stock, Task};
+use crate::model::{Actor, Claims, Desired, GenericResource, Observed, Step, Task};
 use crate::model::{TaskSpec, TaskStatus, Transition};
 use crate::state::{EventKind, NewTask, Object, Owner, Report, Stale, State, stale};
 use std::net::Ipv4Addr;
@@ -142,8 +142,8 @@ impl Turn {
         let stocks = self.state.node(node).map(|node| &node.description.generic);
         for (kind, names) in claims {
             let there = match stocks.and_then(|stocks| stocks.get(kind)) {
-                Some(Stock::Named(there)) => names.is_subset(there),
-                Some(Stock::Count(_)) | None => false,
+                Some(GenericResource::Named(there)) => names.is_subset(there),
+                Some(GenericResource::Count(_)) | None => false,
             };
             let taken = self
                 .state

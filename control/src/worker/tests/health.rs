@@ -21,12 +21,12 @@ fn last(worker: &Worker) -> Report {
 fn a_task_runs_when_it_is_healthy() {
     let mut worker = starting();
     assert_eq!((last(&worker).observed, last(&worker).health), (Observed::Starting, Health::Starting));
-    check(worker.observe(T1, Observation::Ailing("refused".into())), expect!["report 1 starting"]);
+    check(worker.observe(T1, Observation::StartupProbeFailed("refused".into())), expect!["report 1 starting"]);
     assert_eq!(last(&worker).message, "not healthy yet: refused");
-    check(worker.observe(T1, Observation::Ailing("refused at 12:00".into())), expect![""]);
+    check(worker.observe(T1, Observation::StartupProbeFailed("refused at 12:00".into())), expect![""]);
     check(worker.observe(T1, Observation::Healthy), expect!["report 1 running"]);
     check(worker.observe(T1, Observation::Healthy), expect![""]);
-    check(worker.observe(T1, Observation::Ailing("a hiccup".into())), expect![""]);
+    check(worker.observe(T1, Observation::StartupProbeFailed("a hiccup".into())), expect![""]);
     check(worker.observe(T1, Observation::Starting { pid: 7 }), expect![""]);
     let report = last(&worker);
     assert_eq!((report.health, report.message.as_str(), report.pid), (Health::Healthy, "", Some(7)));
@@ -37,7 +37,7 @@ fn a_task_runs_when_it_is_healthy() {
 fn an_unhealthy_task_is_stopped_and_has_failed() {
     for mut worker in [starting(), running()] {
         let effects = worker.observe(T1, Observation::Unhealthy("HTTP 503".into()));
-        let (grace, delay) = (Duration::from_secs(3), UNROUTED_WITHIN);
+        let (grace, delay) = (Duration::from_secs(3), UNROUTE_TIMEOUT);
         assert!(effects.iter().any(|effect| effect.action == Action::Stop { task: T1, grace, delay }));
         assert_eq!(last(&worker).health, Health::Unhealthy);
         check(worker.observe(T1, Observation::Healthy), expect![""]);

@@ -34,7 +34,7 @@ pub use names::service_name;
 use names::shown;
 use objects::Objects;
 use path_layout::Layout;
-use rswarm_control::model::{Condition, ContentKind, circle_through, dependency_order};
+use rswarm_control::model::{Condition, ContentKind, cycle_through, dependency_order};
 use service::Draft;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -99,7 +99,7 @@ fn declare(scope: &Scope<'_>) -> Declared {
     let waits = |key: &str| drafts.get(key).map(|draft| &draft.waits);
     let (_, stuck) = dependency_order(&drafts.iter().map(|(key, draft)| (*key, &draft.waits)).collect());
     let mut stuck = services.iter().filter(|(key, _)| stuck.binary_search(key).is_ok());
-    let waiting = stuck.find_map(|(key, from)| Some((from, circle_through(key, waits)?)));
+    let waiting = stuck.find_map(|(key, from)| Some((from, cycle_through(key, waits)?)));
     if let Some((from, circle)) = waiting {
         from.refuse(format!("the service waits for itself: {circle}"));
     }

@@ -93,7 +93,7 @@ pub fn content(json: &Json, kind: ContentKind) -> Result<(ContentDraft, Vec<Note
 mod tests {
     use super::*;
     use rswarm_control::model::{
-        FailureAction, HealthTest, Mount, OWN_NODE, PortMode, Preference, Probe, RestartCondition,
+        FailureAction, HOST_GATEWAY_ADDR, HealthTest, Mount, PortMode, Preference, Probe, RestartCondition,
     };
     use serde_json::json;
 
@@ -173,7 +173,7 @@ mod tests {
         assert!(matches!(container.mounts[1], Mount::Tmpfs { exec: true, .. }));
         assert_eq!(container.health.test, HealthTest::Probe(Probe::Shell("true".into())));
         assert_eq!(container.profile.hosts.len(), 3);
-        assert_eq!(container.profile.hosts[2].1, OWN_NODE);
+        assert_eq!(container.profile.hosts[2].1, HOST_GATEWAY_ADDR);
         assert_eq!(container.profile.cap_add, ["SYS_TIME"]);
         assert_eq!(container.profile.log.name.as_deref(), Some("json-file"));
         assert_eq!(container.stop_grace, Duration::from_secs(10));

@@ -7,7 +7,7 @@ use hyper::body::{Body, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rswarm_gateway::table::{Certificate, Service, Table, Task};
-use rswarm_gateway::{Gateway, Patience, Ways};
+use rswarm_gateway::{ClientTimeouts, Connector, Gateway};
 use rswarm_routes::{Protocol, Route};
 use rustls::RootCertStore;
 use rustls::pki_types::ServerName;
@@ -53,7 +53,7 @@ async fn listen() -> (TcpListener, SocketAddr) {
 
 impl Place {
     /// Tasks with HTTP/1.1 answer at `/`, and those with HTTP/2 without TLS at `/rpc`.
-    pub async fn new(timeouts: Patience) -> Self {
+    pub async fn new(timeouts: ClientTimeouts) -> Self {
         let (one, one_at) = listen().await;
         let (two, two_at) = listen().await;
         tokio::spawn(run(one, Protocol::Http1));
@@ -71,7 +71,7 @@ impl Place {
         let table = Table { services: vec![service], certificates, ..Table::default() };
         let mut roots = RootCertStore::empty();
         roots.add(made.cert.der().clone()).expect("a certificate");
-        let gateway = Gateway::new(Ways::Direct, timeouts);
+        let gateway = Gateway::new(Connector::Direct, timeouts);
         gateway.apply(&table);
         let closing = CancellationToken::new();
         let ((without, plain), (with, tls)) = (listen().await, listen().await);

@@ -1,7 +1,7 @@
 //! The real curl and h2load. Tests are skipped where these are not installed.
 
 use super::place::{Place, soon};
-use rswarm_gateway::Patience;
+use rswarm_gateway::ClientTimeouts;
 use std::time::Duration;
 use tokio::process::Command;
 
@@ -19,7 +19,7 @@ async fn output(program: &str, words: &[&str]) -> Option<String> {
 
 #[tokio::test]
 async fn curl_gets_an_answer_by_each_protocol() {
-    let place = Place::new(Patience::default()).await;
+    let place = Place::new(ClientTimeouts::default()).await;
     let directory = tempfile::tempdir().expect("a directory");
     let certificate = directory.path().join("certificate.pem");
     std::fs::write(&certificate, &place.certificate).expect("a file");
@@ -39,7 +39,7 @@ async fn curl_gets_an_answer_by_each_protocol() {
 
 #[tokio::test]
 async fn an_upload_may_take_longer_than_any_silence() {
-    let timeouts = Patience { body: Duration::from_secs(2), ..Patience::default() };
+    let timeouts = ClientTimeouts { body: Duration::from_secs(2), ..ClientTimeouts::default() };
     let place = Place::new(timeouts).await;
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("file");
@@ -55,7 +55,7 @@ async fn an_upload_may_take_longer_than_any_silence() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_requests_of_h2load_succeed() {
-    let place = Place::new(Patience::default()).await;
+    let place = Place::new(ClientTimeouts::default()).await;
     let at = format!("127.0.0.1:{}", place.tls.port());
     let to = format!("--connect-to={at}");
     let words = ["-n", "20000", "-c", "10", "-m", "100", &to, "https://a.test/"];

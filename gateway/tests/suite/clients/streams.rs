@@ -5,11 +5,11 @@ use bytes::Bytes;
 use http::Request;
 use http_body_util::{BodyExt as _, Full};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use rswarm_gateway::Patience;
+use rswarm_gateway::ClientTimeouts;
 
 #[tokio::test]
 async fn a_client_of_grpc_gets_the_status_behind_the_answer() {
-    let place = Place::new(Patience::default()).await;
+    let place = Place::new(ClientTimeouts::default()).await;
     let stream = TokioIo::new(place.connect().await);
     let connected = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream);
     let (mut sender, connection) = soon(connected).await.expect("HTTP/2");

@@ -1,7 +1,7 @@
 //! A gateway with one service, whose task behaves as the path asks.
 
 use rswarm_gateway::table::{Certificate, Service, Table, Task};
-use rswarm_gateway::{Gateway, Patience, Ways};
+use rswarm_gateway::{ClientTimeouts, Connector, Gateway};
 use rswarm_routes::{GatewaySettings, Route};
 use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -73,7 +73,7 @@ impl Place {
         let heads = Shared::<Vec<String>>::default();
         tokio::spawn(run(listener, heads.clone()));
         let log = Shared::<Vec<u8>>::default();
-        let gateway = Gateway::with_log(Ways::Direct, Patience::default(), Box::new(log.clone()));
+        let gateway = Gateway::with_log(Connector::Direct, ClientTimeouts::default(), Box::new(log.clone()));
         let (one, first) = certificate(&["a.test", "b.test"]);
         let (other, second) = certificate(&["c.test"]);
         let mut roots = RootCertStore::empty();

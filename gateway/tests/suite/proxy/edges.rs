@@ -1,7 +1,7 @@
 //! Messages at the edges of HTTP/1.1, and clients that are slow or give up.
 
 use super::{Proxy, head, rest, soon};
-use rswarm_gateway::Patience;
+use rswarm_gateway::ClientTimeouts;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -20,7 +20,7 @@ async fn relayed(response: String) -> (String, usize) {
             stream.write_all(response.as_bytes()).await
         }
     };
-    let proxy = Proxy::start(&[], Patience::default(), task).await;
+    let proxy = Proxy::start(&[], ClientTimeouts::default(), task).await;
     (proxy.get("/").await, count.load(Ordering::SeqCst))
 }
 
@@ -68,7 +68,7 @@ async fn a_body_that_looks_like_a_request_line_is_left_alone() {
             stream.read_exact(&mut body).await.map(|_| seen.send(body))
         }
     };
-    let proxy = Proxy::start(&[], Patience::default(), task).await;
+    let proxy = Proxy::start(&[], ClientTimeouts::default(), task).await;
     let mut stream = proxy.send(b"POST / HTTP/1.1\r\nhost: a.test\r\ncontent-length: 9\r\n\r\n").await;
     assert!(head(&mut stream).await.starts_with("HTTP/1.1 204 "));
     stream.write_all(b"GET /<<<<").await.expect("it is open");
@@ -78,7 +78,7 @@ async fn a_body_that_looks_like_a_request_line_is_left_alone() {
 #[tokio::test]
 async fn the_task_decides_whether_a_client_continues() {
     for response in ["HTTP/1.1 413 Too Large\r\ncontent-length: 0\r\n\r\n", "HTTP/1.1 100 Continue\r\n\r\n"] {
-        let proxy = Proxy::start(&[], Patience::default(), async move |mut stream| {
+        let proxy = Proxy::start(&[], ClientTimeouts::default(), async move |mut stream| {
             assert!(head(&mut stream).await.contains("expect: 100-continue"));
             stream.write_all(response.as_bytes()).await.expect("it is open");
             rest(stream).await
@@ -91,7 +91,7 @@ async fn the_task_decides_whether_a_client_continues() {
 
 #[tokio::test]
 async fn clients_that_stall_or_give_up_are_not_errors_of_the_service() {
-    let timeouts = Patience { body: Duration::from_millis(200), ..Patience::default() };
+    let timeouts = ClientTimeouts { body: Duration::from_millis(200), ..ClientTimeouts::default() };
     let proxy = Proxy::start(&[], timeouts, rest).await;
     let request = b"POST / HTTP/1.1\r\nhost: a.test\r\ncontent-length: 99\r\n\r\npart";
     assert!(head(&mut proxy.send(request).await).await.starts_with("HTTP/1.1 408 "));
@@ -111,7 +111,7 @@ async fn clients_that_stall_or_give_up_are_not_errors_of_the_service() {
 #[tokio::test]
 async fn a_slow_download_is_not_taken_for_a_stalled_one() {
     const BYTES: usize = 8 << 20;
-    let timeouts = Patience { send: Duration::from_secs(2), ..Patience::default() };
+    let timeouts = ClientTimeouts { send: Duration::from_secs(2), ..ClientTimeouts::default() };
     let proxy = Proxy::start(&[], timeouts, async |mut stream| {
         head(&mut stream).await;
         stream.write_all(format!("HTTP/1.1 200 OK\r\ncontent-length: {BYTES}\r\n\r\n").as_bytes()).await?;
@@ -140,7 +140,7 @@ async fn a_request_waits_for_the_only_task_while_its_listen_queue_is_full() {
     let listener = socket.listen(0).expect("a listener");
     let address = listener.local_addr().expect("an address");
     let queued = tokio::net::TcpStream::connect(address).await.expect("the queue holds one connection");
-    let proxy = Proxy::for_port(address.port(), &[], Patience::default()).await;
+    let proxy = Proxy::for_port(address.port(), &[], ClientTimeouts::default()).await;
     tokio::spawn(async move {
         // Longer than the gateway looks for a task that is unreachable.
         tokio::time::sleep(Duration::from_millis(6_500)).await;

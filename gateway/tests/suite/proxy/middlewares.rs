@@ -1,7 +1,7 @@
 //! The options of native routes, as a client sees them.
 
 use super::{Proxy, head, rest};
-use rswarm_gateway::Patience;
+use rswarm_gateway::ClientTimeouts;
 use rswarm_routes::{ForwardAuth, Middleware, Route, options};
 use tokio::io::AsyncWriteExt as _;
 
@@ -31,7 +31,7 @@ async fn a_client_over_its_rate_gets_retry_after() {
 
 #[tokio::test]
 async fn a_body_over_the_limit_is_rejected_in_any_framing() {
-    let proxy = Proxy::start(&["max-body=1k"], Patience::default(), rest).await;
+    let proxy = Proxy::start(&["max-body=1k"], ClientTimeouts::default(), rest).await;
     let body = "x".repeat(8 << 20);
     for framed in [
         format!("content-length: {}\r\n\r\n{body}", body.len()),
@@ -45,7 +45,7 @@ async fn a_body_over_the_limit_is_rejected_in_any_framing() {
 
 #[tokio::test]
 async fn a_task_that_does_not_respond_in_time_is_a_gateway_timeout() {
-    let proxy = Proxy::start(&["timeout=100ms"], Patience::default(), rest).await;
+    let proxy = Proxy::start(&["timeout=100ms"], ClientTimeouts::default(), rest).await;
     assert!(proxy.get("/").await.starts_with("HTTP/1.1 504 "));
 }
 
@@ -69,7 +69,7 @@ async fn forward_auth_is_asked_about_the_rewritten_path() {
                 stream.write_all(format!("HTTP/1.1 {status}\r\nconnection: close\r\n\r\n").as_bytes()).await;
         }
     });
-    let proxy = Proxy::for_route(route, Patience::default()).await;
+    let proxy = Proxy::for_route(route, ClientTimeouts::default()).await;
     assert!(proxy.get("/api/secret?x").await.starts_with("HTTP/1.1 403"));
     assert!(proxy.get("/api/public").await.starts_with("HTTP/1.1 204"));
 }

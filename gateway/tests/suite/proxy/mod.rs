@@ -5,7 +5,7 @@ mod middlewares;
 mod round_trip;
 
 use rswarm_gateway::table::{Service, Table, Task};
-use rswarm_gateway::{Gateway, Patience, Ways};
+use rswarm_gateway::{ClientTimeouts, Connector, Gateway};
 use rswarm_routes::Route;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -27,7 +27,7 @@ impl Proxy {
     /// Starts a gateway for a route with these options, and a task that handles each connection with `task`.
     async fn start<F>(
         options: &[&str],
-        timeouts: Patience,
+        timeouts: ClientTimeouts,
         task: impl Fn(TcpStream) -> F + Send + 'static,
     ) -> Self
     where
@@ -44,17 +44,17 @@ impl Proxy {
     }
 
     /// Starts a gateway for a task that listens on this port.
-    async fn for_port(port: u16, options: &[&str], timeouts: Patience) -> Self {
+    async fn for_port(port: u16, options: &[&str], timeouts: ClientTimeouts) -> Self {
         let mut route = Route::new("*".parse().expect("a rule"), port);
         let options: Vec<String> = options.iter().map(ToString::to_string).collect();
         rswarm_routes::options::apply(&options, &mut route).expect("valid options");
         Self::for_route(route, timeouts).await
     }
 
-    async fn for_route(route: Route, timeouts: Patience) -> Self {
+    async fn for_route(route: Route, timeouts: ClientTimeouts) -> Self {
         let tasks = vec![Task { network: 1, address: Ipv4Addr::LOCALHOST }];
         let service = Service { name: "web".into(), routes: vec![route], tasks, ..Service::default() };
-        let gateway = Gateway::new(Ways::Direct, timeouts);
+        let gateway = Gateway::new(Connector::Direct, timeouts);
         gateway.apply(&Table { services: vec![service], ..Table::default() });
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
         let address = listener.local_addr().expect("an address");
@@ -64,7 +64,7 @@ impl Proxy {
 
     /// A gateway whose task sends the head of each request back.
     async fn echoing(options: &[&str]) -> Self {
-        Self::start(options, Patience::default(), async |mut stream| {
+        Self::start(options, ClientTimeouts::default(), async |mut stream| {
             let head = head(&mut stream).await;
             stream
                 .write_all(

@@ -13,7 +13,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::RngSeed;
-use rswarm_gateway::Patience;
+use rswarm_gateway::ClientTimeouts;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -141,7 +141,7 @@ proptest! {
                 }
             });
             let serve = move |stream| auto::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), task.clone()).into_owned();
-            let proxy = Proxy::start(&[upstream], Patience::default(), serve).await;
+            let proxy = Proxy::start(&[upstream], ClientTimeouts::default(), serve).await;
             let uri = if version == Version::HTTP_2 { format!("http://a.test{target}") } else { target.clone() };
             let request = Request::builder().method(method).version(version).uri(uri).header("host", "a.test").header("te", "trailers");
             let (mut head, ()) = request.body(()).expect("a request").into_parts();

@@ -5,7 +5,7 @@
 //! first table. The agent therefore must not block while it waits.
 
 use super::session::Outbox;
-use crate::gateway::Teller;
+use crate::gateway::RouteSender;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
@@ -28,7 +28,7 @@ impl Confirmation {
     }
 
     /// Confirms an applied table: immediately if the gateway has its challenge responses, else when [due](Self::due).
-    pub(super) fn begin(&mut self, generation: u64, gateway: &Teller) {
+    pub(super) fn begin(&mut self, generation: u64, gateway: &RouteSender) {
         self.open = Some(generation);
         if gateway.has_answers() {
             self.finish(gateway);
@@ -38,7 +38,7 @@ impl Confirmation {
     }
 
     /// Resolves when the last table should be confirmed. Never resolves if it already is.
-    pub(super) fn due(&self, gateway: &Teller) -> impl Future<Output = ()> + use<> {
+    pub(super) fn due(&self, gateway: &RouteSender) -> impl Future<Output = ()> + use<> {
         let open = self.open.and(self.until).map(|until| timeout_at(until, gateway.answering()));
         async move {
             match open {
@@ -51,7 +51,7 @@ impl Confirmation {
     }
 
     /// Confirms the last table.
-    pub(super) fn finish(&mut self, gateway: &Teller) {
+    pub(super) fn finish(&mut self, gateway: &RouteSender) {
         if gateway.has_answers() {
             self.until = None;
         }

@@ -110,7 +110,7 @@ fn value(
         "config" => (ContentKind::Config, &spec.profile.configs),
         _ => bail!("unknown template function `{function}`"),
     };
-    let is_meant = |file: &&ContentFile| file.shown_target() == argument || file.path(kind) == argument;
+    let is_meant = |file: &&ContentFile| file.display_target() == argument || file.path(kind) == argument;
     let file = files.iter().find(is_meant);
     let file = file.with_context(|| format!("the container has no {kind} `{argument}`"))?;
     text(payloads.read(file.payload)?)

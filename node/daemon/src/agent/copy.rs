@@ -3,7 +3,7 @@
 use super::enter::{Sink, send_output};
 use super::host_paths::{self, Mounted};
 use anyhow::{Context as _, Result};
-use rswarm_containers::executor::{Bound, Executor, State};
+use rswarm_containers::executor::{BindMount, Executor, State};
 use rswarm_containers::files::{self, Root, Target};
 use rswarm_containers::volume::Volumes;
 use rswarm_proto::v1 as pb;
@@ -69,7 +69,7 @@ pub async fn serve(
     let last = match done {
         Ok(()) => Output::ExitCode(0),
         Err(error) => {
-            let reason = rswarm_containers::image::plain(&error);
+            let reason = rswarm_containers::image::describe_error(&error);
             Output::Failed(pb::EnterFailed { code: 1, words: reason })
         }
     };
@@ -101,9 +101,9 @@ async fn open(
 
 /// The names of volumes on other file systems that lie on the path or beneath it. Their mount points are in a
 /// directory named after the container.
-fn remote(bound: Vec<Bound>, container: &str, path: &Path) -> BTreeSet<String> {
-    let is_near = |bound: &Bound| bound.target.starts_with(path) || path.starts_with(&bound.target);
-    let name = |bound: Bound| {
+fn remote(bound: Vec<BindMount>, container: &str, path: &Path) -> BTreeSet<String> {
+    let is_near = |bound: &BindMount| bound.target.starts_with(path) || path.starts_with(&bound.target);
+    let name = |bound: BindMount| {
         let is_own = bound.source.parent()?.file_name()? == container;
         is_own.then(|| bound.source.file_name()?.to_str().map(str::to_owned))?
     };
@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn only_volumes_on_the_path_are_mounted_again() {
-        let bound = |source: &str, target: &str| Bound { source: source.into(), target: target.into() };
+        let bound = |source: &str, target: &str| BindMount { source: source.into(), target: target.into() };
         let all = vec![
             bound("/run/rswarm/volumes/0t1/team", "/srv/team"),
             bound("/var/lib/rswarm/volumes/data/_data", "/srv/data"),

@@ -61,10 +61,10 @@ impl DirectoryReplica {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rswarm_control::endpoints::{NodeEntry, NodesNews, Piece, SectionNews, TrafficState};
+    use rswarm_control::endpoints::{NodeEntry, NodesNews, PartDelta, SectionNews, TrafficState};
     use rswarm_control::model::NodeStatus;
 
-    fn nodes(number: u64, whole: bool) -> Piece {
+    fn nodes(number: u64, whole: bool) -> PartDelta {
         let (id, addr) = (NodeId(number), "192.0.2.1:2377".into());
         let place = NodeEntry {
             id,
@@ -73,10 +73,10 @@ mod tests {
             without_http: false,
             hostname: Default::default(),
         };
-        Piece::Nodes(NodesNews { whole, places: vec![(number, place)], gone: vec![] })
+        PartDelta::Nodes(NodesNews { whole, places: vec![(number, place)], gone: vec![] })
     }
 
-    fn news(follows: u64, generation: u64, chunks: &[Piece]) -> pb::TableNews {
+    fn news(follows: u64, generation: u64, chunks: &[PartDelta]) -> pb::TableNews {
         let parts = chunks.iter().map(convert::part).collect();
         pb::TableNews { follows, generation, parts, left: vec![] }
     }
@@ -102,7 +102,7 @@ mod tests {
         let mut follower = DirectoryReplica::default();
         assert_eq!(follower.follow(&news(0, 3, &[nodes(1, true)])), Ok(()));
         let turned = vec![((4096, [10, 0, 0, 2].into()), TrafficState::Serving)];
-        let unknown = Piece::Section(Part::Published, SectionNews { turned, ..SectionNews::default() });
+        let unknown = PartDelta::Section(Part::Published, SectionNews { turned, ..SectionNews::default() });
         assert!(follower.is_consistent());
         assert_eq!(follower.follow(&news(3, 4, &[unknown])), Err(DeltaError::Missed { had: 3 }));
         assert!(!follower.is_consistent());

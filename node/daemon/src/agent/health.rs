@@ -219,7 +219,7 @@ impl Checker {
             match after {
                 Status::Starting if !has_startup_failure => {
                     has_startup_failure = true;
-                    self.notify(Observation::Ailing(probed.summary)).await;
+                    self.notify(Observation::StartupProbeFailed(probed.summary)).await;
                 }
                 Status::Healthy if after != before => {
                     tracing::info!(task = %self.task, "healthy");

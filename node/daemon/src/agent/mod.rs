@@ -34,7 +34,7 @@ mod volumes;
 pub(crate) use task_runner::NAME_LABEL;
 
 use crate::activity::Activity;
-use crate::gateway::{self, Keeper};
+use crate::gateway::{self, GatewayReconciler};
 use crate::host::HostServices;
 use crate::identity::tls::Credentials;
 use crate::identity::{Identity, ManagerAddr, ca};
@@ -305,7 +305,7 @@ impl Agent {
         });
         let ports = agent.tables.ports();
         let gateway_supervisor =
-            Keeper::new(&host_services.config.run_dir, &host_services.config.cgroup_parent);
+            GatewayReconciler::new(&host_services.config.run_dir, &host_services.config.cgroup_parent);
         let gateway_ports = gateway_supervisor.port_status();
         let payloads = agent.runner.payloads.clone();
         let updates = gateway::News {
@@ -845,12 +845,12 @@ impl AgentLoop {
                     Some(match runner.retune(&task).await {
                         Ok(()) => {
                             tracing::info!(task = %task.id, "the task's limits and files are up to date");
-                            Observation::Retuned
+                            Observation::UpdatedInPlace
                         }
                         Err(error) => {
                             let error = format!("{error:#}");
                             tracing::warn!(task = %task.id, error, "cannot change the task's limits or files");
-                            Observation::Untuned(error)
+                            Observation::UpdateRejected(error)
                         }
                     })
                 }),

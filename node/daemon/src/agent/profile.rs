@@ -5,7 +5,7 @@ use rswarm_containers::executor::{self, ContainerRequest, IoLimit, Limits, LogOp
 use rswarm_control::admission::{LOG_BYTES_MIN, LOG_FILES_MAX, log_bytes};
 use rswarm_control::assignment::AssignedTask;
 use rswarm_control::model::{
-    ContainerSpec, DnsConfig, LogDriver, OWN_NODE, Profile, Seccomp, Swap, TaskResources,
+    ContainerSpec, DnsConfig, HOST_GATEWAY_ADDR, LogDriver, Profile, Seccomp, Swap, TaskResources,
 };
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
@@ -19,7 +19,8 @@ const RESOLVER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
 /// `/etc/resolv.conf`.
 pub fn apply(profile: &Profile, node: IpAddr, resolv_conf: &str, request: &mut ContainerRequest) {
     request.profile = profile.clone();
-    for (_, address) in request.profile.hosts.iter_mut().filter(|(_, address)| *address == OWN_NODE) {
+    for (_, address) in request.profile.hosts.iter_mut().filter(|(_, address)| *address == HOST_GATEWAY_ADDR)
+    {
         *address = node;
     }
     // CDI devices are added from the node's CDI files elsewhere.
@@ -175,7 +176,7 @@ mod tests {
     #[test]
     fn a_container_knows_its_node_by_a_name() {
         let address = |text: &str| text.parse::<IpAddr>().expect("an address");
-        let hosts = vec![("node".to_owned(), OWN_NODE), ("db".to_owned(), address("192.0.2.7"))];
+        let hosts = vec![("node".to_owned(), HOST_GATEWAY_ADDR), ("db".to_owned(), address("192.0.2.7"))];
         let mut request = ContainerRequest::new("c1", Vec::new(), Vec::new());
         apply(&Profile { hosts, ..Profile::default() }, address("192.0.2.1"), "", &mut request);
         let addresses: Vec<String> = request.profile.hosts.iter().map(|(_, at)| at.to_string()).collect();

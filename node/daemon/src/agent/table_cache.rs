@@ -4,7 +4,7 @@
 
 use anyhow::Result;
 use prost::Message;
-use rswarm_containers::disk::write_in_memory;
+use rswarm_containers::disk::write_without_sync;
 use rswarm_control::endpoints::Table;
 use rswarm_proto::v1 as pb;
 use std::path::PathBuf;
@@ -63,7 +63,7 @@ impl TableCache {
         self.writing = Some(crate::background::spawn_blocking(move || {
             let began = Instant::now();
             let message = pb::Table { generation, ..(&table).into() };
-            if let Err(error) = write_in_memory(&path, &message.encode_to_vec()) {
+            if let Err(error) = write_without_sync(&path, &message.encode_to_vec()) {
                 tracing::warn!(error = format!("{error:#}"), "cannot cache the overlay table");
             }
             began.elapsed()

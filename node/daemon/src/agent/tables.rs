@@ -7,7 +7,7 @@ use super::route_ports::TargetPorts;
 use super::session::Outbox;
 use super::table;
 use super::table_cache::TableCache;
-use crate::gateway::{Routes, Teller};
+use crate::gateway::{RouteSender, Routes};
 use rswarm_control::endpoints::Table;
 use rswarm_control::ids::{NodeId, ServiceId};
 use rswarm_control::model::PublishedPort;
@@ -51,7 +51,7 @@ pub(super) struct Tables {
     /// Publishes the applied table's ports to local clients.
     ports: watch::Sender<Ports>,
     /// Sends the applied table's routes to the gateway.
-    gateway: Teller,
+    gateway: RouteSender,
     target_ports: watch::Sender<TargetPorts>,
 }
 
@@ -62,7 +62,7 @@ impl Tables {
         my_addr: SocketAddr,
         path: PathBuf,
         outbox: Outbox,
-        gateway: Teller,
+        gateway: RouteSender,
     ) -> Self {
         Self {
             node,

@@ -9,7 +9,7 @@ use crate::membership::{Daemon, Membership};
 use crate::rpc::{Sink, Stream, listen, streamed};
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::{Buf, Bytes};
-use rswarm_control::admission::{Founder, Restored, restore};
+use rswarm_control::admission::{BootstrapNode, Restored, restore};
 use rswarm_control::state::State;
 use rswarm_netoverlay::peer::Underlay;
 use rswarm_proto::backup::{self, key::Key};
@@ -148,7 +148,7 @@ impl Local {
         let listener = listen::bind(listen_addr).await?;
 
         let (header, backup) = receive_backup(stream, key).await?;
-        let founder = Founder {
+        let founder = BootstrapNode {
             hostname: crate::machine::hostname(),
             addr: advertise.to_string(),
             availability,
@@ -189,8 +189,8 @@ impl Local {
         };
 
         // Without an identity, any files here are left from an unfinished attempt.
-        manager::log_seat::give_up(&state_dir).context("cannot remove a partially created cluster")?;
-        manager::log_seat::claim(&state_dir, member_id.0)?;
+        manager::log_identity::give_up(&state_dir).context("cannot remove a partially created cluster")?;
+        manager::log_identity::claim(&state_dir, member_id.0)?;
         let location = manager::LogLocation {
             state_dir: state_dir.clone(),
             seat: member_id.0,

@@ -20,12 +20,12 @@ use crate::rpc::dial::Dialer;
 use crate::rpc::stale::{self, ReadView};
 use crate::rpc::{Reply, Stream, streamed};
 use rswarm_control::admission::{
-    Answer, AskedTasks, DataPolicy, NetworkSpec, NodeUpdate, Refused, Request as AdmissionRequest,
+    Answer, DataPolicy, NetworkSpec, NodeUpdate, Refused, Request as AdmissionRequest, TaskSelection,
     find_network, find_node, find_running_task, find_service,
 };
 use rswarm_control::model::{Availability, Filling, NodeStatus, Role, Secret, Service, ServiceSpec, Task};
 use rswarm_control::rollout::Commit;
-use rswarm_control::state::{NotARequestId, RequestId, State};
+use rswarm_control::state::{ParseRequestIdError, RequestId, State};
 use rswarm_control::{NodeId, ServiceId, address_pools, convergence, drain, service_warnings, volumes};
 use rswarm_proto::Problem;
 use rswarm_proto::convert::{brief_service, brief_tasks};
@@ -135,7 +135,7 @@ impl Control {
         let cluster = self.cluster()?;
         let earlier = request_id
             .filter(|_| is_repeated(&cluster.state(), request_id))
-            .and_then(|id| cluster.state().answered_at(id));
+            .and_then(|id| cluster.state().request_applied_at(id));
         if earlier.is_none() {
             self.check_uploads(&cluster.state(), &operation).await?;
         }
@@ -158,7 +158,7 @@ impl Control {
 pub(super) fn request_id<T>(request: &Request<T>) -> Result<Option<RequestId>, Status> {
     let Some(value) = request.metadata().get(REQUEST_ID) else { return Ok(None) };
     let id = value.to_str().ok().and_then(|text| text.parse().ok());
-    let wrong = || Status::invalid_argument(format!("{REQUEST_ID}: {NotARequestId}"));
+    let wrong = || Status::invalid_argument(format!("{REQUEST_ID}: {ParseRequestIdError}"));
     id.map(Some).ok_or_else(wrong)
 }
 
@@ -387,7 +387,7 @@ impl pb::control_server::Control for Control {
     async fn list_nodes(&self, request: Request<pb::ListNodesRequest>) -> Reply<pb::ListNodesResponse> {
         let view_state = self.read_state(&request).await?;
         let state = &view_state.state;
-        let leader = crate::manager::believed(&self.cluster()?.log().status());
+        let leader = crate::manager::leader_hint(&self.cluster()?.log().status());
         let managers = state.nodes().filter(|node| node.role == Role::Manager);
         view_state.answer(pb::ListNodesResponse {
             nodes: state.nodes().map(|node| (&**node).into()).collect(),
@@ -594,7 +594,7 @@ impl pb::control_server::Control for Control {
         let (view_state, is_viewer) = (self.read_state(&request).await?, is_viewer(&request));
         let state = &view_state.state;
         let pb::ListTasksRequest { services, nodes, tasks, brief } = request.into_inner();
-        let requested = AskedTasks::find(state, &services, &nodes, &tasks).map_err(refused)?;
+        let requested = TaskSelection::find(state, &services, &nodes, &tasks).map_err(refused)?;
         let tasks: Vec<&Task> = requested.of(state).map(|task| &**task).collect();
         // Even thousands of tasks share only a few services and nodes.
         let services_of: BTreeMap<ServiceId, &String> =

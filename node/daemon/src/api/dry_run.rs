@@ -9,7 +9,7 @@ use rswarm_control::admission::{
     Answer, DeclaredSet, Request as AdmissionRequest, find_content, find_release, find_service,
 };
 use rswarm_control::dry_run::{self, Outcome, simulate};
-use rswarm_control::state::{State, UNNAMED_FOR};
+use rswarm_control::state::{State, UNREFERENCED_PAYLOAD_TTL};
 use rswarm_control::volumes;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::planned_request::What;
@@ -261,7 +261,7 @@ fn check_payloads(state: &State, operation: &AdmissionRequest) -> Result<(), Sta
         Some((object, _)) => Err(Status::failed_precondition(format!(
             "the plan is out of date: the data of {object} has expired, because the cluster keeps it for only {} \
             minutes unless the plan is applied\nhelp: create a new plan, and apply it sooner",
-            UNNAMED_FOR.as_secs() / 60
+            UNREFERENCED_PAYLOAD_TTL.as_secs() / 60
         ))),
     }
 }

@@ -9,7 +9,7 @@ use crate::rpc::dial::Purpose;
 use futures_util::StreamExt as _;
 use futures_util::future::{BoxFuture, FutureExt as _, join_all};
 use futures_util::stream::FuturesUnordered;
-use rswarm_containers::image::{Found, Known, NotFound, Reference, is_builtin};
+use rswarm_containers::image::{NotFound, Reference, ResolvedImage, StoredImage, is_builtin};
 use rswarm_control::images::{Answer, Choice, LocalImage, Pinned, Unknown, choose};
 use rswarm_control::model::{ContainerSpec, Node, NodeStatus, Platform, Role, ServiceSpec};
 use rswarm_proto::v1 as pb;
@@ -92,13 +92,13 @@ impl Control {
                     container.image_digest = Some(image.digest);
                     platforms = Some(image.platforms);
                 }
-                Err(Unknown::Nowhere(message)) if !was_unknown => {
+                Err(Unknown::NotFound(message)) if !was_unknown => {
                     return Err(tonic::Status::failed_precondition(format!(
                         "{message}, and no manager has it\nhelp: check the name for typos, push the image, or load it on a \
                          manager with `rswarm image load`"
                     )));
                 }
-                Err(Unknown::Nowhere(message) | Unknown::Perhaps(message)) => resolution.warnings.push(format!(
+                Err(Unknown::NotFound(message) | Unknown::RegistryUnavailable(message)) => resolution.warnings.push(format!(
                     "image {} could not be resolved to a digest ({message}); each node will resolve it independently, so nodes \
                      may run different versions",
                     container.image
@@ -129,8 +129,8 @@ impl Control {
                 let platforms = platforms.iter().map(Into::into).collect();
                 pb::LookUpAnswer { digest, platforms, ..Default::default() }
             }
-            Err(Unknown::Nowhere(why)) => pb::LookUpAnswer { why, lacks: true, ..Default::default() },
-            Err(Unknown::Perhaps(why)) => pb::LookUpAnswer { why, ..Default::default() },
+            Err(Unknown::NotFound(why)) => pb::LookUpAnswer { why, lacks: true, ..Default::default() },
+            Err(Unknown::RegistryUnavailable(why)) => pb::LookUpAnswer { why, ..Default::default() },
         })
     }
 
@@ -194,11 +194,11 @@ impl Control {
                 Err(_) => host_services.registries.clone(),
             };
             return match host_services.images.look_up(reference, &registries).await {
-                Ok(Found { digest, platforms, host }) => {
+                Ok(ResolvedImage { digest, platforms, host }) => {
                     Answer::Has { image: Pinned { digest: digest.to_string(), platforms }, host }
                 }
-                Err(NotFound { lacks: true, words: message }) => Answer::Lacks(message),
-                Err(NotFound { words: message, .. }) => Answer::None(message),
+                Err(NotFound { lacks: true, error_message: message }) => Answer::Lacks(message),
+                Err(NotFound { error_message: message, .. }) => Answer::None(message),
             };
         }
         let failure = |why: &str| Answer::None(format!("manager {} {why}", manager.hostname));
@@ -238,9 +238,9 @@ impl Control {
                     .await;
             let pb::FindImageAnswer { digest, os, architecture, by_service } =
                 answer.ok()?.ok()?.into_inner();
-            Known { digest: digest.parse().ok()?, os, architecture, by_service }
+            LocalImage { digest: digest.parse().ok()?, os, architecture, by_service }
         };
-        let Known { digest, os, architecture: arch, by_service } = local;
+        let LocalImage { digest, os, architecture: arch, by_service } = local;
         let has_platform = !os.is_empty() && !arch.is_empty();
         let platforms = has_platform.then_some(Platform { os, arch }).into_iter().collect();
         Some(LocalImage {

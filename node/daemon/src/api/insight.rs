@@ -5,7 +5,7 @@ use super::control::{Control, refused};
 use crate::clock;
 use crate::rpc::Reply;
 use rswarm_control::admission::find_any;
-use rswarm_control::explain::{About, explain};
+use rswarm_control::explain::{ObjectRef, explain};
 use rswarm_control::liveness::Heartbeats;
 use rswarm_control::state::State;
 use rswarm_control::time::Timestamp;
@@ -42,9 +42,9 @@ impl pb::insight_server::Insight for Control {
         let response = response.map_err(|error| Status::internal(format!("cannot explain: {error}")))?;
         let response = response.ok_or_else(|| Status::not_found(format!("`{of}` has just been removed")))?;
         let kind = match about {
-            About::Task(_) => "task",
-            About::Service(_) => "service",
-            About::Node(_) => "node",
+            ObjectRef::Task(_) => "task",
+            ObjectRef::Service(_) => "service",
+            ObjectRef::Node(_) => "node",
         };
         Ok(Response::new(pb::Explanation { r#type: kind.into(), ..response.into() }))
     }

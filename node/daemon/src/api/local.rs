@@ -136,8 +136,8 @@ impl Local {
         };
 
         // Without an identity, any files here are left from an `init` that was not completed.
-        manager::log_seat::give_up(&state_dir).context("cannot remove a partially created cluster")?;
-        manager::log_seat::claim(&state_dir, member_id)?;
+        manager::log_identity::give_up(&state_dir).context("cannot remove a partially created cluster")?;
+        manager::log_identity::claim(&state_dir, member_id)?;
         failpoint::reach("init.claimed");
         let connections = member::connections(&identity)?;
         let me =
@@ -224,7 +224,7 @@ impl Local {
                 (&crate::machine::describe(&host_services, Underlay::of(advertise.ip()).await).await).into(),
             ),
         };
-        let mut issued = ask_to_join(&request.addrs, &token, node_request).await?;
+        let mut issued = request_join(&request.addrs, &token, node_request).await?;
         failpoint::reach("join.issued");
         ensure!(
             token::digest(&ca::der(&issued.ca_pem)?) == token.digest,
@@ -235,8 +235,8 @@ impl Local {
         let also_trusted = issued.roots.take().map(|roots| roots.also).unwrap_or_default();
         let raft_id = Some(issued.raft_id).filter(|member_id| *member_id != 0);
         if let Some(member_id) = raft_id {
-            manager::log_seat::give_up(&state_dir)?;
-            manager::log_seat::claim(&state_dir, member_id)?;
+            manager::log_identity::give_up(&state_dir)?;
+            manager::log_identity::claim(&state_dir, member_id)?;
         }
         failpoint::reach("join.claimed");
         let identity = Identity {
@@ -426,7 +426,7 @@ async fn found(manager: &Manager, changes: Vec<Change>) -> Result<()> {
 }
 
 /// Requests a certificate from each manager in turn. A rejection is final; an unreachable manager is skipped.
-pub async fn ask_to_join(
+pub async fn request_join(
     addrs: &[String],
     token: &JoinToken,
     node_request: pb::IssueCertificateRequest,

@@ -5,7 +5,7 @@ use crate::host::HostServices;
 use crate::manager::Manager;
 use crate::registry_credentials;
 use crate::rpc::Reply;
-use rswarm_containers::image::{Found, NotFound, Reference};
+use rswarm_containers::image::{NotFound, Reference, ResolvedImage};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::registries_server::{Registries, RegistriesServer};
 use std::sync::Arc;
@@ -38,11 +38,11 @@ impl Registries for RegistryService {
             None => registries.clone(),
         };
         let response = match images.look_up(&name, &registries).await {
-            Ok(Found { digest, platforms, host }) => {
+            Ok(ResolvedImage { digest, platforms, host }) => {
                 let (digest, platforms) = (digest.to_string(), platforms.iter().map(Into::into).collect());
                 pb::LookUpAnswer { digest, platforms, host, ..Default::default() }
             }
-            Err(NotFound { lacks, words: message }) => {
+            Err(NotFound { lacks, error_message: message }) => {
                 pb::LookUpAnswer { lacks, why: message, ..Default::default() }
             }
         };

@@ -23,7 +23,7 @@ impl Control {
             state.nodes().filter(|node| node.status != NodeStatus::Left).cloned().collect();
         let (down, nodes): (Vec<_>, Vec<_>) =
             nodes.into_iter().partition(|node| node.status == NodeStatus::Down);
-        let needed = rswarm_control::volumes::needed_beside(&state, &owner);
+        let needed = rswarm_control::volumes::needed_outside(&state, &owner);
         let node_request =
             pb::RemoveVolumesRequest { owner: owner.clone(), needed, external: external.clone() };
         let dialer = self.dialer()?;

@@ -5,8 +5,8 @@ use super::{local_tasks, problems, rotation};
 use crate::clock;
 use crate::doctor::cgroups;
 use crate::manager::Manager;
-use crate::manager::believed;
-use crate::manager::cluster::FREE;
+use crate::manager::cluster::FREE_DISK_HINT;
+use crate::manager::leader_hint;
 use crate::member::{FORCE_LEAVE_HINT, Member};
 use crate::membership::{Daemon, Membership};
 use rswarm_containers::wall_clock;
@@ -191,17 +191,17 @@ fn manager_status(
     started_at: SystemTime,
 ) {
     let raft = manager.cluster().log().status();
-    let state = match believed(&raft) {
+    let state = match leader_hint(&raft) {
         Some(_) => manager.cluster().state(),
         None => local_tasks::with_local_reports(manager.cluster().state(), member),
     };
     // Full disks come first: if they have cost the quorum, freeing space is the fix.
     disk_problems(manager, &state, response);
     response.role = pb::Role::Manager.into();
-    response.leader_id = believed(&raft).map(|leader| leader.node).unwrap_or_default();
+    response.leader_id = leader_hint(&raft).map(|leader| leader.node).unwrap_or_default();
     response.term = raft.term;
     response.applied = raft.applied;
-    response.quorum = believed(&raft).is_some();
+    response.quorum = leader_hint(&raft).is_some();
     response.nodes = state.nodes().map(|node| (&**node).into()).collect();
     response.services = state.services().count() as u32;
     response.tasks_running = rswarm_control::problems::running(&state);
@@ -280,12 +280,12 @@ fn disk_problems(manager: &Manager, state: &State, response: &mut pb::StatusResp
             full.dir.display(),
             full.wanted >> 20
         ));
-        response.cures.push(FREE.into());
+        response.cures.push(FREE_DISK_HINT.into());
     }
     for member in log.full_members().iter().filter(|id| **id != raft.id).filter_map(|id| raft.member(*id)) {
         let name = hostname(state, &member.node).unwrap_or_else(|| member.node.clone());
         response.problems.push(format!("manager {name} ({}) has no room for its log", member.addr));
-        response.cures.push(format!("on {name}, see `rswarm status`, and {FREE}"));
+        response.cures.push(format!("on {name}, see `rswarm status`, and {FREE_DISK_HINT}"));
     }
 }
 
@@ -308,14 +308,14 @@ fn node_problems(state: &State, response: &mut pb::StatusResponse) {
             );
         }
     }
-    let brake = liveness::brake_by(state, clock::after(state.clock()));
+    let brake = liveness::rescheduling_pause_from_state(state, clock::after(state.clock()));
     if let Some(brake) = brake.filter(|brake| brake.until.is_none()) {
         response.problems.push(format!(
             "{} of {} nodes became unresponsive at once, which suggests a network problem rather than machine \
             failures: rescheduling is paused for {} s",
             brake.silent,
             brake.nodes,
-            liveness::BRAKE_HOLD.as_secs()
+            liveness::RESCHEDULING_PAUSE.as_secs()
         ));
         response.cures.push(
             "check the network between this node and the unresponsive nodes; if they are really down, their tasks \

@@ -138,7 +138,7 @@ impl UploadTransfer for Uploads {
                 }
             }
             if checks_room && response.written.is_some() {
-                volumes.check_snapshot_room(&volume)?;
+                volumes.check_snapshot_space(&volume)?;
             }
             anyhow::Ok(response)
         });

@@ -5,7 +5,7 @@
 use crate::manager::Manager;
 use crate::registry_credentials;
 use rswarm_containers::image::{
-    Error, Image, Named, Platform, Progress, Reference, Registries, Store, is_builtin,
+    Error, Image, Platform, Progress, Reference, Registries, ServiceImage, Store, is_builtin,
 };
 use rswarm_control::images::{RetainedImage, retained};
 use rswarm_control::state::State;
@@ -62,12 +62,12 @@ impl Keeper {
     pub async fn run(self, stop: CancellationToken) {
         let manager = self.manager.clone();
         let services = move || manager().map_or_else(Vec::new, |manager| named(&manager.cluster().state()));
-        self.images.keep_for(Some(Box::new(services)));
+        self.images.retain_for_services(Some(Box::new(services)));
         tokio::select! {
             () = stop.cancelled() => {}
             () = self.keep() => {}
         }
-        self.images.keep_for(None);
+        self.images.retain_for_services(None);
     }
 
     async fn keep(&self) {
@@ -200,10 +200,10 @@ fn services_version(state: &State) -> (usize, u64) {
 }
 
 /// The images that services name, for the image store.
-fn named(state: &State) -> Vec<Named> {
+fn named(state: &State) -> Vec<ServiceImage> {
     let images = retained(state).into_iter();
     images
-        .filter_map(|image| Some(Named { reference: reference(&image)?, services: image.services }))
+        .filter_map(|image| Some(ServiceImage { reference: reference(&image)?, services: image.services }))
         .collect()
 }
 

@@ -10,7 +10,7 @@ use crate::rpc::dial::{Dialer, Purpose};
 use futures_util::StreamExt as _;
 use futures_util::future::{BoxFuture, join_all};
 pub use keep::Keeper;
-use rswarm_containers::image::{Digest, Neighbours, Pieces, Turn};
+use rswarm_containers::image::{BlobPeers, ChunkStream, Digest, DownloadPermit};
 use rswarm_control::ids::NodeId;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::blob_turn::What;
@@ -77,7 +77,7 @@ impl Nodes {
         manager: &ManagerAddr,
         digest: &Digest,
         except: &BTreeSet<String>,
-    ) -> Result<Turn, tonic::Status> {
+    ) -> Result<DownloadPermit, tonic::Status> {
         let unreachable = || tonic::Status::unavailable("the manager is unreachable");
         let mut client = self.client(&manager.node, &manager.addr).ok_or_else(unreachable)?;
         let (requests, request_queue) = mpsc::channel(3);
@@ -98,7 +98,7 @@ impl Nodes {
                 let _ = notifier.try_send(pb::BlobTurn { what: Some(What::Coming(true)) });
             }
         };
-        Ok(Turn::new(sources, (requests, responses), coming, |(requests, mut responses)| {
+        Ok(DownloadPermit::new(sources, (requests, responses), coming, |(requests, mut responses)| {
             crate::background::spawn(async move {
                 let _ = requests.send(pb::BlobTurn { what: Some(What::Fetched(true)) }).await;
                 // If the call were dropped now, the last message might be lost.
@@ -108,8 +108,12 @@ impl Nodes {
     }
 }
 
-impl Neighbours for Nodes {
-    fn turn<'a>(&'a self, digest: &'a Digest, except: &'a BTreeSet<String>) -> BoxFuture<'a, Option<Turn>> {
+impl BlobPeers for Nodes {
+    fn turn<'a>(
+        &'a self,
+        digest: &'a Digest,
+        except: &'a BTreeSet<String>,
+    ) -> BoxFuture<'a, Option<DownloadPermit>> {
         Box::pin(async move {
             let mut managers = (self.managers)();
             {
@@ -138,7 +142,7 @@ impl Neighbours for Nodes {
         &'a self,
         (node, addr): &'a (String, String),
         digest: &'a Digest,
-    ) -> BoxFuture<'a, io::Result<Pieces>> {
+    ) -> BoxFuture<'a, io::Result<ChunkStream>> {
         Box::pin(async move {
             let mut client = self.client(node, addr).ok_or(io::ErrorKind::AddrNotAvailable)?;
             let request = pb::BlobRequest { digest: digest.to_string() };

@@ -5,7 +5,7 @@ use super::turns::{DownloadPermit, DownloadScheduler};
 use crate::manager::Manager;
 use crate::rpc::{Reply, Stream, access, streamed};
 use bytes::Bytes;
-use rswarm_containers::image::{Digest, IncomingBlob, SoFar, Store};
+use rswarm_containers::image::{BlobProgress, Digest, IncomingBlob, Store};
 use rswarm_control::ids::NodeId;
 use rswarm_control::model::NodeStatus;
 use rswarm_control::state::State;
@@ -215,13 +215,13 @@ async fn relay(arriving: IncomingBlob, to: &mpsc::Sender<Result<pb::BlobPiece, S
 
 /// Waits until more of the blob than `sent` bytes has arrived, enough for a chunk if possible, or until
 /// [`KEEPALIVE_INTERVAL`] has passed. None: the transfer has failed.
-async fn wait_for_more(so_far: &mut watch::Receiver<SoFar>, sent: u64) -> Option<SoFar> {
+async fn wait_for_more(so_far: &mut watch::Receiver<BlobProgress>, sent: u64) -> Option<BlobProgress> {
     let more = async { so_far.wait_for(|it| it.whole || it.bytes > sent).await.map(|it| *it).ok() };
     let available = match tokio::time::timeout(KEEPALIVE_INTERVAL, more).await {
         Ok(available) => available?,
-        Err(_) => return Some(SoFar { bytes: sent, whole: false }),
+        Err(_) => return Some(BlobProgress { bytes: sent, whole: false }),
     };
-    let enough = |it: &SoFar| it.whole || it.bytes >= sent + CHUNK_BYTES as u64;
+    let enough = |it: &BlobProgress| it.whole || it.bytes >= sent + CHUNK_BYTES as u64;
     if enough(&available) {
         return Some(available);
     }
@@ -264,10 +264,10 @@ mod tests {
     use std::io::Write as _;
 
     /// A blob of which part has arrived, and the sender of its progress.
-    fn coming(bytes: &[u8]) -> (IncomingBlob, watch::Sender<SoFar>) {
+    fn coming(bytes: &[u8]) -> (IncomingBlob, watch::Sender<BlobProgress>) {
         let mut file = tempfile::tempfile().unwrap();
         file.write_all(bytes).unwrap();
-        let (sender, so_far) = watch::channel(SoFar::default());
+        let (sender, so_far) = watch::channel(BlobProgress::default());
         (IncomingBlob { file, so_far }, sender)
     }
 
@@ -279,14 +279,14 @@ mod tests {
         let passing = tokio::spawn(async move { relay(arriving, &sender).await });
         let mut got = Vec::new();
         for available in [5, CHUNK_BYTES, bytes.len()] {
-            so_far.send_replace(SoFar { bytes: available as u64, whole: false });
+            so_far.send_replace(BlobProgress { bytes: available as u64, whole: false });
             while got.len() < available {
                 got.extend_from_slice(&pieces.recv().await.unwrap().unwrap().data);
             }
         }
         assert_eq!(got, bytes);
         assert!(pieces.try_recv().is_err(), "it has not ended: nobody has said that it is right");
-        so_far.send_replace(SoFar { bytes: bytes.len() as u64, whole: true });
+        so_far.send_replace(BlobProgress { bytes: bytes.len() as u64, whole: true });
         drop(so_far);
         assert!(pieces.recv().await.is_none());
         passing.await.unwrap();
@@ -296,7 +296,7 @@ mod tests {
     async fn an_interrupted_blob_ends_with_an_error() {
         let (arriving, so_far) = coming(b"part");
         let (sender, mut pieces) = mpsc::channel(QUEUE_CAPACITY);
-        so_far.send_replace(SoFar { bytes: 4, whole: false });
+        so_far.send_replace(BlobProgress { bytes: 4, whole: false });
         let passing = tokio::spawn(async move { relay(arriving, &sender).await });
         assert_eq!(pieces.recv().await.unwrap().unwrap().data, b"part"[..]);
         drop(so_far);

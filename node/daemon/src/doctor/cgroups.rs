@@ -4,7 +4,7 @@ use super::{Check, failed, passed};
 use rswarm_containers::executor::Executor;
 use rswarm_control::model::NodeCondition;
 use rswarm_control::problems::Kind;
-use rswarm_shim::cgroup::Lack;
+use rswarm_shim::cgroup::MissingController;
 use std::path::Path;
 
 const NAME: &str = "cgroups";
@@ -21,10 +21,10 @@ pub(super) fn check(executor: Option<&Executor>) -> Check {
 
 /// The controllers that the executor cannot use.
 pub(crate) fn missing(executor: &Executor) -> Vec<&'static str> {
-    let name = |lack: &Lack| match lack {
-        Lack::Memory => "memory",
-        Lack::Cpu => "cpu",
-        Lack::Pids => "pids",
+    let name = |lack: &MissingController| match lack {
+        MissingController::Memory => "memory",
+        MissingController::Cpu => "cpu",
+        MissingController::Pids => "pids",
     };
     match executor.missing_controllers() {
         [] if executor.limits_unenforced().is_some() => CONTROLLERS.into(),

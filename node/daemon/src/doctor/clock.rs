@@ -18,7 +18,7 @@ pub(super) fn check() -> Check {
     }
     match clock_skew(clock::offset_ms()) {
         Some(condition) => failed(NAME, condition),
-        None if wall_clock::is_synchronised() => passed(NAME, "synchronized with a time server"),
+        None if wall_clock::is_synchronized() => passed(NAME, "synchronized with a time server"),
         // Some time daemons and all hypervisors keep the clock right without telling the kernel.
         None => passed(NAME, "plausible, but not known to be synchronized; see `timedatectl`"),
     }

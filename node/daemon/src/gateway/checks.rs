@@ -5,13 +5,13 @@ use anyhow::{Context as _, Result};
 use rcgen::{CertificateParams, CustomExtension, KeyPair};
 use ring::digest::{SHA256, digest};
 use rswarm_control::model::ChallengeAnswer;
-use rswarm_gateway::table::{Answer, Certificate};
+use rswarm_gateway::table::{Certificate, HttpChallenge};
 use std::sync::LazyLock;
 
 /// Splits challenge responses into HTTP-01 responses and TLS-ALPN-01 certificates.
-pub fn split(answers: &[ChallengeAnswer]) -> (Vec<Answer>, Vec<Certificate>) {
+pub fn split(answers: &[ChallengeAnswer]) -> (Vec<HttpChallenge>, Vec<Certificate>) {
     let (by_tls, by_http): (Vec<_>, Vec<_>) = answers.iter().partition(|answer| answer.by_tls);
-    let answer = |answer: &ChallengeAnswer| Answer {
+    let answer = |answer: &ChallengeAnswer| HttpChallenge {
         host: answer.host.clone(),
         token: answer.token.clone(),
         text: answer.text.clone(),

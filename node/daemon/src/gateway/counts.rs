@@ -66,7 +66,7 @@ pub async fn counts(run_dir: &Path) -> pb::HttpCounts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rswarm_gateway::{Patience, Ways};
+    use rswarm_gateway::{ClientTimeouts, Connector};
 
     #[tokio::test]
     async fn a_gateway_tells_its_counts() {
@@ -76,7 +76,7 @@ mod tests {
         std::fs::create_dir(directory(run_dir.path())).expect("a directory");
         let listener = listen(&directory(run_dir.path()).join(SOCKET)).expect("a socket");
         let listener = UnixListener::from_std(listener).expect("a socket");
-        let gateway = Gateway::new(Ways::Direct, Patience::default());
+        let gateway = Gateway::new(Connector::Direct, ClientTimeouts::default());
         let served = tokio::spawn(serve(gateway, listener));
         let stream = UnixStream::connect(directory(run_dir.path()).join(SOCKET)).await;
         let sent = frames::receive::<Vec<Count>>(&mut stream.expect("it listens")).await;

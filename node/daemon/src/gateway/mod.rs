@@ -4,22 +4,22 @@
 //! The gateway outlives the daemon. The next daemon finds it by its socket, and replaces it if its version differs. The
 //! listeners are handed over, so no connection is refused.
 
-mod again;
 mod checks;
-mod confine;
 mod counts;
 mod frames;
-mod news;
 mod ports;
 pub mod process;
 mod route_files;
+mod route_updates;
 mod routes;
+mod sandbox;
 mod tasks;
 mod unreachable;
+mod wakeups;
 
 pub use counts::counts;
-pub use news::{Listener, Teller, channel};
 pub use ports::PortStatus;
+pub use route_updates::{Listener, RouteSender, channel};
 pub use routes::Routes;
 
 use crate::handover;
@@ -74,7 +74,7 @@ async fn assignment_changed(assignment: &mut watch::Receiver<Arc<Assignment>>, c
 }
 
 /// Reconciles this node's gateway with the cluster state.
-pub struct Keeper {
+pub struct GatewayReconciler {
     directory: PathBuf,
     /// The path of the gateway cgroup.
     group: String,
@@ -95,18 +95,18 @@ fn directory(run_dir: &Path) -> PathBuf {
 
 /// Stops the gateways of a leaving node, closes their connections, and removes their sockets and cgroup.
 pub async fn end(run_dir: &Path, cgroup_parent: &str) {
-    let keeper = Keeper::new(run_dir, cgroup_parent);
+    let keeper = GatewayReconciler::new(run_dir, cgroup_parent);
     if let Some(running) = keeper.find().await
         && let Err(error) = running.stop().await
     {
         tracing::warn!("the gateway did not stop in time: {error:#}");
     }
     // Previous gateways may still be draining connections, and the cgroup outlives them all.
-    let _ = tokio::task::spawn_blocking(move || confine::remove_cgroup(&keeper.group)).await;
+    let _ = tokio::task::spawn_blocking(move || sandbox::remove_cgroup(&keeper.group)).await;
     let _ = std::fs::remove_dir_all(directory(run_dir));
 }
 
-impl Keeper {
+impl GatewayReconciler {
     /// Creates a reconciler with its sockets in the run directory and the gateway cgroup below `cgroup_parent`.
     pub fn new(run_dir: &Path, cgroup_parent: &str) -> Self {
         let group = format!("{cgroup_parent}/gateway");
@@ -167,7 +167,7 @@ impl Keeper {
                 changed = inputs.table.routes.changed() => if changed.is_err() { return },
                 is_open = assignment_changed(&mut inputs.assignment, &assignment), if is_assigned => if !is_open { return },
                 changed = first.changed(), if !is_assigned => if changed.is_ok() { is_assigned = true } else { return },
-                () = again::ended(self.running.as_ref().map(|running| &running.stream)) => {
+                () = wakeups::ended(self.running.as_ref().map(|running| &running.stream)) => {
                     tracing::warn!("the gateway exited; restarting it");
                     self.running = None;
                     if sent_at.elapsed() < RETRY_DELAY {
@@ -175,7 +175,7 @@ impl Keeper {
                     }
                 }
                 () = unreachable.changed(overlay, &unreachable_nodes) => {}
-                () = again::freed(&taken), if !taken.is_empty() => {}
+                () = wakeups::freed(&taken), if !taken.is_empty() => {}
                 () = sleep(RETRY_DELAY), if followed.is_err() => {}
             }
         }
@@ -247,7 +247,7 @@ impl Keeper {
             // It would keep its ports, and no other gateway could start.
             tracing::warn!("the gateway does not respond; killing it");
             let group = self.group.clone();
-            let _ = tokio::task::spawn_blocking(move || confine::remove_cgroup(&group)).await;
+            let _ = tokio::task::spawn_blocking(move || sandbox::remove_cgroup(&group)).await;
             return None;
         };
         Some(Running { stream, hello: hello.ok()?? })
@@ -260,7 +260,7 @@ impl Keeper {
         let control =
             UnixListener::bind(&path).with_context(|| format!("cannot listen on {}", path.display()))?;
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600))?;
-        ports.values().for_each(|port| confine::never_dial(port.as_fd()));
+        ports.values().for_each(|port| sandbox::forbid_connect(port.as_fd()));
         // IPv4 comes last: a daemon of an earlier version keeps the last socket of each port.
         let names = ports.keys().rev().map(|addr| addr.port().to_string()).chain([CONTROL.to_owned()]);
         let names = names.collect::<Vec<_>>().join("\n");

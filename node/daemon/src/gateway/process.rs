@@ -1,13 +1,13 @@
 //! The gateway process, from its start by the daemon to its exit.
 
-use super::{confine, counts, frames, ports};
+use super::{counts, frames, ports, sandbox};
 use crate::handover;
 use anyhow::{Context as _, Result};
 use nix::sys::resource::{Resource, setrlimit};
 use nix::unistd::{Gid, Uid, setgid, setgroups, setuid};
 use rswarm_control::http::TLS_PORT;
 use rswarm_gateway::table::Table;
-use rswarm_gateway::{Daemon, Gateway, Patience, Ways};
+use rswarm_gateway::{ClientTimeouts, Connector, Daemon, Gateway};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -96,7 +96,7 @@ fn run(directory: &Path, group: &str) -> Result<()> {
         counts::listen(Path::new(counts::SOCKET)).context("cannot listen on the request counts socket")?;
     LazyLock::force(&PROGRAM);
     reset_oom_and_core_limits();
-    if let Err(error) = confine::enter_cgroup(group) {
+    if let Err(error) = sandbox::enter_cgroup(group) {
         tracing::debug!("the gateway stays in the daemon's cgroup: {error:#}");
     }
     // This reads cgroup limits from files, so it must precede the chroot.
@@ -104,7 +104,7 @@ fn run(directory: &Path, group: &str) -> Result<()> {
     drop_privileges().context("cannot drop privileges")?;
     let sockets = names.split('\n').map(str::to_owned).zip(sockets).collect();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
-    if let Err(error) = confine::apply_seccomp(true) {
+    if let Err(error) = sandbox::apply_seccomp(true) {
         tracing::warn!("the gateway runs without a seccomp filter: {error:#}");
     }
     runtime.block_on(serve(sockets, counts))
@@ -142,7 +142,7 @@ fn reset_oom_and_core_limits() {
 fn drop_privileges() -> Result<()> {
     // `uid_map` is inaccessible after the chroot.
     let user = user();
-    if let Err(error) = confine::isolate() {
+    if let Err(error) = sandbox::isolate() {
         tracing::warn!("cannot isolate the gateway from other local processes: {error:#}");
     }
     if let Some(user) = user {
@@ -156,7 +156,7 @@ fn drop_privileges() -> Result<()> {
 }
 
 async fn serve(sockets: Vec<(String, OwnedFd)>, counts: std::os::unix::net::UnixListener) -> Result<()> {
-    let gateway = Gateway::new(Ways::Daemon(Daemon::at(TASKS)), Patience::default());
+    let gateway = Gateway::new(Connector::Daemon(Daemon::at(TASKS)), ClientTimeouts::default());
     let supplied = gateway.clone();
     tokio::spawn(async move { supplied.supply().await });
     let (configured, closing) = (CancellationToken::new(), CancellationToken::new());
@@ -236,7 +236,7 @@ async fn follow(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rswarm_gateway::table::Answer;
+    use rswarm_gateway::table::HttpChallenge;
     use tokio::net::TcpStream;
 
     #[tokio::test]
@@ -260,7 +260,7 @@ mod tests {
         let mut daemon = UnixStream::connect(&control).await.expect("it listens");
         let hello = frames::receive::<Hello>(&mut daemon).await.expect("a message");
         assert_eq!(hello, Some(Hello::new(&[address].into())));
-        let answer = Answer { host: "a.test".into(), token: "t".into(), text: "t.thumb".into() };
+        let answer = HttpChallenge { host: "a.test".into(), token: "t".into(), text: "t.thumb".into() };
         let table = Table { answers: vec![answer], ..Table::default() };
         frames::send(&mut daemon, &table).await.expect("it listens");
         let mut answer = String::new();

@@ -1,13 +1,13 @@
 //! The gateway's connections to tasks. It has no access to the cluster's networks, so it requests a stream to a task
 //! here. It also gets spare sockets in those networks, so that it can connect while the daemon is down.
 
-use super::confine::never_dial;
 use super::process::{TASKS, user};
+use super::sandbox::forbid_connect;
 use crate::handover;
 use anyhow::{Context as _, Result};
-use rswarm_gateway::{Call, NO_WAY, REACHED, REFUSED, Request, SOCKETS_MAX, Supply};
+use rswarm_gateway::{Call, REACHED, REFUSED, Request, SOCKETS_MAX, Supply, UNREACHABLE};
 use rswarm_netoverlay::Overlay;
-use rswarm_netoverlay::ingress::{Reached, Unreached};
+use rswarm_netoverlay::ingress::{ReachError, Reached};
 use rswarm_netoverlay::table::NetworkId;
 use std::net::{SocketAddrV4, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -68,7 +68,7 @@ async fn handle_request(mut stream: UnixStream, overlay: &Overlay) -> Result<()>
         Ok(None) => {}
         // The gateway gets the socket itself, so the connection outlives this daemon.
         Ok(Some(Reached::Here(socket))) => {
-            never_dial(socket.as_fd());
+            forbid_connect(socket.as_fd());
             send(&stream, &[socket])?;
         }
         Ok(Some(Reached::There(distant))) => {
@@ -76,8 +76,8 @@ async fn handle_request(mut stream: UnixStream, overlay: &Overlay) -> Result<()>
             distant.join(stream).await;
         }
         Err(error) => {
-            let is_no_way = error.downcast_ref::<Unreached>().is_some_and(|why| !why.is_refusal());
-            stream.write_u8(if is_no_way { NO_WAY } else { REFUSED }).await?;
+            let is_no_way = error.downcast_ref::<ReachError>().is_some_and(|why| !why.is_refusal());
+            stream.write_u8(if is_no_way { UNREACHABLE } else { REFUSED }).await?;
             return Err(error);
         }
     }

@@ -95,7 +95,7 @@ const NO_QUORUM: &str = "the cluster has no leader with a quorum: no changes are
 /// The message for users when the leader's disk is full, and no other manager can lead.
 fn disk_full_message(full: &Full) -> String {
     format!(
-        "{}: no space left in {} for the manager's log, which needs {} MiB more, so no changes are possible; {FREE}; \
+        "{}: no space left in {} for the manager's log, which needs {} MiB more, so no changes are possible; {FREE_DISK_HINT}; \
          containers keep running",
         crate::machine::hostname(),
         full.dir.display(),
@@ -104,7 +104,7 @@ fn disk_full_message(full: &Full) -> String {
 }
 
 /// The fix when the disk of a manager's log is full.
-pub const FREE: &str = "free disk space there (`rswarm image prune` and `rswarm volume prune` remove unused data), and \
+pub const FREE_DISK_HINT: &str = "free disk space there (`rswarm image prune` and `rswarm volume prune` remove unused data), and \
                         the manager resumes automatically";
 
 impl From<WriteError> for Status {

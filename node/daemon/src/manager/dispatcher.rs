@@ -1,11 +1,11 @@
 //! The leader's side of the nodes' sessions: sends assignments and tables to the nodes, and receives their
 //! reports.
 
-use super::believed;
 use super::cluster::{Cluster, WriteError};
 use super::deferred_reports::DeferredReports;
-use super::edition_rate;
-use super::editions::{Edition, Latest};
+use super::delta_rate;
+use super::deltas::{Latest, TableDelta};
+use super::leader_hint;
 use super::manager_list::ManagerList;
 use super::session_progress::Wake;
 use super::session_state::SessionState;
@@ -345,7 +345,7 @@ fn is_large(table: &Down) -> bool {
 /// Whether this leader still reaches a quorum. Without one, it must not keep its nodes: they would neither
 /// look for its successor nor tell their users what is wrong.
 fn reaches_quorum(manager: &Manager) -> bool {
-    believed(&manager.cluster().log().status()).is_some()
+    leader_hint(&manager.cluster().log().status()).is_some()
 }
 
 fn refusal(reason: pb::refusal::Reason, text: &str) -> Down {
@@ -381,7 +381,7 @@ fn redirect_to_leader(
         }
         let mut status = manager.cluster().log().watch();
         let elected = async {
-            while believed(&status.borrow_and_update()).is_none() && status.changed().await.is_ok() {}
+            while leader_hint(&status.borrow_and_update()).is_none() && status.changed().await.is_ok() {}
         };
         tokio::select! {
             _ = tokio::time::timeout(ELECTION_WAIT, elected) => {}
@@ -578,7 +578,7 @@ impl Session {
         &self,
         session_state: &mut SessionState,
         latest: &Latest,
-        editions: Option<Vec<Arc<Edition>>>,
+        editions: Option<Vec<Arc<TableDelta>>>,
         permit: Option<SemaphorePermit<'_>>,
         hurry: (&Wake, bool),
     ) -> Result<Option<u64>, ()> {
@@ -726,7 +726,7 @@ impl Session {
                     if beats.len() > UNCONFIRMED_HEARTBEATS_MAX {
                         beats.pop_front();
                     }
-                    let pause = edition_rate::heartbeat(self.leadership.session_progress.sessions());
+                    let pause = delta_rate::heartbeat(self.leadership.session_progress.sessions());
                     let reply = pb::HeartbeatReply {
                         sequence: heartbeat.sequence,
                         confirmed,

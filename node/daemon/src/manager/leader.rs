@@ -1,8 +1,8 @@
 //! The leader's loop: read the state, decide (`control::tick`), propose, and sleep until something changes.
 //! It keeps no state that a successor would miss.
 
-use super::believed;
 use super::cluster::{Cluster, WriteError};
+use super::leader_hint;
 use super::threads;
 use crate::clock;
 use rswarm_control::ControlLoop;
@@ -11,7 +11,7 @@ use rswarm_control::liveness::{Heartbeats, SUSPECT_AFTER};
 use rswarm_control::membership::{self, Step};
 use rswarm_control::state::State;
 use rswarm_control::time::Timestamp;
-use rswarm_raft::{Member, MemberRole, RaftId as Seat};
+use rswarm_raft::{Member, MemberRole, RaftId as RaftMember};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -135,7 +135,8 @@ pub async fn lead(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, stop: Can
             heartbeats.resumed(now);
         }
         due = now;
-        if believed(&cluster.log().status()).is_some() && heartbeats.sent_away.swap(false, Ordering::Relaxed)
+        if leader_hint(&cluster.log().status()).is_some()
+            && heartbeats.sent_away.swap(false, Ordering::Relaxed)
         {
             tracing::info!("quorum restored; waiting for redirected nodes to reconnect");
             heartbeats.resumed(now.after(RECONNECT_GRACE));
@@ -203,7 +204,7 @@ pub async fn lead(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, stop: Can
 /// Waits until the state differs in more than the progress of tasks.
 pub(super) async fn differs(cluster: &Cluster, previous: &State) {
     let mut watch = cluster.view().watch();
-    while !cluster.state().differs_beside_tasks(previous) && watch.changed().await.is_ok() {}
+    while !cluster.state().differs_outside_tasks(previous) && watch.changed().await.is_ok() {}
 }
 
 fn until(at: Timestamp, now: Timestamp) -> Duration {
@@ -223,7 +224,7 @@ pub async fn keep_membership(cluster: Cluster, stop: CancellationToken) {
         let failed = match step {
             None => false,
             Some(Step::Add(id, seat)) => {
-                let member = Member { id: Seat(id.0), addr: seat.addr, node: seat.node.to_string() };
+                let member = Member { id: RaftMember(id.0), addr: seat.addr, node: seat.node.to_string() };
                 tracing::info!(node = %member.node, addr = %member.addr, "adding a manager");
                 tokio::select! {
                     () = stop.cancelled() => return,
@@ -237,7 +238,7 @@ pub async fn keep_membership(cluster: Cluster, stop: CancellationToken) {
                 }
             }
             Some(Step::Remove(id)) => {
-                let seat = Seat(id.0);
+                let seat = RaftMember(id.0);
                 tracing::info!(%seat, "removing a manager");
                 tokio::select! {
                     () = stop.cancelled() => return,
@@ -267,7 +268,7 @@ fn steps(cluster: &Cluster) -> Vec<Step> {
     let status = cluster.log().status();
     let voters = status.voters.iter().map(|voter| {
         let node = voter.node.parse().unwrap_or(NodeId(0));
-        (RaftId(voter.id.0), membership::Seat { node, addr: voter.addr.clone() })
+        (RaftId(voter.id.0), membership::RaftMember { node, addr: voter.addr.clone() })
     });
     membership::steps(&cluster.state(), &voters.collect())
 }

@@ -1,7 +1,7 @@
 //! The list of managers that every node gets, and the role of each node.
 
-use super::believed;
 use super::cluster::Cluster;
+use super::leader_hint;
 use super::replication_lag::ReplicationLag;
 use rswarm_control::level;
 use rswarm_control::model::{Cluster as Model, Node, Role};
@@ -47,7 +47,7 @@ impl ManagerList {
                 })
                 .collect(),
             voters: status.voters.iter().map(|voter| (voter.node.clone(), voter.id.0)).collect(),
-            leader: believed(&status).map(|leader| leader.node).unwrap_or_default(),
+            leader: leader_hint(&status).map(|leader| leader.node).unwrap_or_default(),
             incarnation: status.incarnation.0,
             behind: BTreeMap::new(),
             roots: state

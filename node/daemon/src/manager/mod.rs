@@ -1,19 +1,19 @@
 //! A manager: a copy of the replicated state, a member of the Raft group, and, while it is the leader, the control
 //! plane.
 
-mod belief;
 pub mod certificates;
 pub mod cluster;
 mod deferred_reports;
+mod delta_rate;
+pub mod deltas;
 pub mod dispatcher;
-mod edition_rate;
-pub mod editions;
 mod host_reports;
 pub mod internal_ca;
 mod keep_alive;
 pub mod leader;
+mod leader_hint;
 pub mod leader_lease;
-pub mod log_seat;
+pub mod log_identity;
 pub mod manager_list;
 mod payloads;
 mod replication_lag;
@@ -24,7 +24,7 @@ pub mod threads;
 pub mod transport;
 mod volumes;
 
-pub use belief::{believed, heard_within};
+pub use leader_hint::{leader_hint, leader_seen_within};
 
 use crate::clock;
 use crate::rpc::dial::{Dialer, Purpose};
@@ -88,7 +88,7 @@ pub struct Leadership {
     /// tables.
     pub session_progress: Arc<session_progress::SessionProgress>,
     /// The table deltas that the sessions send.
-    pub tables: Arc<editions::EditionPublisher>,
+    pub tables: Arc<deltas::DeltaPublisher>,
     pub manager_list: watch::Receiver<Arc<manager_list::ManagerList>>,
     /// The nodes' reports that have yet to be proposed.
     pub reports: dispatcher::Reports,
@@ -99,13 +99,13 @@ impl Manager {
     /// Opens the log and joins the Raft group. `bootstrap_member` is passed once, by the node that bootstraps the cluster.
     ///
     /// # Errors
-    /// If the log cannot be opened; [`log_seat::lost`] tells whether it is lost for good.
+    /// If the log cannot be opened; [`log_identity::lost`] tells whether it is lost for good.
     pub async fn start(
         location: LogLocation,
         dialer: Arc<Dialer>,
         bootstrap_member: Option<Member>,
     ) -> Result<Arc<Self>> {
-        log_seat::ready(&location.state_dir, location.seat)?;
+        log_identity::ready(&location.state_dir, location.seat)?;
         let (fsm, view) = Fsm::new();
         let threads = threads::of_log().context("cannot start the threads of the manager's log")?;
         let (config, transport) = (location.config(), Arc::new(transport::Grpc::new(dialer.clone())));
@@ -114,7 +114,7 @@ impl Manager {
             .context("opening the manager's log was aborted")?
             .context("cannot open the manager's log")?;
         let log = Arc::new(log);
-        if let Err(error) = log_seat::begun(&location.state_dir, location.seat) {
+        if let Err(error) = log_identity::begun(&location.state_dir, location.seat) {
             log.shutdown().await;
             return Err(error);
         }
@@ -250,7 +250,7 @@ async fn begin_leadership(
     tracker.spawn(supervisor::keep("reports", stop.clone(), pump));
     let ready = state.nodes().filter(|node| node.status == NodeStatus::Ready).map(|node| node.id);
     let session_progress = Arc::new(session_progress::SessionProgress::new(ready));
-    let tables = Arc::new(editions::EditionPublisher::new(state.clone()));
+    let tables = Arc::new(deltas::DeltaPublisher::new(state.clone()));
     let (publisher, woken, view) = (tables.clone(), session_progress.clone(), cluster.view().clone());
     let publish = move || {
         let (publisher, woken, view) = (publisher.clone(), woken.clone(), view.clone());

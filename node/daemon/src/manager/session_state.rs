@@ -1,6 +1,6 @@
 //! The state of a session: what the node has been sent, and from that the next messages.
 
-use super::editions::{Edition, Latest};
+use super::deltas::{Latest, TableDelta};
 use super::manager_list::ManagerList;
 use rswarm_control::assignment::{AssignedTask, Assignment, Difference};
 use rswarm_control::endpoints::{self, Part};
@@ -107,7 +107,7 @@ impl SessionState {
     pub async fn news(
         &mut self,
         latest: &Latest,
-        editions: Option<Vec<Arc<Edition>>>,
+        editions: Option<Vec<Arc<TableDelta>>>,
     ) -> Result<Option<pb::TableNews>, JoinError> {
         let editions = editions.filter(|_| self.generation != 0);
         if editions.is_none() {
@@ -154,7 +154,7 @@ impl SessionState {
 mod tests {
     use super::*;
     use crate::agent::DirectoryReplica;
-    use crate::manager::editions::{Due, EditionPublisher};
+    use crate::manager::deltas::{DeltaPublisher, Due};
     use crate::manager::session_progress::SessionProgress;
     use rswarm_control::admission::{self, Answer, Init, Request};
     use rswarm_control::model::{
@@ -291,7 +291,7 @@ mod tests {
     #[tokio::test]
     async fn a_node_gets_the_same_table_by_every_edition_by_some_and_by_whole_tables() {
         let mut bed = Testbed::new();
-        let tables = EditionPublisher::new(Arc::new(bed.state.clone()));
+        let tables = DeltaPublisher::new(Arc::new(bed.state.clone()));
         let session_progress = SessionProgress::new([]);
         let (mut each, mut some, mut old) =
             (SessionState::default(), SessionState::default(), SessionState::default());

@@ -31,7 +31,7 @@ pub async fn run(member: Arc<Member>) {
         let (mut next_pass, mut reported) = (Instant::now(), None);
         loop {
             sleep(INTERVAL).await;
-            let unfitting = member.host_services().images.take_unfitting();
+            let unfitting = member.host_services().images.take_disk_full_image();
             if reported.take_if(|at: &mut Instant| at.elapsed() >= REPORT_FOR).is_some() {
                 member.set_conditions("images", Vec::new());
             }

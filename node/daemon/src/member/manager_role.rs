@@ -4,7 +4,7 @@
 use super::{Denial, Member};
 use crate::agent::{self, SeatStatus};
 use crate::identity::Identity;
-use crate::manager::{LogLocation, Manager, log_seat};
+use crate::manager::{LogLocation, Manager, log_identity};
 use anyhow::{Context, Result, bail, ensure};
 use rswarm_control::ids::ClusterId;
 use rswarm_proto::v1 as pb;
@@ -129,7 +129,7 @@ impl Member {
         match Manager::start(log_location, self.dialer.clone(), None).await {
             Ok(manager) => self.manager.store(Some(manager)),
             Err(error) => {
-                let Some(message) = log_seat::lost(&error) else { return Err(error) };
+                let Some(message) = log_identity::lost(&error) else { return Err(error) };
                 tracing::error!(
                     why = message,
                     "this manager has lost its Raft log and does not vote until it gets a new member ID"
@@ -203,7 +203,7 @@ impl Member {
         if moves || should_manage && !is_managing {
             tracing::info!(seat = list.raft_id, "becoming a manager");
             // An existing log belongs to an earlier, abandoned member ID of this node.
-            log_seat::claim(&self.state_dir, list.raft_id)?;
+            log_identity::claim(&self.state_dir, list.raft_id)?;
             self.set_log_lost(None);
             self.start_manager(&identity, list.raft_id).await?;
         } else if !should_manage && (is_managing || lost) {
@@ -211,7 +211,7 @@ impl Member {
             if let Some(manager) = self.manager.swap(None) {
                 manager.stop().await;
             }
-            log_seat::give_up(&self.state_dir)?;
+            log_identity::give_up(&self.state_dir)?;
         }
         self.set_log_lost(self.lost().filter(|_| should_manage));
         Ok(())
@@ -251,7 +251,7 @@ impl Member {
             identity.incarnation = by;
             identity.superseded = None;
         })?;
-        log_seat::give_up(&self.state_dir)?;
+        log_identity::give_up(&self.state_dir)?;
         *self.lost.lock().unwrap_or_else(PoisonError::into_inner) = None;
         self.refused.send_replace(None);
         self.seat_status.send_replace(seat_status(&identity, false));
@@ -352,7 +352,7 @@ async fn confirmed_leader(log: &rswarm_raft::Log) -> Option<String> {
 async fn force(location: LogLocation, me: rswarm_raft::Member) -> Result<Incarnation> {
     let tail = u32::from_le_bytes(rswarm_proto::secret::random());
     let forced = crate::background::spawn_blocking(move || {
-        log_seat::ready(&location.state_dir, location.seat)?;
+        log_identity::ready(&location.state_dir, location.seat)?;
         Ok(rswarm_raft::force_new_cluster(&location.config(), &me, tail)?)
     });
     let forced: Result<Incarnation> = forced.await.context("the Raft log writer task failed")?;

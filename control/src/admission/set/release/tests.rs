@@ -1,7 +1,7 @@
 use super::*;
 use crate::admission::{Answer, Request, admit};
 use crate::model::{ContentFile, ContentSpec, DeclaredService, EnvVar, Joined, NetworkSpec, Observed};
-use crate::state::UNNAMED_FOR;
+use crate::state::UNREFERENCED_PAYLOAD_TTL;
 use crate::testing::{Testbed, spec, testbed, with_task};
 
 fn conf(payload: PayloadId) -> ContentSpec {
@@ -113,7 +113,7 @@ fn bytes_of_a_release_are_kept_though_nothing_else_names_them() {
     apply(&mut testbed, shop(Vec::new(), Vec::new()));
     assert_eq!(testbed.state.contents().count(), 0);
     let unnamed = testbed.payload(b"never named");
-    testbed.pass(UNNAMED_FOR * 2);
+    testbed.pass(UNREFERENCED_PAYLOAD_TTL * 2);
     testbed.tick();
     assert!(testbed.state.payload(unnamed).is_none());
     assert_eq!(rollback(&mut testbed, None), "done");

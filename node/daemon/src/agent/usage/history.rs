@@ -7,7 +7,7 @@ use super::{task_runner, used};
 use crate::{machine, machine_load};
 use prost::Message as _;
 use rings::{Measured, Measurement, Rings};
-use rswarm_containers::executor::{Executor, InUse};
+use rswarm_containers::executor::{Executor, UsageSample};
 use rswarm_control::time::Timestamp;
 use rswarm_netoverlay::Sockets;
 use rswarm_proto::v1 as pb;
@@ -149,7 +149,7 @@ fn read(file: OwnedFd) -> io::Result<pb::UseLeft> {
 struct CounterSnapshot {
     at: Instant,
     machine: machine_load::Ticks,
-    tasks: InUse,
+    tasks: UsageSample,
 }
 
 impl CounterSnapshot {

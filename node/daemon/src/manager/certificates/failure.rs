@@ -1,10 +1,10 @@
 //! Classifies the errors of an order. Only a decision of the CA counts against a host.
 
 use super::account::RegistrationFailed;
-use super::proof::Refused;
+use super::challenge::Refused;
 use crate::manager::cluster::WriteError;
 use instant_acme::{Error, Problem};
-use rswarm_control::certificates::Setback;
+use rswarm_control::certificates::OrderError;
 use std::time::Duration;
 
 /// The parts by which Let's Encrypt's messages name a limit of the whole account. RFC 8555 has no field for the scope.
@@ -12,11 +12,11 @@ const ACCOUNT_LIMITS: [&str; 2] = ["new-orders-per-account", "too many new order
 
 /// The failure to record; `None` for an error of the cluster itself, after which the order is simply retried. `pause`
 /// is the `Retry-After` of the CA's last response.
-pub(super) fn setback(error: &anyhow::Error, pause: Option<Duration>) -> Option<Setback> {
+pub(super) fn setback(error: &anyhow::Error, pause: Option<Duration>) -> Option<OrderError> {
     if error.downcast_ref::<WriteError>().is_some_and(|it| !matches!(it, WriteError::Refused(_))) {
         return None;
     }
-    let mut setback = Setback { words: format!("{error:#}"), pause, ..Setback::default() };
+    let mut setback = OrderError { words: format!("{error:#}"), pause, ..OrderError::default() };
     match error.downcast_ref::<Error>() {
         Some(Error::Api(problem)) if is(problem, "rateLimited") || problem.status == Some(429) => {
             let detail = problem.detail.as_deref().unwrap_or_default();

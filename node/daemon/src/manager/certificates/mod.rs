@@ -2,15 +2,15 @@
 //! module talks to the CA, and stores each certificate with its key as a secret, which distributes it to all gateways.
 
 mod account;
+mod challenge;
 mod dns;
 mod failure;
 mod https;
 mod order;
-mod proof;
 mod renewal_info;
 
 use super::cluster::{Cluster, WriteError};
-use super::editions::EditionPublisher;
+use super::deltas::DeltaPublisher;
 use super::internal_ca::Root;
 use super::leader::differs;
 use super::session_progress::SessionProgress;
@@ -21,10 +21,10 @@ use anyhow::{Context as _, Result, bail};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use rswarm_control::admission::{Answer, ContentSpec, Request};
-use rswarm_control::certificates::{self, Issuer, Setback};
+use rswarm_control::certificates::{self, Issuer, OrderError};
 use rswarm_control::ids::PayloadId;
 use rswarm_control::model::{
-    CERTIFICATE_LABEL, Content, ContentKind, HostCertificate, Labels, NodeStatus, ORDERED_LABEL, Opaque,
+    ACME_LABEL, CERTIFICATE_LABEL, Content, ContentKind, HostCertificate, Labels, NodeStatus, Opaque,
 };
 use rswarm_control::state::{Change, State};
 use rswarm_control::time::Timestamp;
@@ -51,7 +51,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 pub struct Orders {
     cluster: Cluster,
     session_progress: Arc<SessionProgress>,
-    tables: Arc<EditionPublisher>,
+    tables: Arc<DeltaPublisher>,
     dialer: Arc<Dialer>,
     /// Held during account lookup, so that only one account is registered.
     account: Arc<Mutex<Option<account::Unstored>>>,
@@ -66,7 +66,7 @@ impl Orders {
     pub fn new(
         cluster: Cluster,
         session_progress: Arc<SessionProgress>,
-        tables: Arc<EditionPublisher>,
+        tables: Arc<DeltaPublisher>,
         dialer: Arc<Dialer>,
     ) -> Self {
         Self { cluster, session_progress, tables, dialer, account: Arc::default() }
@@ -131,7 +131,10 @@ impl Orders {
             Issuer::Internal => self.issue(&host).await.map_err(|error| failure::setback(&error, None)),
             Issuer::Acme(acme) => {
                 let late = |_| {
-                    Err(Some(Setback { words: "timed out waiting for the CA".into(), ..Setback::default() }))
+                    Err(Some(OrderError {
+                        words: "timed out waiting for the CA".into(),
+                        ..OrderError::default()
+                    }))
                 };
                 timeout(ORDER_TIMEOUT, order::obtain(self, acme, &host)).await.unwrap_or_else(late)
             }
@@ -165,10 +168,8 @@ impl Orders {
     async fn adopt(&self) {
         let state = self.cluster.state();
         let imported = state.contents().filter_map(|content| {
-            let host = content
-                .labels
-                .get(ORDERED_LABEL)
-                .filter(|host| certificates::accepts_import(&state, host))?;
+            let host =
+                content.labels.get(ACME_LABEL).filter(|host| certificates::accepts_import(&state, host))?;
             let valid = ca::validity(&text(&state, content.current().1.payload)?).ok()?;
             Some((host.clone(), content.id, valid))
         });
@@ -236,8 +237,8 @@ impl Orders {
         let state = self.cluster.state();
         let existing = state.certificate(host).and_then(|existing| state.content(existing.secret?));
         // A leader that was lost may have stored a certificate, and not recorded it.
-        let existing = existing.or_else(|| labelled(&state, ORDERED_LABEL, host));
-        let labels = [(CERTIFICATE_LABEL, ""), (ORDERED_LABEL, host)];
+        let existing = existing.or_else(|| labelled(&state, ACME_LABEL, host));
+        let labels = [(CERTIFICATE_LABEL, ""), (ACME_LABEL, host)];
         let labels = labels.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned()));
         let labels = existing.iter().flat_map(|existing| existing.labels.clone()).chain(labels).collect();
         let stored = self.store(existing, &certificates::secret_name(host), labels, pem.into_bytes()).await?;
@@ -323,13 +324,13 @@ impl Covered {
                 Some((rswarm_gateway::certificate_names(&pem).ok()?, ca::validity(&pem).ok()?))
             };
             let (names, valid) = self.0.entry(payload).or_insert_with(|| read().unwrap_or_default());
-            match content.labels.get(ORDERED_LABEL) {
+            match content.labels.get(ACME_LABEL) {
                 None if valid.end > now.0 / 1000 => covered.extend(names.iter().cloned()),
                 // An imported certificate may be for several hosts, or for a domain that the cluster cannot validate. They get
                 // their own when it would be renewed.
                 Some(host) if now < certificates::renewal(host, valid, None) => {
                     let is_internal = certificates::issuer_of(state, host) == Some(Issuer::Internal);
-                    let is_renewed = is_internal || certificates::proof(state, host).is_some();
+                    let is_renewed = is_internal || certificates::challenge_method(state, host).is_some();
                     covered.extend(names.iter().filter(|name| *name != host || !is_renewed).cloned());
                 }
                 _ => {}

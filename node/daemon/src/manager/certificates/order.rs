@@ -1,21 +1,21 @@
 //! One ACME order (RFC 8555, section 7.4): creates the order, completes a [challenge](super::proof), and finalizes it.
 //! Each step is recorded before the next, so that another leader can resume it.
 
+use super::challenge::{retry_policy, solve_challenge};
 use super::https::Https;
-use super::proof::{retry_policy, solve_challenge};
 use super::{Orders, failure, renewal_info};
 use crate::identity::ca;
 use anyhow::{Context as _, Result};
 use instant_acme::{Account, CertificateIdentifier, Identifier, NewOrder, Order, OrderStatus};
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
-use rswarm_control::certificates::{self, Setback};
+use rswarm_control::certificates::{self, OrderError};
 use rswarm_control::model::{Acme, HostCertificate};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
 /// Obtains a certificate for a host, or continues the order that another leader has begun. The error is as for
 /// [`failure::setback`].
-pub async fn obtain(orders: &Orders, acme: &Acme, host: &str) -> Result<(), Option<Setback>> {
+pub async fn obtain(orders: &Orders, acme: &Acme, host: &str) -> Result<(), Option<OrderError>> {
     let https = Https::new().map_err(|error| failure::setback(&error, None))?;
     let obtained = async {
         let account = orders.account(acme, &https, None).await?;

@@ -4,7 +4,7 @@
 //! to their own nodes.
 
 use super::cluster::View;
-use super::edition_rate::EditionRate;
+use super::delta_rate::DeltaRate;
 use super::session_progress::SessionProgress;
 use super::threads;
 use bytes::Bytes;
@@ -45,7 +45,7 @@ pub(super) struct Due {
 }
 
 /// Publishes table deltas during a term as leader.
-pub struct EditionPublisher {
+pub struct DeltaPublisher {
     editions: Mutex<DeltaLog>,
     wanted: Notify,
     /// Held while a large message is sent to a node.
@@ -56,7 +56,7 @@ pub struct EditionPublisher {
 
 struct DeltaLog {
     /// The latest deltas, oldest first; at least one.
-    retained: VecDeque<Arc<Edition>>,
+    retained: VecDeque<Arc<TableDelta>>,
     /// The last dropped delta that changed tables.
     forgotten: u64,
     latest: Latest,
@@ -66,7 +66,7 @@ struct DeltaLog {
 
 /// The changes since the previous delta.
 #[derive(Clone, Debug)]
-pub struct Edition {
+pub struct TableDelta {
     /// The delta's sequence number.
     pub number: u64,
     /// The nodes whose assignment may differ.
@@ -108,10 +108,10 @@ impl Latest {
     }
 }
 
-impl EditionPublisher {
+impl DeltaPublisher {
     /// Starts with an initial delta for `state`.
     pub fn new(state: Arc<State>) -> Self {
-        let first = Edition { number: 1, affected: AffectedNodes::Everyone, parts: BTreeMap::new() };
+        let first = TableDelta { number: 1, affected: AffectedNodes::All, parts: BTreeMap::new() };
         let latest = Latest::new(first.number, state);
         let editions = DeltaLog { retained: [Arc::new(first)].into(), latest, forgotten: 0, wanted: 0 };
         let [large_permits, prepare_permits] = [LARGE_SENDS_MAX, CONCURRENT_PREPARES_MAX].map(Semaphore::new);
@@ -124,7 +124,7 @@ impl EditionPublisher {
     }
 
     /// The latest state, and all deltas after the given one if they are still retained.
-    pub fn since(&self, number: u64) -> (Latest, Option<Vec<Arc<Edition>>>) {
+    pub fn since(&self, number: u64) -> (Latest, Option<Vec<Arc<TableDelta>>>) {
         let editions = self.editions();
         let later = || editions.retained.iter().filter(|edition| edition.number > number).cloned().collect();
         (editions.latest.clone(), (number >= editions.forgotten).then(later))
@@ -155,16 +155,16 @@ impl EditionPublisher {
     pub async fn publish(&self, view: View, session_progress: &SessionProgress) {
         let mut watch = view.watch();
         let mut last = self.editions().latest.state.clone();
-        session_progress.pass(last.index(), &AffectedNodes::Everyone, false, &BTreeSet::new());
-        session_progress.wake(&AffectedNodes::Everyone);
+        session_progress.pass(last.index(), &AffectedNodes::All, false, &BTreeSet::new());
+        session_progress.wake(&AffectedNodes::All);
         let mut checked = last.clone();
         let mut due = Due::default();
-        let mut rate = EditionRate::default();
+        let mut rate = DeltaRate::default();
         loop {
             let state = view.state();
             let is_new = state.index() > last.index();
             if is_new {
-                due.is_urgent = due.is_urgent || endpoints::takes_out(&checked, &state);
+                due.is_urgent = due.is_urgent || endpoints::removes_backends(&checked, &state);
                 due.hurried.extend(affected_nodes::completed(&checked, &state));
                 checked = state.clone();
             } else if !due.is_owed {
@@ -182,7 +182,7 @@ impl EditionPublisher {
                         self.publish_delta(&last, &state, session_progress, &mut due).await;
                     }
                     session_progress.wake(&due.affected);
-                    rate = EditionRate::after(due.size, session_progress.sessions());
+                    rate = DeltaRate::after(due.size, session_progress.sessions());
                     due = Due { all_woken: state.index(), ..Due::default() };
                     last = state;
                 }
@@ -231,12 +231,12 @@ impl EditionPublisher {
                 tracing::error!(%error, "cannot compute a table delta; sending all nodes a full resync");
                 editions.retained.clear();
                 editions.forgotten = number;
-                (AffectedNodes::Everyone, BTreeMap::new())
+                (AffectedNodes::All, BTreeMap::new())
             });
             due.size += parts.values().map(|part| part.len() as u64).sum::<u64>();
             due.affected = std::mem::take(&mut due.affected).with(&affected);
             let to_wake = (affected.clone(), !parts.is_empty());
-            editions.retained.push_back(Arc::new(Edition { number, affected, parts }));
+            editions.retained.push_back(Arc::new(TableDelta { number, affected, parts }));
             editions.forget();
             editions.latest = Latest::new(number, state.clone());
             to_wake
@@ -269,12 +269,12 @@ impl DeltaLog {
             if !old.parts.is_empty() {
                 self.forgotten = old.number;
             }
-            self.retained.push_front(Arc::new(Edition { affected, ..(*next).clone() }));
+            self.retained.push_front(Arc::new(TableDelta { affected, ..(*next).clone() }));
         }
     }
 }
 
-impl Edition {
+impl TableDelta {
     /// Whether the delta may change the node's assignment.
     pub fn touches(&self, node: NodeId) -> bool {
         self.affected.has(node)
@@ -300,7 +300,7 @@ mod tests {
 
     #[tokio::test]
     async fn after_an_edition_that_could_not_be_computed_all_nodes_get_everything() {
-        let tables = EditionPublisher::new(Arc::default());
+        let tables = DeltaPublisher::new(Arc::default());
         let session_progress = SessionProgress::new([]);
         let (first, _) = tables.since(0);
         let empty = || Ok((AffectedNodes::These([].into()), BTreeMap::new()));
@@ -404,7 +404,7 @@ mod tests {
     async fn a_small_service_reaches_its_nodes_while_all_are_busy_with_a_large_one() {
         let mut cluster = cluster(100);
         let state = cluster.view.state();
-        let (tables, session_progress) = (EditionPublisher::new(state.clone()), SessionProgress::new([]));
+        let (tables, session_progress) = (DeltaPublisher::new(state.clone()), SessionProgress::new([]));
         let (told, mut tells) = mpsc::unbounded_channel();
         let sessions = state.nodes().map(|node| {
             let (id, session_progress, told, tables) = (node.id, &session_progress, told.clone(), &tables);
@@ -456,7 +456,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_that_was_not_woken_for_long_gets_the_changes_and_not_everything() {
-        let tables = EditionPublisher::new(Arc::default());
+        let tables = DeltaPublisher::new(Arc::default());
         let session_progress = SessionProgress::new([]);
         let (first, _) = tables.since(0);
         let (one, another) = (NodeId(1), NodeId(2));

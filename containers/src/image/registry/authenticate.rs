@@ -9,7 +9,7 @@ use hyper::body::Incoming;
 
 use super::address::{is_same_host, location, origin, with_tls};
 use super::http::full_body;
-use super::trouble::sanitize;
+use super::request_error::sanitize;
 use super::{AGENT, REDIRECTS_MAX, Remote, RequestError, SMALL_BODY_MAX, auth, basic, secret, text};
 use crate::image::credentials::Credentials;
 
@@ -29,7 +29,7 @@ impl Remote {
         }
         match (offer("basic"), self.credentials()) {
             (Some(_), Credentials::Basic { username, password }) => Ok(basic(username, password)),
-            _ => Err(self.words(response, false).await),
+            _ => Err(self.error_message(response, false).await),
         }
     }
 
@@ -68,7 +68,7 @@ impl Remote {
             }
         };
         if !response.status().is_success() {
-            return Err(self.words(response, false).await);
+            return Err(self.error_message(response, false).await);
         }
         let answer = self.http.read(response.into_body(), SMALL_BODY_MAX).await?;
         auth::token(&answer)

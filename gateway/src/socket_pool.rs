@@ -1,7 +1,7 @@
 //! A pool of unconnected sockets that the daemon has created in the tasks' networks. The gateway uses them to reach
 //! tasks while the daemon is down.
 
-use crate::calls::{REACHED, SOCKETS_MAX, Supply, receive_response, send_request};
+use crate::daemon_protocol::{REACHED, SOCKETS_MAX, Supply, receive_response, send_request};
 use crate::table::Table;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

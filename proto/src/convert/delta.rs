@@ -5,7 +5,7 @@ use crate::v1 as pb;
 use bytes::Bytes;
 use prost::Message;
 use rswarm_control::endpoints::{
-    Discovery, NetworkAddress, NodeEntry, NodesNews, Part, Piece, SectionNews, ServiceAccess, TaskEntry,
+    Discovery, NetworkAddress, NodeEntry, NodesNews, Part, PartDelta, SectionNews, ServiceAccess, TaskEntry,
     TrafficState,
 };
 use rswarm_control::model::Slot;
@@ -32,10 +32,10 @@ pair!((u64, NodeEntry) = pb::TableNode { number, .. });
 pair!((ServiceId, ServiceAccess) = pb::TableService { id, .. });
 
 /// Encodes the delta of one part, in the form that is sent to all nodes.
-pub fn part(piece: &Piece) -> Bytes {
+pub fn part(piece: &PartDelta) -> Bytes {
     let what = match piece {
-        Piece::Nodes(delta) => pb::table_part::What::Nodes(delta.into()),
-        Piece::Section(part, delta) => {
+        PartDelta::Nodes(delta) => pb::table_part::What::Nodes(delta.into()),
+        PartDelta::Section(part, delta) => {
             let part = match part {
                 Part::Network(network) => Some(network.0),
                 Part::Nodes | Part::Published => None,
@@ -50,7 +50,7 @@ pub fn part(piece: &Piece) -> Bytes {
 ///
 /// # Errors
 /// If one of them is invalid.
-pub fn pieces(delta: &pb::TableNews) -> Result<Vec<Piece>, Invalid> {
+pub fn pieces(delta: &pb::TableNews) -> Result<Vec<PartDelta>, Invalid> {
     let read = |(index, bytes): (usize, &Bytes)| {
         piece(bytes.clone()).map_err(|error| error.within(format_args!("parts[{index}]")))
     };
@@ -61,14 +61,14 @@ pub fn pieces(delta: &pb::TableNews) -> Result<Vec<Piece>, Invalid> {
 ///
 /// # Errors
 /// If the bytes are invalid.
-pub fn piece(bytes: Bytes) -> Result<Piece, Invalid> {
+pub fn piece(bytes: Bytes) -> Result<PartDelta, Invalid> {
     let part = pb::TablePart::decode(bytes)
         .map_err(|error| Invalid::new("part", Problem::Malformed(error.to_string())))?;
     match required("what", part.what)? {
-        pb::table_part::What::Nodes(delta) => field("nodes", delta).map(Piece::Nodes),
+        pb::table_part::What::Nodes(delta) => field("nodes", delta).map(PartDelta::Nodes),
         pb::table_part::What::Section(delta) => {
             let part = delta.part.map_or(Part::Published, |network| Part::Network(NetworkId(network)));
-            Ok(Piece::Section(part, field("section", delta)?))
+            Ok(PartDelta::Section(part, field("section", delta)?))
         }
     }
 }

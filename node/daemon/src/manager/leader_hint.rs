@@ -6,12 +6,12 @@ use std::time::Duration;
 const MISSED_HEARTBEATS_MAX: u32 = 15;
 
 /// The leader that a manager knows of; `None` if there has been no contact for too long.
-pub fn believed(status: &rswarm_raft::Status) -> Option<rswarm_raft::Member> {
-    heard_within(status, status.heartbeat * MISSED_HEARTBEATS_MAX)
+pub fn leader_hint(status: &rswarm_raft::Status) -> Option<rswarm_raft::Member> {
+    leader_seen_within(status, status.heartbeat * MISSED_HEARTBEATS_MAX)
 }
 
 /// The leader, if there was contact with a quorum within `time`.
-pub fn heard_within(status: &rswarm_raft::Status, time: Duration) -> Option<rswarm_raft::Member> {
+pub fn leader_seen_within(status: &rswarm_raft::Status, time: Duration) -> Option<rswarm_raft::Member> {
     let alone = status.voters.len() < 2;
     let recent = alone || status.quorum_heard_at.is_none_or(|at| at.elapsed() < time);
     status.leader.clone().filter(|_| recent)

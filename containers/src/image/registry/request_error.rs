@@ -13,10 +13,10 @@ const MESSAGE_MAX: usize = 400;
 #[allow(missing_docs, reason = "the names and types say it")]
 pub enum RequestError {
     /// No connection could be made.
-    #[error("{words}")]
+    #[error("{error_message}")]
     Unreachable {
         /// The error.
-        words: String,
+        error_message: String,
         /// The connection was refused, as happens while a registry restarts.
         closed: bool,
     },
@@ -25,23 +25,23 @@ pub enum RequestError {
     Interrupted(String),
     /// The registry requires credentials, or rejected those that were sent.
     #[error(
-        "{}{}credentials are required: {words}",
+        "{}{}credentials are required: {error_message}",
         if *.unknown { "the repository does not exist, or " } else { "" },
         if *.given { "different " } else { "" }
     )]
     Denied {
-        words: String,
+        error_message: String,
         /// Whether the request had credentials.
         given: bool,
         /// Whether the repository may not exist: many registries respond the same way for missing and private ones.
         unknown: bool,
     },
     /// The registry returned an error status.
-    #[error("{words}")]
+    #[error("{error_message}")]
     Status {
         /// The HTTP status.
         status: u16,
-        words: String,
+        error_message: String,
         /// The delay in `Retry-After`, if any.
         after: Option<Duration>,
     },
@@ -93,7 +93,7 @@ const REASONS: [&str; 5] = ["details", "detail", "error_description", "message",
 
 /// The message in an error response from a registry or a token server.
 pub fn error_detail(body: &[u8]) -> Option<String> {
-    let words = match serde_json::from_slice::<Errors>(body) {
+    let error_message = match serde_json::from_slice::<Errors>(body) {
         Ok(Errors { errors }) => {
             let one = |error: &ErrorDetail| match (&*error.message, &*error.code) {
                 ("", code) => code.to_owned(),
@@ -108,12 +108,12 @@ pub fn error_detail(body: &[u8]) -> Option<String> {
             REASONS.iter().find_map(text)?.to_owned()
         }
     };
-    Some(sanitize(&words)).filter(|words| !words.is_empty())
+    Some(sanitize(&error_message)).filter(|error_message| !error_message.is_empty())
 }
 
 /// Truncates an untrusted message and strips control characters, which could move a terminal's cursor.
-pub fn sanitize(words: &str) -> String {
-    words.chars().filter(|character| !character.is_control()).take(MESSAGE_MAX).collect()
+pub fn sanitize(error_message: &str) -> String {
+    error_message.chars().filter(|character| !character.is_control()).take(MESSAGE_MAX).collect()
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ pub(crate) const HEADER_BYTES_MAX: usize = 64 << 10;
 
 /// The timeouts for client connections.
 #[derive(Clone, Copy, Debug)]
-pub struct Patience {
+pub struct ClientTimeouts {
     /// Between two requests.
     pub idle: Duration,
     /// From the first byte of a request to the end of its headers.
@@ -27,7 +27,7 @@ pub struct Patience {
     pub send: Duration,
 }
 
-impl Default for Patience {
+impl Default for ClientTimeouts {
     fn default() -> Self {
         let seconds = Duration::from_secs;
         Self { idle: seconds(180), header: seconds(10), body: seconds(60), send: seconds(600) }
@@ -36,7 +36,7 @@ impl Default for Patience {
 
 /// The state of a client's connection.
 pub(crate) struct Activity {
-    timeouts: Patience,
+    timeouts: ClientTimeouts,
     state: Mutex<State>,
 }
 
@@ -68,7 +68,7 @@ const HEADER_BUFFER_RETAINED_MAX: usize = 4 << 10;
 pub(crate) struct RequestGuard(Arc<Activity>);
 
 impl Activity {
-    pub(crate) fn new(timeouts: Patience, is_http2: bool) -> Arc<Self> {
+    pub(crate) fn new(timeouts: ClientTimeouts, is_http2: bool) -> Arc<Self> {
         let state = State {
             requests: 0,
             has_served: false,
@@ -288,7 +288,7 @@ mod tests {
 
     #[test]
     fn a_client_of_http_2_is_idle_though_it_answers_questions() {
-        let activity = Activity::new(Patience::default(), true);
+        let activity = Activity::new(ClientTimeouts::default(), true);
         drop(activity.begin());
         let deadline = activity.deadline();
         activity.record_read(b"the answer to a ping");
@@ -297,7 +297,7 @@ mod tests {
 
     #[test]
     fn the_head_of_a_request_that_came_with_another_is_not_known() {
-        let activity = Activity::new(Patience::default(), false);
+        let activity = Activity::new(ClientTimeouts::default(), false);
         let header = b"POST / HTTP/1.1\r\ncontent-length: 0\r\n\r\n";
         for _ in 0..2 {
             activity.record_read(header);

@@ -31,29 +31,37 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 const PERMIT_ATTEMPTS: usize = 4;
 
 /// The connections to other nodes.
-pub trait Neighbours: Send + Sync + 'static {
+pub trait BlobPeers: Send + Sync + 'static {
     /// Waits for a permit to download a blob. Returns `None` if no manager issues permits. The nodes in `except`
     /// failed to send the blob.
-    fn turn<'a>(&'a self, digest: &'a Digest, except: &'a BTreeSet<String>) -> BoxFuture<'a, Option<Turn>>;
+    fn turn<'a>(
+        &'a self,
+        digest: &'a Digest,
+        except: &'a BTreeSet<String>,
+    ) -> BoxFuture<'a, Option<DownloadPermit>>;
 
     /// Requests a blob from a node.
-    fn fetch<'a>(&'a self, peer: &'a NodeAddress, digest: &'a Digest) -> BoxFuture<'a, io::Result<Pieces>>;
+    fn fetch<'a>(
+        &'a self,
+        peer: &'a NodeAddress,
+        digest: &'a Digest,
+    ) -> BoxFuture<'a, io::Result<ChunkStream>>;
 }
 
 /// A node and its address.
 pub type NodeAddress = (String, String);
 /// The bytes of a blob as they arrive.
-pub type Pieces = BoxStream<'static, io::Result<Bytes>>;
+pub type ChunkStream = BoxStream<'static, io::Result<Bytes>>;
 
 /// This node's permit to download a blob. Dropping it releases the permit.
-pub struct Turn {
+pub struct DownloadPermit {
     /// Nodes that have the blob, in the order in which they should be tried.
     pub holders: Vec<NodeAddress>,
     coming: Option<Box<dyn FnOnce() + Send + Sync>>,
     fetched: Box<dyn FnOnce() + Send + Sync>,
 }
 
-impl Turn {
+impl DownloadPermit {
     /// `fetched` reports that this node has the complete blob; it receives `held`, which is retained until then.
     /// `coming` reports that the download has started, so this node can relay the blob as it arrives.
     pub fn new<H: Send + Sync + 'static>(
@@ -83,12 +91,12 @@ pub(super) enum PeerFetch {
     /// The blob is in the store.
     Here,
     /// No peer has the blob. If there is a permit, other nodes are waiting for this one to fetch it.
-    Not(Option<Turn>),
+    Not(Option<DownloadPermit>),
 }
 
 /// The connections to other nodes, with those to avoid.
 pub(super) struct PeerFetcher {
-    neighbours: Arc<dyn Neighbours>,
+    neighbours: Arc<dyn BlobPeers>,
     avoided: Mutex<BTreeMap<String, Instant>>,
 }
 
@@ -101,7 +109,7 @@ enum PeerError {
 }
 
 impl PeerFetcher {
-    pub fn new(neighbours: Arc<dyn Neighbours>) -> Self {
+    pub fn new(neighbours: Arc<dyn BlobPeers>) -> Self {
         Self { neighbours, avoided: Mutex::default() }
     }
 
@@ -158,7 +166,7 @@ impl PeerFetcher {
         store: &Store,
         workers: &Workers,
         peer: &NodeAddress,
-        permit: &mut Turn,
+        permit: &mut DownloadPermit,
         digest: &Digest,
         (size, report): (Option<u64>, Option<Report<'_>>),
     ) -> Result<Result<(), PeerError>> {
@@ -220,7 +228,10 @@ impl PeerFetcher {
 
 /// Limits the wait for a download permit. The node that fetches the blob first may have failed or be deliberately
 /// slow, and the registry is still available as a fallback.
-async fn with_permit_timeout(size: Option<u64>, permit: impl Future<Output = Option<Turn>>) -> Option<Turn> {
+async fn with_permit_timeout(
+    size: Option<u64>,
+    permit: impl Future<Output = Option<DownloadPermit>>,
+) -> Option<DownloadPermit> {
     let more = size.unwrap_or(DOCUMENT_MAX) / DOWNLOAD_RATE_MIN;
     tokio::time::timeout(PERMIT_TIMEOUT + Duration::from_secs(more), permit).await.ok().flatten()
 }

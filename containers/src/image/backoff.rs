@@ -51,7 +51,7 @@ mod tests {
     fn a_registry_chooses_the_pause_within_bounds() {
         let busy = |seconds: Option<u64>| RequestError::Status {
             status: 429,
-            words: String::new(),
+            error_message: String::new(),
             after: seconds.map(Duration::from_secs),
         };
         let mut attempts = Backoff::default();

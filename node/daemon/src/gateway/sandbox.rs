@@ -76,8 +76,8 @@ pub(super) fn isolate() -> Result<()> {
 
 /// Prevents a socket passed to the gateway from being connected to another address. The system calls that a gateway
 /// needs would be enough to reconnect it.
-pub(super) fn never_dial(socket: BorrowedFd<'_>) {
-    match dial_filter::never_dial(socket) {
+pub(super) fn forbid_connect(socket: BorrowedFd<'_>) {
+    match dial_filter::forbid_connect(socket) {
         // A previous gateway already used this listener.
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
         Err(error) => tracing::debug!(%error, "cannot prevent a gateway socket from being reconnected"),
@@ -160,7 +160,7 @@ mod tests {
         let listen = || TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = |listener: &TcpListener| listener.local_addr().expect("it listens");
         let (port, other) = (listen(), listen());
-        never_dial(port.as_fd());
+        forbid_connect(port.as_fd());
         let mut client = TcpStream::connect(address(&port)).expect("it listens");
         let (mut accepted, _) = port.accept().expect("a client");
         client.write_all(b"?").expect("it is open");

@@ -3,9 +3,9 @@
 //! another node, the daemon relays the traffic over the Unix stream instead. While the daemon is down, the gateway
 //! connects directly, with sockets from its [`SocketPool`].
 
-use crate::calls::{Call, NO_WAY, REACHED, receive_response, send_request};
+use crate::daemon_protocol::{Call, REACHED, UNREACHABLE, receive_response, send_request};
 use crate::departure::ActiveTasks;
-use crate::stock::SocketPool;
+use crate::socket_pool::SocketPool;
 use crate::table::{Table, Task};
 use rswarm_routes::Protocol;
 use std::collections::BTreeSet;
@@ -58,7 +58,7 @@ impl Outage {
 
 /// How the gateway connects to tasks.
 #[derive(Clone, Debug)]
-pub enum Ways {
+pub enum Connector {
     /// Through the daemon.
     Daemon(Daemon),
     /// Directly, over this machine's network.
@@ -98,7 +98,7 @@ pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
-impl Ways {
+impl Connector {
     /// Connects to a task.
     pub(crate) async fn connect(
         &self,
@@ -191,7 +191,7 @@ async fn connect_via_daemon(
     let (byte, mut sockets) = receive_response(&stream).await?;
     match byte {
         REACHED => {}
-        NO_WAY => return Ok(Err(io::ErrorKind::HostUnreachable)),
+        UNREACHABLE => return Ok(Err(io::ErrorKind::HostUnreachable)),
         _ => return Ok(Err(io::ErrorKind::ConnectionRefused)),
     }
     let Some(socket) = sockets.pop() else {

@@ -2,11 +2,11 @@
 
 use crate::body::GuardedBody;
 use crate::certificates::ACME_TLS_ALPN;
+use crate::connection_limiter::{self, ConnectionPermit};
 use crate::dispatch::Client;
 use crate::gateway::Gateway;
-use crate::guests::{self, ConnectionPermit};
-use crate::opening::PeekedStream;
-use crate::silence::{Activity, HEADER_BYTES_MAX, MonitoredStream};
+use crate::proxy_protocol::PeekedStream;
+use crate::timeouts::{Activity, HEADER_BYTES_MAX, MonitoredStream};
 use anyhow::{Context as _, Result};
 use http::header::UPGRADE;
 use http::{Method, Request};
@@ -104,7 +104,7 @@ impl Gateway {
         acceptor: Option<TlsAcceptor>,
         mut accepted: Accepted,
     ) {
-        if let Err(error) = guests::prepare(&stream) {
+        if let Err(error) = connection_limiter::prepare(&stream) {
             tracing::debug!(client = %accepted.address, %error, "client has already disconnected");
             return;
         }

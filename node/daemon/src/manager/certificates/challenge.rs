@@ -4,7 +4,7 @@ use super::dns::{RECORD_CHANGE_TIMEOUT, Records};
 use super::{ORDER_TIMEOUT, Orders};
 use anyhow::{Context as _, Result, anyhow, bail};
 use instant_acme::{AuthorizationStatus, ChallengeType, Order, OrderStatus, RetryPolicy};
-use rswarm_control::certificates::{self, Proof};
+use rswarm_control::certificates::{self, ChallengeMethod};
 use rswarm_control::model::ChallengeAnswer;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -30,11 +30,11 @@ pub(super) fn retry_policy() -> RetryPolicy {
 
 /// Completes a challenge for the host, unless the CA already has a valid authorization.
 pub(super) async fn solve_challenge(orders: &Orders, host: &str, order: &mut Order) -> Result<()> {
-    let proof = certificates::proof(&orders.cluster.state(), host);
+    let proof = certificates::challenge_method(&orders.cluster.state(), host);
     match proof.context("no service or secret with the rswarm.dns label covers this domain")? {
-        Proof::Dns(writer) => solve_dns01(&Records::new(orders, host, writer).await, order).await,
-        Proof::Http => solve_via_gateways(orders, host, order, false).await,
-        Proof::Tls => solve_via_gateways(orders, host, order, true).await,
+        ChallengeMethod::Dns(writer) => solve_dns01(&Records::new(orders, host, writer).await, order).await,
+        ChallengeMethod::Http => solve_via_gateways(orders, host, order, false).await,
+        ChallengeMethod::Tls => solve_via_gateways(orders, host, order, true).await,
     }
 }
 

@@ -35,7 +35,7 @@ pub(super) fn heartbeat(sessions: usize) -> Duration {
 }
 
 /// The times at which the next delta may be published.
-pub(super) struct EditionRate {
+pub(super) struct DeltaRate {
     /// For a delta that only a few nodes get immediately.
     pub(super) quick: Instant,
     /// For an urgent delta.
@@ -48,13 +48,13 @@ pub(super) struct EditionRate {
     pub(super) lagging_max: usize,
 }
 
-impl Default for EditionRate {
+impl Default for DeltaRate {
     fn default() -> Self {
         Self::after(0, 0)
     }
 }
 
-impl EditionRate {
+impl DeltaRate {
     /// The rate limit after deltas of `size` bytes have been announced to all `sessions`.
     pub(super) fn after(size: u64, sessions: usize) -> Self {
         let sent = (size + MESSAGE_OVERHEAD_BYTES) * sessions as u64;

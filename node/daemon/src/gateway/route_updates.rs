@@ -13,7 +13,7 @@ use tokio::time::timeout;
 const ACK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The agent's end.
-pub struct Teller {
+pub struct RouteSender {
     routes: watch::Sender<Arc<Routes>>,
     followed: watch::Receiver<Arc<Routes>>,
 }
@@ -25,13 +25,13 @@ pub struct Listener {
 }
 
 /// Both ends.
-pub fn channel() -> (Teller, Listener) {
+pub fn channel() -> (RouteSender, Listener) {
     let (routes, latest) = watch::channel(Arc::default());
     let (sender, followed) = watch::channel(Arc::default());
-    (Teller { routes, followed }, Listener { routes: latest, followed: sender })
+    (RouteSender { routes, followed }, Listener { routes: latest, followed: sender })
 }
 
-impl Teller {
+impl RouteSender {
     /// Sends new routes, and waits until the gateway has applied them. Does not wait if the gateway was already behind;
     /// see [`Self::answering`] to wait for ACME challenge responses.
     pub async fn tell(&self, routes: Routes) {

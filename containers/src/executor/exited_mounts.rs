@@ -19,7 +19,7 @@ const KERNEL_PATHS: [&str; 3] = ["/dev", "/proc", "/sys"];
 
 /// A host file or directory that is bind-mounted in a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Bound {
+pub struct BindMount {
     /// The path on this machine.
     pub source: PathBuf,
     /// The path in the container.
@@ -27,14 +27,14 @@ pub struct Bound {
 }
 
 /// The bind mounts of a container, in mount order.
-pub(super) fn bound(directory: &Path) -> io::Result<Vec<Bound>> {
+pub(super) fn bound(directory: &Path) -> io::Result<Vec<BindMount>> {
     let spec: Spec = serde_json::from_slice(&fs::read(directory.join(CONFIG_FILE))?)?;
     let mounts = spec.mounts().iter().flatten().filter(|mount| mount.typ().as_deref() == Some("bind"));
     let all = mounts.filter_map(|mount| {
         let source = mount.source().clone()?;
-        Some(Bound { source, target: mount.destination().clone() })
+        Some(BindMount { source, target: mount.destination().clone() })
     });
-    let by_a_user = |bound: &Bound| {
+    let by_a_user = |bound: &BindMount| {
         !bound.source.starts_with(directory)
             && !KERNEL_PATHS.iter().any(|path| bound.target.starts_with(path))
     };
@@ -58,7 +58,7 @@ pub(super) fn complete(directory: &Path) -> io::Result<OwnedFd> {
     })
 }
 
-fn assemble(root: &OwnedFd, path: &Path, bound: &[Bound]) -> io::Result<OwnedFd> {
+fn assemble(root: &OwnedFd, path: &Path, bound: &[BindMount]) -> io::Result<OwnedFd> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     let none = None::<&str>;
     nix::mount::mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)?;

@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 /// The delta of one part.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Piece {
+pub enum PartDelta {
     /// The delta of [`Part::Nodes`].
     Nodes(NodesNews),
     /// The delta of any other part.
@@ -67,9 +67,9 @@ impl Directory {
     ///
     /// # Errors
     /// If the delta refers to an unknown entry. The directory is then unusable until it has been sent in full again.
-    pub fn follow(&mut self, piece: Piece) -> Result<(), Mismatch> {
+    pub fn follow(&mut self, piece: PartDelta) -> Result<(), Mismatch> {
         match piece {
-            Piece::Nodes(delta) => {
+            PartDelta::Nodes(delta) => {
                 if delta.whole {
                     self.nodes.clear();
                 }
@@ -79,7 +79,7 @@ impl Directory {
                 self.nodes.extend(delta.places);
                 Ok(())
             }
-            Piece::Section(part, delta) => {
+            PartDelta::Section(part, delta) => {
                 if delta.whole {
                     self.sections.insert(part, Section::default());
                 }
@@ -161,11 +161,11 @@ pub(crate) fn is_routed(state: &State, service: &Service) -> bool {
 }
 
 /// A full snapshot of one part.
-pub fn whole(state: &State, part: Part) -> Piece {
+pub fn whole(state: &State, part: Part) -> PartDelta {
     let id = match part {
         Part::Nodes => {
             let places = state.nodes().map(|node| (node.meta.number, node_entry(node))).collect();
-            return Piece::Nodes(NodesNews { whole: true, places, gone: Vec::new() });
+            return PartDelta::Nodes(NodesNews { whole: true, places, gone: Vec::new() });
         }
         Part::Published => None,
         Part::Network(network) => Some(network),
@@ -186,11 +186,11 @@ pub fn whole(state: &State, part: Part) -> Piece {
             delta.rows.extend(row.map(|found| ((network.vni, address), found.of(part))));
         }
     }
-    Piece::Section(part, delta)
+    PartDelta::Section(part, delta)
 }
 
 /// The deltas between two states. Unchanged parts are omitted.
-pub fn between(before: &State, after: &State) -> BTreeMap<Part, Piece> {
+pub fn between(before: &State, after: &State) -> BTreeMap<Part, PartDelta> {
     let mut nodes = NodesNews::default();
     let mut sections = Sections::default();
     // Addresses whose tasks may be reached in another way than before.
@@ -266,10 +266,10 @@ pub fn between(before: &State, after: &State) -> BTreeMap<Part, Piece> {
         sections.note(Part::Published, key, published(was), published(is));
     }
 
-    let mut deltas: BTreeMap<Part, Piece> =
-        sections.0.into_iter().map(|(part, delta)| (part, Piece::Section(part, delta))).collect();
+    let mut deltas: BTreeMap<Part, PartDelta> =
+        sections.0.into_iter().map(|(part, delta)| (part, PartDelta::Section(part, delta))).collect();
     if nodes != NodesNews::default() {
-        deltas.insert(Part::Nodes, Piece::Nodes(nodes));
+        deltas.insert(Part::Nodes, PartDelta::Nodes(nodes));
     }
     deltas
 }
@@ -298,7 +298,7 @@ fn changed_gateway_addresses(before: &State, after: &State) -> Vec<(NetworkId, I
 
 /// Whether a node, endpoint or task that could get new connections before may no longer get them. Nodes
 /// should learn of that without delay.
-pub fn takes_out(before: &State, after: &State) -> bool {
+pub fn removes_backends(before: &State, after: &State) -> bool {
     let is_ready = |node: &Arc<Node>| node.status == NodeStatus::Ready;
     let lost = before.node_map().diff(after.node_map()).any(|change| {
         let (old, new) = sides(change);
@@ -439,7 +439,7 @@ fn row_fields(task: &Task) -> impl PartialEq {
 }
 
 fn node_entry(node: &Node) -> NodeEntry {
-    let without_http = !node.answers_http();
+    let without_http = !node.serves_http();
     NodeEntry {
         id: node.id,
         addr: node.addr.clone(),

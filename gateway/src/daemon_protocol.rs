@@ -16,7 +16,7 @@ pub const REACHED: u8 = 1;
 /// Response: the connection was refused, or the request failed.
 pub const REFUSED: u8 = 0;
 /// Response: the daemon currently has no route to the task.
-pub const NO_WAY: u8 = 2;
+pub const UNREACHABLE: u8 = 2;
 
 /// The request for a connection: one line of JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
