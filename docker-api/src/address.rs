@@ -1,14 +1,14 @@
-//! The address of a request, taken apart.
+//! Parses the URI of a request.
 
 use crate::Failure;
 use http::Uri;
 
-/// The address of a request.
+/// A parsed request URI.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Address {
     /// The version of the API, if the path begins with one.
     pub(crate) version: Option<(u32, u32)>,
-    /// The parts of the path behind the version, decoded. None is empty.
+    /// The decoded path segments after the version. None is empty.
     pub(crate) path: Vec<String>,
     /// The keys and values of the query, decoded, in their order.
     pub(crate) query: Vec<(String, String)>,
@@ -25,9 +25,9 @@ impl Address {
         if version.is_some() {
             path.remove(0);
         }
-        // A client that forgets a name would get any object.
+        // An omitted name would otherwise match any object.
         if path.iter().any(String::is_empty) {
-            return Err(Failure::invalid("a part of the address is empty"));
+            return Err(Failure::invalid("the URL path contains an empty segment"));
         }
         let pairs = uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
         let pair = |pair: &str| {
@@ -45,7 +45,7 @@ pub(crate) fn version(text: &str) -> Option<(u32, u32)> {
     Some((major.parse().ok()?, minor.parse().ok()?))
 }
 
-/// The text behind percent signs.
+/// Percent-decodes a URI component.
 fn decoded(text: &str) -> Result<String, Failure> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.bytes();
@@ -56,11 +56,11 @@ fn decoded(text: &str) -> Result<String, Failure> {
         }
         let mut digit = || rest.next().and_then(|digit| char::from(digit).to_digit(16));
         let (Some(high), Some(low)) = (digit(), digit()) else {
-            return Err(Failure::invalid("the address ends with half a character".to_owned()));
+            return Err(Failure::invalid("the URL contains invalid percent-encoding".to_owned()));
         };
         bytes.push((high * 16 + low) as u8);
     }
-    String::from_utf8(bytes).map_err(|_| Failure::invalid("the address is not UTF-8".to_owned()))
+    String::from_utf8(bytes).map_err(|_| Failure::invalid("the URL is not valid UTF-8".to_owned()))
 }
 
 #[cfg(test)]

@@ -19,26 +19,26 @@ use tokio::sync::mpsc;
 const STAT: &str = "x-docker-container-path-stat";
 /// The size of a tar archive's blocks.
 const BLOCK: usize = 512;
-/// The most that stands before the first file's own header, such as a long name.
-const BEFORE_MAX: usize = 1 << 20;
-/// Pieces that may wait for a slow client.
-const AHEAD: usize = 16;
+/// The maximum number of bytes before the first file's own header, such as a long name.
+const PREAMBLE_BYTES_MAX: usize = 1 << 20;
+/// The number of chunks buffered for a slow client.
+const CHANNEL_CAPACITY: usize = 16;
 
 /// Sends the files at a path, or for `HEAD` only the properties of the first.
 pub(crate) async fn read(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
     let path = path(call)?;
     let contents = path.ends_with("/.");
     let copy = pb::CopyDoor { path: path.clone(), follow: contents, contents, ..Default::default() };
-    let mut door = open(api, name, copy).await?;
+    let mut stream = open(api, name, copy).await?;
     let mut begin = BytesMut::new();
     let stat = loop {
         if let Some(stat) = stat(&path, &begin) {
             break stat;
         }
-        match door.next().await? {
-            Some(Output::Stdout(bytes)) if begin.len() < BEFORE_MAX => begin.extend_from_slice(&bytes),
+        match stream.next().await? {
+            Some(Output::Stdout(bytes)) if begin.len() < PREAMBLE_BYTES_MAX => begin.extend_from_slice(&bytes),
             Some(Output::Failed(failed)) => return Err(missing(&path, name, &failed.words)),
-            _ => return Err(missing(&path, name, "there is no archive of it")),
+            _ => return Err(missing(&path, name, "the node sent no archive")),
         }
     };
     let stat = HeaderValue::try_from(BASE64_STANDARD.encode(stat.to_string()))
@@ -46,27 +46,27 @@ pub(crate) async fn read(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
     if call.method == Method::HEAD {
         return Ok(Reply::empty(StatusCode::OK).header(HeaderName::from_static(STAT), stat));
     }
-    let (sender, receiver) = mpsc::channel(AHEAD);
-    tokio::spawn(send(begin.freeze(), door, sender));
+    let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
+    tokio::spawn(send(begin.freeze(), stream, sender));
     Ok(Reply::stream("application/x-tar", receiver).header(HeaderName::from_static(STAT), stat))
 }
 
-async fn send(begin: Bytes, mut door: Door, sender: mpsc::Sender<io::Result<Bytes>>) {
-    let mut piece = Ok(begin);
+async fn send(begin: Bytes, mut stream: Door, sender: mpsc::Sender<io::Result<Bytes>>) {
+    let mut chunk = Ok(begin);
     loop {
-        let failed = piece.is_err();
-        if sender.send(piece).await.is_err() || failed {
+        let failed = chunk.is_err();
+        if sender.send(chunk).await.is_err() || failed {
             return;
         }
         let next = tokio::select! {
             () = sender.closed() => return,
-            next = door.next() => next,
+            next = stream.next() => next,
         };
-        piece = match next {
+        chunk = match next {
             Ok(Some(Output::Stdout(bytes))) => Ok(bytes),
             Ok(Some(Output::ExitCode(0)) | None) => return,
             Ok(Some(Output::Failed(failed))) => Err(io::Error::other(failed.words)),
-            Ok(Some(_)) => Err(io::Error::other("the archive broke off")),
+            Ok(Some(_)) => Err(io::Error::other("the archive was truncated")),
             Err(failure) => Err(io::Error::other(failure.words)),
         };
     }
@@ -82,20 +82,20 @@ pub(crate) async fn write(api: &Api, call: &mut Call, name: &str) -> Result<Repl
         replace: !call.flag("noOverwriteDirNonDir"),
         ..Default::default()
     };
-    let mut door = open(api, name, copy).await?;
-    let sender = door.input();
-    let mut body = call.body().ok_or_else(|| Failure::invalid("there is no archive"))?;
+    let mut stream = open(api, name, copy).await?;
+    let sender = stream.input();
+    let mut body = call.body().ok_or_else(|| Failure::invalid("the request body must be a tar archive"))?;
     while let Some(bytes) = body.next().await? {
-        // The node stops reading at a damaged archive, and says why below.
+        // The node stops reading a corrupt archive; its error is read below.
         if sender.send(input(Input::Data(bytes))).await.is_err() {
             break;
         }
     }
     let _ = sender.send(input(Input::End(true))).await;
-    match door.next().await? {
+    match stream.next().await? {
         Some(Output::ExitCode(0)) => Ok(Reply::empty(StatusCode::OK)),
         Some(Output::Failed(failed)) => Err(Failure::invalid(failed.words)),
-        _ => Err(Failure::new(StatusCode::INTERNAL_SERVER_ERROR, "the container hung up")),
+        _ => Err(Failure::new(StatusCode::INTERNAL_SERVER_ERROR, "the stream to the container closed unexpectedly")),
     }
 }
 
@@ -106,8 +106,8 @@ async fn open(api: &Api, name: &str, copy: pb::CopyDoor) -> Result<Door, Failure
 }
 
 fn missing(path: &str, name: &str, why: &str) -> Failure {
-    let words = format!("Could not find the file {path} in container {name}: {why}");
-    Failure::new(StatusCode::NOT_FOUND, words)
+    let message = format!("Could not find the file {path} in container {name}: {why}");
+    Failure::new(StatusCode::NOT_FOUND, message)
 }
 
 /// The path as an absolute one.

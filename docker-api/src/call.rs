@@ -1,9 +1,9 @@
-//! A request, taken apart.
+//! A parsed request.
 
 use crate::Failure;
 use crate::address::{self, Address};
-use crate::shares::{Place, Places, Share};
-use crate::upload::{self, Upload, WHOLE_WITHIN, Whole};
+use crate::shares::{Permit, Limiter, SocketLimits};
+use crate::upload::{self, Upload, BODY_TIMEOUT, BufferedBody};
 use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderMap, Method};
@@ -26,15 +26,15 @@ pub(crate) struct Call {
     query: Vec<(String, String)>,
     pub(crate) headers: HeaderMap,
     body: Option<Incoming>,
-    large_bodies: Places,
-    /// The place of a large body in memory.
-    _place: Option<Place>,
+    large_bodies: Limiter,
+    /// The permit for holding a large body in memory.
+    _permit: Option<Permit>,
     upgrade: Option<OnUpgrade>,
 }
 
 impl Call {
-    /// A request at a socket that has this share.
-    pub(crate) fn new(mut request: http::Request<Incoming>, share: &Share) -> Result<Self, Failure> {
+    /// Parses a request from a socket with the given concurrency limits.
+    pub(crate) fn new(mut request: http::Request<Incoming>, share: &SocketLimits) -> Result<Self, Failure> {
         let upgrade = hyper::upgrade::on(&mut request);
         let (Parts { method, uri, headers, .. }, body) = request.into_parts();
         let Address { version, path, query } = Address::read(&uri)?;
@@ -48,7 +48,7 @@ impl Call {
             headers,
             body: Some(body),
             large_bodies: share.large_bodies.clone(),
-            _place: None,
+            _permit: None,
             upgrade: Some(upgrade),
         })
     }
@@ -74,11 +74,11 @@ impl Call {
             .map_err(|error| Failure::invalid(format!("the body is not JSON: {error}")))
     }
 
-    /// The whole body, if it has at most `most` bytes.
-    pub(crate) async fn bytes(&mut self, most: usize) -> Result<Bytes, Failure> {
+    /// The whole body, if it has at most `max_bytes` bytes.
+    pub(crate) async fn bytes(&mut self, max_bytes: usize) -> Result<Bytes, Failure> {
         let Some(body) = self.body.take() else { return Ok(Bytes::new()) };
-        let Whole { bytes, place } = upload::whole(body, most, WHOLE_WITHIN, &self.large_bodies).await?;
-        self._place = place;
+        let BufferedBody { bytes, permit } = upload::whole(body, max_bytes, BODY_TIMEOUT, &self.large_bodies).await?;
+        self._permit = permit;
         Ok(bytes)
     }
 
@@ -94,7 +94,7 @@ impl Call {
         self.body.take().map(Upload::new)
     }
 
-    /// The connection itself, for requests that go on as a stream of bytes. It is there once the answer was sent.
+    /// The upgraded connection, for hijacked streams. It becomes available once the response has been sent.
     pub(crate) fn upgrade(&mut self) -> Option<OnUpgrade> {
         self.upgrade.take()
     }

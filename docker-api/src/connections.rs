@@ -1,4 +1,4 @@
-//! The connections of clients: each carries one request after the other.
+//! Client connections, each of which serves requests in sequence.
 
 use crate::reply::{Body, Reply};
 use crate::{Api, Call, routes};
@@ -15,52 +15,52 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 
-/// The time in which a client must have sent the head of a request.
-const HEAD_WITHIN: Duration = Duration::from_secs(30);
-/// The most bytes in the head of a request: an address with filters, and credentials for a registry.
-const HEAD_BYTES_MAX: usize = 128 << 10;
+/// The time limit for receiving the request headers.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
+/// The maximum size of the request headers, which may include filters and registry credentials.
+const HEADER_BYTES_MAX: usize = 128 << 10;
 /// The pause after a connection that could not be accepted, such as when there are too many open files.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// All connections to one listener. They end when this is dropped.
 pub(crate) struct Connections {
     api: Arc<Api>,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     open: JoinSet<()>,
 }
 
 impl Connections {
     pub(crate) fn new(api: Api) -> Self {
-        let places = Arc::new(Semaphore::new(api.share.connections));
-        Self { api: Arc::new(api), places, open: JoinSet::new() }
+        let permits = Arc::new(Semaphore::new(api.share.connections));
+        Self { api: Arc::new(api), permits, open: JoinSet::new() }
     }
 
-    pub(crate) async fn place(&mut self) -> Result<OwnedSemaphorePermit> {
+    pub(crate) async fn permit(&mut self) -> Result<OwnedSemaphorePermit> {
         while self.open.try_join_next().is_some() {}
-        self.places.clone().acquire_owned().await.context("the semaphore is never closed")
+        self.permits.clone().acquire_owned().await.context("the semaphore is never closed")
     }
 
-    /// Answers the requests on a connection once it is open, if it ever is.
+    /// Serves requests on a connection, if `opened` succeeds.
     pub(crate) fn answer<S>(
         &mut self,
-        place: OwnedSemaphorePermit,
+        permit: OwnedSemaphorePermit,
         opened: impl Future<Output = Option<S>> + Send + 'static,
     ) where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let api = self.api.clone();
         self.open.spawn(async move {
-            let _place = place;
+            let _permit = permit;
             let Some(stream) = opened.await else { return };
             let answer = |request| answer(api.clone(), request);
             let served = http1::Builder::new()
                 .timer(TokioTimer::new())
-                .header_read_timeout(HEAD_WITHIN)
-                .max_buf_size(HEAD_BYTES_MAX)
+                .header_read_timeout(HEADER_TIMEOUT)
+                .max_buf_size(HEADER_BYTES_MAX)
                 .serve_connection(TokioIo::new(stream), service_fn(answer))
                 .with_upgrades();
             if let Err(error) = served.await {
-                tracing::debug!(%error, "a connection of a Docker client broke");
+                tracing::debug!(%error, "Docker API connection failed");
             }
         });
     }
@@ -68,8 +68,8 @@ impl Connections {
 
 /// Waits a little after a connection that could not be accepted.
 pub(crate) async fn pause(error: &io::Error) {
-    tracing::warn!(%error, "cannot accept a connection of a Docker client");
-    tokio::time::sleep(ACCEPT_AGAIN).await;
+    tracing::warn!(%error, "cannot accept a Docker API connection");
+    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
 }
 
 async fn answer(

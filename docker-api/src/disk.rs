@@ -9,25 +9,25 @@ const SUMMARIES: (u32, u32) = (1, 52);
 
 /// One kind of objects.
 #[derive(Default)]
-struct Use {
+struct DiskUsage {
     items: Vec<Json>,
     active: usize,
     total_bytes: u64,
     reclaimable_bytes: u64,
 }
 
-impl Use {
+impl DiskUsage {
     fn summary(self, verbose: bool) -> Json {
-        let mut shown = json!({
+        let mut rendered = json!({
             "TotalCount": self.items.len(),
             "ActiveCount": self.active,
             "TotalSize": self.total_bytes,
             "Reclaimable": self.reclaimable_bytes,
         });
         if verbose {
-            shown["Items"] = Json::Array(self.items);
+            rendered["Items"] = Json::Array(self.items);
         }
-        shown
+        rendered
     }
 }
 
@@ -45,10 +45,10 @@ pub(crate) async fn df(api: &Api, call: &Call) -> Result<Reply, Failure> {
     let containers = of_containers(containers);
     let volumes = of_volumes(&volumes);
     if call.version < SUMMARIES {
-        let shown = |image| images::for_version(image, call.version);
+        let rendered = |image| images::for_version(image, call.version);
         return Ok(Reply::json(&json!({
             "LayersSize": images.total_bytes,
-            "Images": images.items.into_iter().map(shown).collect::<Vec<_>>(),
+            "Images": images.items.into_iter().map(rendered).collect::<Vec<_>>(),
             "Containers": containers.items,
             "Volumes": volumes.items,
             "BuildCache": [],
@@ -59,39 +59,39 @@ pub(crate) async fn df(api: &Api, call: &Call) -> Result<Reply, Failure> {
         "ImageUsage": images.summary(verbose),
         "ContainerUsage": containers.summary(verbose),
         "VolumeUsage": volumes.summary(verbose),
-        "BuildCacheUsage": Use::default().summary(verbose),
+        "BuildCacheUsage": DiskUsage::default().summary(verbose),
     })))
 }
 
 /// Images share layers, so that they take less than the sum of their sizes.
-fn of_images(images: &[images::Image], containers: &[Json]) -> Use {
-    let mut used = Use { total_bytes: images::layers_bytes(images), ..Use::default() };
+fn of_images(images: &[images::Image], containers: &[Json]) -> DiskUsage {
+    let mut used = DiskUsage { total_bytes: images::layers_bytes(images), ..DiskUsage::default() };
     let mut needed = Vec::new();
     for image in images {
         let id = image.id();
         let count = containers.iter().filter(|container| container["ImageID"] == id).count();
-        let mut shown = image.listed();
-        shown["Containers"] = json!(count);
-        shown["SharedSize"] = json!(0);
+        let mut rendered = image.listed();
+        rendered["Containers"] = json!(count);
+        rendered["SharedSize"] = json!(0);
         if count > 0 {
             used.active += 1;
             needed.push(image);
         }
-        used.items.push(shown);
+        used.items.push(rendered);
     }
     used.reclaimable_bytes = used.total_bytes.saturating_sub(images::layers_bytes(needed));
     used
 }
 
 /// Nothing is reclaimable: exited containers stay for as long as their tasks are in the history.
-fn of_containers(containers: Vec<Json>) -> Use {
+fn of_containers(containers: Vec<Json>) -> DiskUsage {
     let active = containers.iter().filter(|container| container["State"] == "running").count();
     let total_bytes = containers.iter().filter_map(|container| container["SizeRw"].as_u64()).sum();
-    Use { active, total_bytes, items: containers, ..Use::default() }
+    DiskUsage { active, total_bytes, items: containers, ..DiskUsage::default() }
 }
 
-fn of_volumes(volumes: &[pb::Volume]) -> Use {
-    let shown = |volume: &pb::Volume| {
+fn of_volumes(volumes: &[pb::Volume]) -> DiskUsage {
+    let rendered = |volume: &pb::Volume| {
         json!({
             "Name": volume.name,
             "Driver": "local",
@@ -107,7 +107,7 @@ fn of_volumes(volumes: &[pb::Volume]) -> Use {
     let total_bytes = volumes.iter().filter_map(|volume| volume.size_bytes).sum();
     let reclaimable_bytes =
         volumes.iter().filter(|it| it.users.is_empty()).filter_map(|it| it.size_bytes).sum();
-    Use { active, items: volumes.iter().map(shown).collect(), total_bytes, reclaimable_bytes }
+    DiskUsage { active, items: volumes.iter().map(rendered).collect(), total_bytes, reclaimable_bytes }
 }
 
 #[cfg(test)]

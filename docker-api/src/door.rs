@@ -1,6 +1,6 @@
-//! The way into a container: connects a client with the streams of a program there.
+//! Streams into a container: connects a client to the standard streams of a process, or to the container's files.
 
-use crate::shares::Place;
+use crate::shares::Permit;
 use crate::{Api, Call, Client, Failure, Reply, pb, streams};
 use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_TYPE, UPGRADE};
@@ -16,23 +16,23 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-/// Pieces of input that may wait for the daemon.
-const AHEAD: usize = 16;
-/// How often a silent client is looked for. With a silent program, it would keep its door after it is gone.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// The most that is read at once, in bytes.
+/// The number of input chunks buffered for the daemon.
+const CHANNEL_CAPACITY: usize = 16;
+/// How often to check whether an idle client has disconnected. If the process is idle too, the stream would leak.
+const DISCONNECT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The read buffer size, in bytes.
 const CHUNK: usize = 32 * 1024;
 
-/// An open connection to a program, or to the files of a container.
+/// An open stream to a process, or to the files of a container.
 pub(crate) struct Door {
     input: mpsc::Sender<pb::EnterInput>,
     output: Streaming<pb::EnterOutput>,
-    /// The number of bytes that the program takes in all.
-    room: u64,
+    /// Flow-control credit: the total number of input bytes that the process accepts.
+    credit: u64,
     tty: bool,
-    /// The reason why the program does not run.
+    /// Why the process failed to start.
     failed: Option<pb::EnterFailed>,
-    _place: Place,
+    _permit: Permit,
 }
 
 pub(crate) fn input(what: Input) -> pb::EnterInput {
@@ -40,7 +40,7 @@ pub(crate) fn input(what: Input) -> pb::EnterInput {
 }
 
 impl Door {
-    /// Opens a door of a task. `tty` says whether the program gets a terminal, unless the task itself knows.
+    /// Opens a stream to a task. `tty` says whether the process has a terminal, unless the task reports otherwise.
     pub(crate) async fn open(
         api: &Api,
         client: &mut Client,
@@ -48,30 +48,30 @@ impl Door {
         kind: Kind,
         tty: bool,
     ) -> Result<Self, Failure> {
-        let places = if matches!(kind, Kind::Copy(_)) { &api.share.copies } else { &api.share.doors };
-        let place = places.try_take().ok_or_else(|| {
-            let words = "too many clients are in this node's containers already: try again later";
-            Failure::new(StatusCode::SERVICE_UNAVAILABLE, words)
+        let permits = if matches!(kind, Kind::Copy(_)) { &api.share.copies } else { &api.share.streams };
+        let permit = permits.try_acquire().ok_or_else(|| {
+            let message = "too many exec, attach or copy sessions on this node; try again later";
+            Failure::new(StatusCode::SERVICE_UNAVAILABLE, message)
         })?;
-        let (sender, receiver) = mpsc::channel(AHEAD);
+        let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
         let open = input(Input::Open(pb::EnterOpen { task, door: Some(kind) }));
-        // There is room for it, and the receiver is here.
+        // Cannot fail: the channel is empty and the receiver is alive.
         let _ = sender.send(open).await;
         let output = client.containers.enter(ReceiverStream::new(receiver)).await?.into_inner();
-        let mut door = Self { input: sender, output, room: u64::MAX, tty, failed: None, _place: place };
+        let mut stream = Self { input: sender, output, credit: u64::MAX, tty, failed: None, _permit: permit };
         loop {
-            match door.next().await? {
-                Some(Output::Opened(_)) => return Ok(door),
-                Some(Output::Streams(streams)) => door.tty = streams.tty,
-                Some(Output::Room(bytes)) => door.room = bytes,
+            match stream.next().await? {
+                Some(Output::Opened(_)) => return Ok(stream),
+                Some(Output::Streams(streams)) => stream.tty = streams.tty,
+                Some(Output::Room(bytes)) => stream.credit = bytes,
                 Some(Output::Failed(failed)) => {
-                    door.failed = Some(failed);
-                    return Ok(door);
+                    stream.failed = Some(failed);
+                    return Ok(stream);
                 }
                 Some(_) => {}
                 None => {
-                    let words = "the container hung up";
-                    return Err(Failure::new(StatusCode::INTERNAL_SERVER_ERROR, words));
+                    let message = "the stream to the container closed unexpectedly";
+                    return Err(Failure::new(StatusCode::INTERNAL_SERVER_ERROR, message));
                 }
             }
         }
@@ -87,12 +87,12 @@ impl Door {
         self.input.clone()
     }
 
-    /// The reason why the program does not run.
+    /// Why the process failed to start.
     pub(crate) fn failed(&self) -> Option<&pb::EnterFailed> {
         self.failed.as_ref()
     }
 
-    /// Hands the client's connection over to the program. `ended` gets the exit code before the client sees the end.
+    /// Connects the client to the process. `ended` receives the exit code before the client sees EOF.
     pub(crate) fn connect(
         self,
         call: &mut Call,
@@ -100,15 +100,15 @@ impl Door {
     ) -> Result<Reply, Failure> {
         let kind = streams::kind(self.tty, call.version);
         if !call.headers.contains_key(UPGRADE) {
-            return Ok(self.told(kind, ended));
+            return Ok(self.stream_output(kind, ended));
         }
         let upgrade =
-            call.upgrade().ok_or_else(|| Failure::invalid("this connection cannot be taken over"))?;
+            call.upgrade().ok_or_else(|| Failure::invalid("this connection cannot be upgraded"))?;
         tokio::spawn(async move {
             match upgrade.await {
                 Ok(connection) => self.relay(TokioIo::new(connection), ended).await,
                 Err(error) => {
-                    tracing::debug!(%error, "a client was gone before its program began");
+                    tracing::debug!(%error, "client disconnected before the connection was upgraded");
                     ended(None);
                 }
             }
@@ -119,10 +119,10 @@ impl Door {
             .header(CONTENT_TYPE, HeaderValue::from_static(kind)))
     }
 
-    /// The output as an ordinary answer, for clients that send no input.
-    fn told(self, kind: &'static str, ended: impl FnOnce(Option<i32>) + Send + 'static) -> Reply {
+    /// Streams the output as an ordinary response, for clients that send no input.
+    fn stream_output(self, kind: &'static str, ended: impl FnOnce(Option<i32>) + Send + 'static) -> Reply {
         let (near, mut far) = tokio::io::duplex(CHUNK);
-        let (sender, receiver) = mpsc::channel::<io::Result<Bytes>>(AHEAD);
+        let (sender, receiver) = mpsc::channel::<io::Result<Bytes>>(CHANNEL_CAPACITY);
         tokio::spawn(self.relay(near, ended));
         tokio::spawn(async move {
             let mut buffer = vec![0; CHUNK];
@@ -140,13 +140,13 @@ impl Door {
         Reply::stream(kind, receiver)
     }
 
-    /// Passes bytes in both directions, until the program ends or the client disconnects.
+    /// Relays bytes in both directions until the process exits or the client disconnects.
     async fn relay(mut self, connection: impl AsyncRead + AsyncWrite, ended: impl FnOnce(Option<i32>)) {
         let (mut reader, mut writer) = tokio::io::split(connection);
         let code = match self.failed.take() {
             Some(failed) => {
-                let words = streams::piece(self.tty, true, format!("{}\r\n", failed.words).as_bytes());
-                let _ = writer.write_all(&words).await;
+                let message = streams::piece(self.tty, true, format!("{}\r\n", failed.words).as_bytes());
+                let _ = writer.write_all(&message).await;
                 Some(failed.code)
             }
             None => self.pass(&mut reader, &mut writer).await,
@@ -163,17 +163,17 @@ impl Door {
         let mut buffer = vec![0; CHUNK];
         let (mut sent, mut reads) = (0_u64, true);
         loop {
-            // No more than the program takes, so that its output never waits behind input.
-            let most = usize::try_from(self.room.saturating_sub(sent)).unwrap_or(CHUNK).min(CHUNK);
+            // Stay within the credit, so that output is never blocked behind input.
+            let max_bytes = usize::try_from(self.credit.saturating_sub(sent)).unwrap_or(CHUNK).min(CHUNK);
             let message = tokio::select! {
                 message = self.output.message() => message,
-                read = reader.read(&mut buffer[..most]), if reads && most > 0 => {
+                read = reader.read(&mut buffer[..max_bytes]), if reads && max_bytes > 0 => {
                     let what = match read {
                         Ok(count @ 1..) => {
                             sent += count as u64;
                             Input::Data(Bytes::copy_from_slice(&buffer[..count]))
                         }
-                        // A client that only ends its input still reads the output.
+                        // A client that half-closes its connection still reads the output.
                         _ => {
                             reads = false;
                             Input::End(true)
@@ -182,18 +182,18 @@ impl Door {
                     let _ = self.input.send(input(what)).await;
                     continue;
                 }
-                () = tokio::time::sleep(LOOK_EVERY), if !reads || most == 0 => {
+                () = tokio::time::sleep(DISCONNECT_CHECK_INTERVAL), if !reads || max_bytes == 0 => {
                     if is_gone(writer).await {
                         return None;
                     }
                     continue;
                 }
             };
-            let piece = match message.ok()??.what? {
+            let chunk = match message.ok()??.what? {
                 Output::Stdout(bytes) => streams::piece(self.tty, false, &bytes),
                 Output::Stderr(bytes) => streams::piece(self.tty, true, &bytes),
                 Output::Room(bytes) => {
-                    self.room = bytes;
+                    self.credit = bytes;
                     continue;
                 }
                 Output::ExitCode(code) => return Some(code),
@@ -204,15 +204,15 @@ impl Door {
                 }
                 Output::Opened(_) | Output::End(_) | Output::Streams(_) => continue,
             };
-            writer.write_all(&piece).await.ok()?;
+            writer.write_all(&chunk).await.ok()?;
             writer.flush().await.ok()?;
         }
     }
 }
 
-/// Whether a client has closed its connection. One that has only ended its input still reads, and is not gone.
+/// Whether a client has disconnected. A half-closed connection still counts as open.
 async fn is_gone(writer: &mut (impl AsyncWrite + Unpin)) -> bool {
-    // Nothing is written, but only to an open connection.
+    // An empty write succeeds only on an open connection.
     writer.write(&[]).await.is_err()
 }
 

@@ -61,7 +61,7 @@ impl Event {
     }
 
     fn json(&self) -> Json {
-        let mut shown = json!({
+        let mut rendered = json!({
             "Type": self.kind,
             "Action": self.action,
             "Actor": { "ID": self.id, "Attributes": self.attributes },
@@ -70,11 +70,11 @@ impl Event {
             "timeNano": self.at_ms.saturating_mul(1_000_000),
         });
         if self.node.is_some() {
-            shown["status"] = json!(self.action);
-            shown["id"] = json!(self.id);
-            shown["from"] = json!(self.attributes.get("image"));
+            rendered["status"] = json!(self.action);
+            rendered["id"] = json!(self.id);
+            rendered["from"] = json!(self.attributes.get("image"));
         }
-        shown
+        rendered
     }
 }
 

@@ -8,18 +8,18 @@ use tokio::sync::{Mutex, broadcast};
 use tokio_stream::{Stream, StreamExt};
 use tonic::Status;
 
-/// The most messages by which a client may be behind.
-const BEHIND: usize = 256;
+/// The maximum number of messages by which a client may lag.
+const LAG_MAX: usize = 256;
 
 /// A message to all clients.
 #[derive(Clone)]
-pub(crate) enum News {
+pub(crate) enum Update {
     Events(Arc<Vec<Event>>),
-    /// The stream has broken, with these words.
+    /// The stream failed with this error message.
     Broken(Arc<str>),
 }
 
-type Shared = Arc<Mutex<Option<broadcast::Sender<News>>>>;
+type Shared = Arc<Mutex<Option<broadcast::Sender<Update>>>>;
 
 /// The stream that clients share, as long as there are any.
 #[derive(Default)]
@@ -30,7 +30,7 @@ impl Feed {
     pub(crate) async fn join<S>(
         &self,
         open: impl Future<Output = Result<S, Failure>>,
-    ) -> Result<broadcast::Receiver<News>, Failure>
+    ) -> Result<broadcast::Receiver<Update>, Failure>
     where
         S: Stream<Item = Result<pb::EventBatch, Status>> + Send + Unpin + 'static,
     {
@@ -39,15 +39,15 @@ impl Feed {
             return Ok(sender.subscribe());
         }
         let events = open.await?;
-        let (sender, receiver) = broadcast::channel(BEHIND);
+        let (sender, receiver) = broadcast::channel(LAG_MAX);
         *shared = Some(sender.clone());
-        tokio::spawn(pass_on(self.0.clone(), events, sender));
+        tokio::spawn(forward(self.0.clone(), events, sender));
         Ok(receiver)
     }
 }
 
 /// Passes events on until the stream ends, or the last client is gone.
-async fn pass_on<S>(shared: Shared, mut events: S, sender: broadcast::Sender<News>)
+async fn forward<S>(shared: Shared, mut events: S, sender: broadcast::Sender<Update>)
 where
     S: Stream<Item = Result<pb::EventBatch, Status>> + Unpin,
 {
@@ -67,7 +67,7 @@ where
         match batch {
             Some(Ok(batch)) => {
                 let events = batch.events.iter().filter_map(Event::read).collect();
-                let _ = sender.send(News::Events(Arc::new(events)));
+                let _ = sender.send(Update::Events(Arc::new(events)));
             }
             Some(Err(status)) => break Some(status),
             None => break None,
@@ -76,7 +76,7 @@ where
     // The next client opens another stream.
     *shared.lock().await = None;
     if let Some(status) = broken {
-        let _ = sender.send(News::Broken(status.message().into()));
+        let _ = sender.send(Update::Broken(status.message().into()));
     }
 }
 
@@ -100,10 +100,10 @@ mod tests {
         sender.send(Ok(batch)).await.expect("the feed reads");
     }
 
-    async fn heard(client: &mut broadcast::Receiver<News>) -> Vec<u64> {
+    async fn heard(client: &mut broadcast::Receiver<Update>) -> Vec<u64> {
         match client.recv().await.expect("the feed goes on") {
-            News::Events(events) => events.iter().map(|event| event.index).collect(),
-            News::Broken(words) => panic!("{words}"),
+            Update::Events(events) => events.iter().map(|event| event.index).collect(),
+            Update::Broken(message) => panic!("{message}"),
         }
     }
 
@@ -134,7 +134,7 @@ mod tests {
         let mut first = feed.join(async { Ok(events) }).await.expect("it opens");
         sender.send(Err(Status::unavailable("lost"))).await.expect("the feed reads");
         let broken = first.recv().await.expect("a last message");
-        assert!(matches!(broken, News::Broken(words) if &*words == "lost"));
+        assert!(matches!(broken, Update::Broken(message) if &*message == "lost"));
         let (sender, events) = stream();
         let mut next = feed.join(async { Ok(events) }).await.expect("it opens another");
         update(&sender, 3).await;

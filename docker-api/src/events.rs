@@ -1,7 +1,7 @@
 //! The events of the cluster and of this node's containers, with Docker's names.
 
 use crate::event::{Event, OBJECTS};
-use crate::event_feed::News;
+use crate::event_feed::Update;
 use crate::event_merge::{self, Line};
 use crate::masked::masked;
 use crate::moment::{moment, now_ms};
@@ -29,16 +29,16 @@ const FILTERS: [&str; 14] = [
     "volume",
 ];
 
-/// The events of containers that their own node tells.
-const TOLD_HERE: [&str; 2] = ["start", "die"];
+/// The container events that the local node reports itself.
+const LOCAL_ACTIONS: [&str; 2] = ["start", "die"];
 
-/// Events that may wait for a slow client.
-const AHEAD: usize = 64;
-/// The clock of the leader, which dates the events, may be this far behind.
-const CLOCKS_DIFFER_MS: u64 = 60_000;
+/// The number of events buffered for a slow client.
+const CHANNEL_CAPACITY: usize = 64;
+/// The maximum assumed clock skew of the leader, which timestamps the events.
+const CLOCK_SKEW_MS: u64 = 60_000;
 
-/// The pause before a worker asks for the cluster's events again, when its manager has gone.
-const ASK_AGAIN: Duration = Duration::from_secs(2);
+/// The delay before a worker resubscribes to cluster events after losing its manager.
+const RESUBSCRIBE_DELAY: Duration = Duration::from_secs(2);
 
 /// The events that a client wants.
 #[derive(Clone)]
@@ -48,13 +48,13 @@ struct Listener {
     node: String,
     /// The index of the last entry of the log whose events the client does not want.
     after: u64,
-    /// The time from which this node itself tells when its containers start and end, so that the managers need not.
-    told_here_ms: u64,
+    /// From this time on, the local node reports container starts and exits, so the managers' copies are skipped.
+    local_since_ms: u64,
 }
 
-/// The entry and the time of the last event that a stream has brought.
+/// The log index and time of the last event received.
 #[derive(Clone, Copy, Default)]
-struct Reached {
+struct Position {
     index: u64,
     at_ms: u64,
 }
@@ -65,7 +65,7 @@ pub(crate) async fn follow(api: &Api, call: &Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &FILTERS)?;
     let mut client = api.client().await?;
     let status = client.brief_status().await?;
-    let earlier_ms = now_ms().saturating_sub(CLOCKS_DIFFER_MS);
+    let earlier_ms = now_ms().saturating_sub(CLOCK_SKEW_MS);
     let (since_ms, after) = match call.query("since") {
         // A worker has no log, so only the time tells which events are new.
         "" if status.applied == 0 => (now_ms(), 0),
@@ -73,8 +73,8 @@ pub(crate) async fn follow(api: &Api, call: &Call) -> Result<Reply, Failure> {
         since => (moment(since)?, 0),
     };
     let until_ms = moment(call.query("until"))?;
-    let mut listener = Listener { filters, node: status.node_id.clone(), after, told_here_ms: u64::MAX };
-    let (sender, receiver) = mpsc::channel(AHEAD);
+    let mut listener = Listener { filters, node: status.node_id.clone(), after, local_since_ms: u64::MAX };
+    let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
     let is_replay = !call.query("since").is_empty();
     let request = pb::WatchActivityRequest { since_ms: if is_replay { since_ms } else { now_ms() } };
     let activity = client.containers.watch_activity(request).await?.into_inner();
@@ -88,15 +88,15 @@ pub(crate) async fn follow(api: &Api, call: &Call) -> Result<Reply, Failure> {
     if status.role() != pb::Role::Manager && api.own_task.is_none() {
         // A worker knows its own containers without the managers, and sooner.
         let own = client.containers.watch_containers(pb::WatchContainersRequest { until_ms }).await?;
-        tokio::spawn(tell(listener.clone(), own.into_inner(), sender.clone()));
-        let listener = Listener { told_here_ms: now_ms(), ..listener };
+        tokio::spawn(forward(listener.clone(), own.into_inner(), sender.clone()));
+        let listener = Listener { local_since_ms: now_ms(), ..listener };
         let request = pb::EventsRequest { since_ms, until_ms, follow: true };
-        tokio::spawn(tell_of_cluster(listener, client, request, sender));
+        tokio::spawn(forward_cluster_events(listener, client, request, sender));
     } else if after == 0 || until_ms != 0 {
-        tokio::spawn(tell(listener, events(client, since_ms, until_ms).await?, sender));
+        tokio::spawn(forward(listener, events(client, since_ms, until_ms).await?, sender));
     } else {
         let feed = api.events.join(events(client.clone(), since_ms, 0)).await?;
-        // All that the others have heard before is older than this.
+        // Everything that the feed has already delivered is older than this.
         listener.after = client.brief_status().await?.applied;
         tokio::spawn(share(listener, feed, client, sender));
     }
@@ -113,56 +113,56 @@ async fn events(
     Ok(client.events.events(request).await?.into_inner())
 }
 
-/// Sends events that other clients hear as well. A client that is too slow for them goes on alone from where it is.
-async fn share(mut listener: Listener, mut feed: broadcast::Receiver<News>, client: Client, sender: Sender) {
+/// Forwards events from the shared feed. A client that lags continues on its own stream from its current position.
+async fn share(mut listener: Listener, mut feed: broadcast::Receiver<Update>, client: Client, sender: Sender) {
     let (mut last, mut last_ms) = (listener.after, now_ms());
     loop {
-        let news = tokio::select! {
+        let update = tokio::select! {
             () = sender.closed() => return,
-            news = feed.recv() => news,
+            update = feed.recv() => update,
         };
-        match news {
-            Ok(News::Events(events)) => {
-                if !listener.tell(&events, &sender).await {
+        match update {
+            Ok(Update::Events(events)) => {
+                if !listener.forward(&events, &sender).await {
                     return;
                 }
                 if let Some(event) = events.last() {
                     (last, last_ms) = (event.index, event.at_ms);
                 }
             }
-            Ok(News::Broken(words)) => return broken(&words, &sender).await,
+            Ok(Update::Broken(message)) => return abort_response(&message, &sender).await,
             Err(RecvError::Closed) => return,
             Err(RecvError::Lagged(_)) => break,
         }
     }
     drop(feed);
     listener.after = listener.after.max(last);
-    match events(client, last_ms.saturating_sub(CLOCKS_DIFFER_MS), 0).await {
-        Ok(events) => tell(listener, events, sender).await,
-        Err(failure) => broken(&failure.words, &sender).await,
+    match events(client, last_ms.saturating_sub(CLOCK_SKEW_MS), 0).await {
+        Ok(events) => forward(listener, events, sender).await,
+        Err(failure) => abort_response(&failure.words, &sender).await,
     }
 }
 
 /// Sends events until there are no more, or until the client disconnects.
-async fn tell(listener: Listener, events: Streaming<pb::EventBatch>, sender: Sender) {
-    if let Err(status) = listener.relay(events, &sender, &mut Reached::default()).await {
-        broken(status.message(), &sender).await;
+async fn forward(listener: Listener, events: Streaming<pb::EventBatch>, sender: Sender) {
+    if let Err(status) = listener.relay(events, &sender, &mut Position::default()).await {
+        abort_response(status.message(), &sender).await;
     }
 }
 
-/// Sends the events that a worker learns from managers. When one of them goes, another one continues.
-async fn tell_of_cluster(
+/// Forwards the events that a worker receives from managers, reconnecting when a manager goes away.
+async fn forward_cluster_events(
     mut listener: Listener,
     mut client: Client,
     mut request: pb::EventsRequest,
     sender: Sender,
 ) {
-    let mut reached = Reached::default();
+    let mut reached = Position::default();
     loop {
         if let Ok(events) = client.events.events(masked(request)).await
             && let Err(status) = listener.relay(events.into_inner(), &sender, &mut reached).await
         {
-            tracing::debug!(%status, "a manager tells no more events");
+            tracing::debug!(%status, "event stream from the manager failed");
         }
         if request.until_ms != 0 && request.until_ms <= now_ms() {
             return;
@@ -171,14 +171,14 @@ async fn tell_of_cluster(
         request.since_ms = request.since_ms.max(reached.at_ms);
         tokio::select! {
             () = sender.closed() => return,
-            () = tokio::time::sleep(ASK_AGAIN) => {}
+            () = tokio::time::sleep(RESUBSCRIBE_DELAY) => {}
         }
     }
 }
 
-/// Lets an answer break off.
-async fn broken(words: &str, sender: &Sender) {
-    let _ = sender.send((u64::MAX, Err(io::Error::other(words.to_owned())))).await;
+/// Aborts the response with an error.
+async fn abort_response(message: &str, sender: &Sender) {
+    let _ = sender.send((u64::MAX, Err(io::Error::other(message.to_owned())))).await;
 }
 
 impl Listener {
@@ -187,7 +187,7 @@ impl Listener {
         &self,
         mut events: Streaming<pb::EventBatch>,
         sender: &Sender,
-        reached: &mut Reached,
+        reached: &mut Position,
     ) -> Result<(), Status> {
         loop {
             let batch = tokio::select! {
@@ -196,17 +196,17 @@ impl Listener {
             };
             let Some(batch) = batch else { return Ok(()) };
             let events: Vec<Event> = batch.events.iter().filter_map(Event::read).collect();
-            if !self.tell(&events, sender).await {
+            if !self.forward(&events, sender).await {
                 return Ok(());
             }
             if let Some(last) = batch.events.last() {
-                *reached = Reached { index: last.index, at_ms: last.at_ms };
+                *reached = Position { index: last.index, at_ms: last.at_ms };
             }
         }
     }
 
     /// Sends the events that the client wants. Returns whether it is still there.
-    async fn tell(&self, events: &[Event], sender: &Sender) -> bool {
+    async fn forward(&self, events: &[Event], sender: &Sender) -> bool {
         for event in events.iter().filter(|event| self.wants(event)) {
             if sender.send((event.at_ms, Ok(event.line.clone()))).await.is_err() {
                 return false;
@@ -219,8 +219,8 @@ impl Listener {
         if event.index <= self.after || event.node.as_ref().is_some_and(|node| *node != self.node) {
             return false;
         }
-        let is_told_here = event.node.is_some() && TOLD_HERE.contains(&event.action.as_str());
-        if is_told_here && event.at_ms >= self.told_here_ms {
+        let is_reported_locally = event.node.is_some() && LOCAL_ACTIONS.contains(&event.action.as_str());
+        if is_reported_locally && event.at_ms >= self.local_since_ms {
             return false;
         }
         let (filters, attributes) = (&self.filters, &event.attributes);
@@ -269,7 +269,7 @@ mod tests {
     fn heard(filters: &str, event: &pb::Event) -> Option<Json> {
         let filters = Filters::read(filters, &FILTERS).expect("these are filters");
         let event = Event::read(event)?;
-        let listener = Listener { filters, node: "n1".into(), after: 16, told_here_ms: u64::MAX };
+        let listener = Listener { filters, node: "n1".into(), after: 16, local_since_ms: u64::MAX };
         listener.wants(&event).then(|| serde_json::from_slice(&event.line).expect("a line of JSON"))
     }
 
@@ -305,7 +305,7 @@ mod tests {
     fn a_worker_hears_of_its_own_containers_once() {
         let filters = Filters::default();
         let begun = event("container").at_ms;
-        let listener = Listener { filters, node: "n1".into(), after: 0, told_here_ms: begun };
+        let listener = Listener { filters, node: "n1".into(), after: 0, local_since_ms: begun };
         let hears = |action: &str, at_ms| {
             let (action, node) = (action.to_owned(), "n1".to_owned());
             let event = pb::Event { action, node, at_ms, ..event("container") };

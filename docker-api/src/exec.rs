@@ -1,4 +1,4 @@
-//! Programs that clients run in a container beside its own, and clients that attach to its own.
+//! Exec instances (`docker exec`) and attached clients (`docker attach`).
 
 use crate::containers::Containers;
 use crate::door::{Door, input};
@@ -13,20 +13,20 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::mpsc;
 
-/// The most programs that are remembered. Clients ask for the exit code after the end.
+/// The maximum number of exec instances retained. Clients request the exit code after the process exits.
 const EXECS_MAX: usize = 1_024;
-/// The most memory that their descriptions take together. A client may give a program long arguments.
+/// The maximum total size of their configurations, which may have long arguments.
 const EXECS_BYTES_MAX: usize = 16 << 20;
 
-/// The programs that clients have asked for, and the terminals in use.
+/// The exec instances that clients have created, and the terminals in use.
 #[derive(Default)]
-pub(crate) struct Execs(Mutex<Known>);
+pub(crate) struct Execs(Mutex<ExecTable>);
 
 #[derive(Default)]
-struct Known {
+struct ExecTable {
     /// Oldest first.
     execs: VecDeque<Exec>,
-    /// By the id of the program, or of the container whose own program a client has attached to.
+    /// Keyed by exec ID, or by container ID for attached clients.
     terminals: BTreeMap<String, mpsc::Sender<pb::EnterInput>>,
 }
 
@@ -56,25 +56,25 @@ impl Exec {
 }
 
 impl Execs {
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn table(&self) -> MutexGuard<'_, ExecTable> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Remembers a program. Older ones are forgotten, if there are too many.
+    /// Stores an exec instance, evicting older ones if there are too many.
     fn add(&self, exec: Exec) -> Result<(), Failure> {
         let bytes = exec.bytes();
         if bytes > EXECS_BYTES_MAX {
-            return Err(Failure::invalid("the arguments and variables of the program are too long"));
+            return Err(Failure::invalid("the exec command and its environment are too large"));
         }
-        let mut known = self.known();
-        let execs = &mut known.execs;
+        let mut table = self.table();
+        let execs = &mut table.execs;
         while execs.len() >= EXECS_MAX
             || execs.iter().map(Exec::bytes).sum::<usize>() > EXECS_BYTES_MAX - bytes
         {
             let idle = execs.iter().position(|exec| exec.progress != Progress::Running);
             let idle = idle.ok_or_else(|| {
-                let words = "too many programs of clients run already: try again when one has ended";
-                Failure::new(StatusCode::SERVICE_UNAVAILABLE, words)
+                let message = "too many exec instances are running; try again after one exits";
+                Failure::new(StatusCode::SERVICE_UNAVAILABLE, message)
             })?;
             execs.remove(idle);
         }
@@ -83,15 +83,15 @@ impl Execs {
     }
 
     fn get(&self, id: &str) -> Result<Exec, Failure> {
-        let found = self.known().execs.iter().find(|exec| exec.id == id).cloned();
+        let found = self.table().execs.iter().find(|exec| exec.id == id).cloned();
         found.ok_or_else(|| Failure::new(StatusCode::NOT_FOUND, format!("No such exec instance: {id}")))
     }
 
-    /// Marks a program as running. It runs only once.
+    /// Marks an exec instance as running. It can run only once.
     fn begin(&self, id: &str) -> Result<Exec, Failure> {
         let exec = self.get(id)?;
-        let mut known = self.known();
-        let fresh = known.execs.iter_mut().find(|exec| exec.id == id && exec.progress == Progress::Created);
+        let mut table = self.table();
+        let fresh = table.execs.iter_mut().find(|exec| exec.id == id && exec.progress == Progress::Created);
         let Some(fresh) = fresh else {
             return Err(Failure::new(StatusCode::CONFLICT, format!("exec command {id} has already run")));
         };
@@ -100,16 +100,16 @@ impl Execs {
     }
 
     fn end(&self, id: &str, code: Option<i32>) {
-        let mut known = self.known();
-        known.terminals.remove(id);
-        if let Some(exec) = known.execs.iter_mut().find(|exec| exec.id == id) {
+        let mut table = self.table();
+        table.terminals.remove(id);
+        if let Some(exec) = table.execs.iter_mut().find(|exec| exec.id == id) {
             exec.progress = Progress::Ended(code);
         }
     }
 }
 
-/// A program that runs, or a client that is attached to one. Its client may leave before it has begun, so it ends at
-/// the latest when this is dropped.
+/// A running exec or attach session. The client may disconnect before it starts, so dropping this guard marks it
+/// as finished.
 struct Run {
     execs: Arc<Execs>,
     id: String,
@@ -147,7 +147,7 @@ pub(crate) async fn create(api: &Api, call: &mut Call, name: &str) -> Result<Rep
     Ok(Reply::json(&json!({ "Id": id })).status(StatusCode::CREATED))
 }
 
-/// The program that a client describes.
+/// Parses the exec configuration in a request body.
 pub(crate) fn door(body: &Json) -> Result<pb::ExecDoor, Failure> {
     let texts = |key: &str| -> Vec<String> {
         let values = field(body, key).as_array().into_iter().flatten();
@@ -159,7 +159,7 @@ pub(crate) fn door(body: &Json) -> Result<pb::ExecDoor, Failure> {
         return Err(Failure::invalid("No exec command specified"));
     }
     if field(body, "Privileged") == true {
-        return Err(Failure::unsupported("rswarm runs no privileged programs in containers"));
+        return Err(Failure::unsupported("privileged exec is not supported"));
     }
     Ok(pb::ExecDoor {
         args,
@@ -172,7 +172,7 @@ pub(crate) fn door(body: &Json) -> Result<pb::ExecDoor, Failure> {
     })
 }
 
-/// The size of the client's terminal, which old clients tell only later.
+/// The size of the client's terminal, which old clients send only later.
 fn console(body: &Json) -> pb::WindowSize {
     let side =
         |index: usize| field(body, "ConsoleSize")[index].as_u64().and_then(|side| u32::try_from(side).ok());
@@ -201,7 +201,7 @@ pub(crate) async fn start(api: &Api, call: &mut Call, id: &str) -> Result<Reply,
 
 /// Connects the client, and remembers the terminal's input for as long as the program runs.
 fn connect(call: &mut Call, run: Run, opened: Door) -> Result<Reply, Failure> {
-    run.execs.known().terminals.insert(run.id.clone(), opened.input());
+    run.execs.table().terminals.insert(run.id.clone(), opened.input());
     opened.connect(call, move |code| run.ended(code))
 }
 
@@ -234,12 +234,12 @@ pub(crate) fn inspect(api: &Api, id: &str) -> Result<Reply, Failure> {
 pub(crate) async fn resize(api: &Api, call: &Call, id: &str) -> Result<Reply, Failure> {
     let side = |key: &str| {
         let text = call.query(key);
-        text.parse().map_err(|_| Failure::invalid(format!("invalid size of a terminal: {key}={text}")))
+        text.parse().map_err(|_| Failure::invalid(format!("invalid terminal size: {key}={text}")))
     };
     let size = pb::WindowSize { rows: side("h")?, columns: side("w")? };
-    let terminal = api.execs.known().terminals.get(id).cloned();
+    let terminal = api.execs.table().terminals.get(id).cloned();
     let terminal = terminal.ok_or_else(|| {
-        Failure::new(StatusCode::CONFLICT, format!("no client is connected to a terminal of {id}"))
+        Failure::new(StatusCode::CONFLICT, format!("cannot resize {id}: no client is attached to its terminal"))
     })?;
     let _ = terminal.send(input(Input::Resize(size))).await;
     Ok(Reply::empty(StatusCode::OK))

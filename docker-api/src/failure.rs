@@ -1,4 +1,4 @@
-//! Requests that cannot be carried out, as Docker answers them: a status and a message.
+//! Error responses in Docker's form: a status and a message.
 
 use http::StatusCode;
 use rswarm_proto::errors;
@@ -13,18 +13,18 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
-    pub(crate) fn new(status: StatusCode, words: impl Into<String>) -> Self {
-        Self { status, words: words.into() }
+    pub(crate) fn new(status: StatusCode, message: impl Into<String>) -> Self {
+        Self { status, words: message.into() }
     }
 
-    /// The request makes no sense, whatever the state of the cluster.
-    pub(crate) fn invalid(words: impl Into<String>) -> Self {
-        Self::new(StatusCode::BAD_REQUEST, words)
+    /// The request is invalid regardless of the cluster's state.
+    pub(crate) fn invalid(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, message)
     }
 
-    /// The request makes sense in Docker and is not possible here.
-    pub(crate) fn unsupported(words: impl Into<String>) -> Self {
-        Self::new(StatusCode::NOT_IMPLEMENTED, words)
+    /// The request is valid in Docker, but not supported here.
+    pub(crate) fn unsupported(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::NOT_IMPLEMENTED, message)
     }
 }
 
@@ -44,14 +44,14 @@ impl From<rswarm_client::Error> for Failure {
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
         let help = error.help.map(|help| format!("; {help}")).unwrap_or_default();
-        let words = if elsewhere {
+        let message = if elsewhere {
             // Clients look for the first sentence.
             let what = error.what.replacen("this", "This", 1);
             format!("This node is not a swarm manager. {what}{help}")
         } else {
             format!("{}{help}", error.what)
         };
-        Self { status, words }
+        Self { status, words: message }
     }
 }
 

@@ -16,7 +16,7 @@ impl Filters {
         if text.is_empty() {
             return Ok(Self::default());
         }
-        let wrong = || Failure::invalid("invalid filter: it is not an object of lists".to_owned());
+        let wrong = || Failure::invalid("invalid filter: expected a JSON object of lists".to_owned());
         let json: BTreeMap<String, Json> = serde_json::from_str(text).map_err(|_| wrong())?;
         let mut filters = BTreeMap::new();
         for (name, values) in json {

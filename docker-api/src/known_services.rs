@@ -1,8 +1,8 @@
-//! The JSON of services, kept between requests: Traefik, Portainer and Prometheus ask for all services every few
-//! seconds, and few have changed meanwhile.
+//! Caches the JSON of services between requests: Traefik, Portainer and Prometheus list all services every few
+//! seconds, and few change in between.
 //!
-//! A service is recognised by everything that its JSON is made of, or by its version in the state. So nothing has to be
-//! forgotten when it changes, and clients that see other values of the same service get their own.
+//! The cache key covers everything that the JSON depends on, or the service's version in the state. So entries need no
+//! invalidation, and clients that see different values for the same service get separate entries.
 
 use rswarm_control::NetworkId;
 use rswarm_control::model::{Meta, Network, Service};
@@ -12,24 +12,23 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher, Hash, RandomState};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
-/// The most bytes of JSON that are kept, in each of two generations.
+/// The maximum bytes of JSON cached in each of the two generations.
 const GENERATION_BYTES: usize = 1 << 20;
 
-/// The clients of all sockets share what is kept.
-static KEPT: LazyLock<Kept> = LazyLock::new(Kept::default);
+/// All sockets share one cache.
+static CACHE: LazyLock<Cache> = LazyLock::new(Cache::default);
 
 /// The id of a service, and a hash of what distinguishes its JSON.
 pub(crate) type Key = (String, u64);
 
 #[derive(Default)]
-struct Kept {
-    /// Its keys are random. So nobody can make a service that is taken for another version of itself.
+struct Cache {
+    /// Randomly keyed, so that nobody can craft a collision between two versions of a service.
     hasher: RandomState,
     generations: Mutex<Generations>,
 }
 
-/// When the young generation is full, it takes the place of the old one. Services that are still asked for become young
-/// again.
+/// When the young generation is full, it replaces the old one. A cache hit moves an entry back to the young one.
 #[derive(Default)]
 struct Generations {
     young: BTreeMap<Key, Arc<str>>,
@@ -37,27 +36,27 @@ struct Generations {
     old: BTreeMap<Key, Arc<str>>,
 }
 
-/// The services that were written before, as far as their virtual IPs are on these networks.
-pub(crate) struct KnownServices {
-    kept: &'static Kept,
+/// A view of the cache for one set of networks, on which the JSON of virtual IPs depends.
+pub(crate) struct ServiceCache {
+    cache: &'static Cache,
     networks: u64,
 }
 
-impl KnownServices {
+impl ServiceCache {
     /// The services on these networks.
     pub(crate) fn on(networks: &BTreeMap<NetworkId, Network>) -> Self {
         // The JSON of an address contains its network's prefix.
         let prefixes: Vec<(NetworkId, u8)> =
             networks.values().map(|network| (network.id, network.subnet.prefix())).collect();
-        Self { kept: &KEPT, networks: KEPT.hasher.hash_one(prefixes) }
+        Self { cache: &CACHE, networks: CACHE.hasher.hash_one(prefixes) }
     }
 
-    /// The key by which a service in an answer is recognised. Its JSON contains the status, if there is one.
+    /// The cache key of a service in a response. Its JSON contains the status, if there is one.
     pub(crate) fn key(&self, service: &pb::Service, status: Option<&pb::ServiceStatus>) -> Key {
         self.key_of(service.id.clone(), status, service_bytes(service))
     }
 
-    /// As [`KnownServices::key`], for a service in the state: each change gives it another version.
+    /// As [`ServiceCache::key`], for a service in the state: each change gives it another version.
     pub(crate) fn key_in_state(&self, service: &Service, status: Option<&pb::ServiceStatus>) -> Key {
         let Meta { version, updated_at, .. } = service.meta;
         self.key_of(service.id.to_string(), status, ("in state", version, updated_at.0))
@@ -65,12 +64,12 @@ impl KnownServices {
 
     fn key_of(&self, id: String, status: Option<&pb::ServiceStatus>, shown: impl Hash) -> Key {
         let status = status.map(|status| (status.running, status.desired, status.completed, status.total));
-        (id, self.kept.hasher.hash_one((self.networks, status, shown)))
+        (id, self.cache.hasher.hash_one((self.networks, status, shown)))
     }
 
-    /// The JSON of a service, if it is known.
+    /// The JSON of a service, if it is cached.
     pub(crate) fn get(&self, key: &Key) -> Option<Arc<str>> {
-        let mut generations = self.kept.generations.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut generations = self.cache.generations.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(json) = generations.young.get(key) {
             return Some(json.clone());
         }
@@ -81,7 +80,7 @@ impl KnownServices {
 
     pub(crate) fn add(&self, key: Key, json: String) -> Arc<str> {
         let json: Arc<str> = json.into();
-        self.kept.generations.lock().unwrap_or_else(PoisonError::into_inner).add(key, json.clone());
+        self.cache.generations.lock().unwrap_or_else(PoisonError::into_inner).add(key, json.clone());
         json
     }
 }
@@ -108,22 +107,22 @@ mod tests {
 
     #[test]
     fn the_services_that_are_asked_for_stay_and_others_go() {
-        let mut kept = Generations::default();
+        let mut cache = Generations::default();
         let text: Arc<str> = "x".repeat(GENERATION_BYTES / 4).into();
         let key = |number: u64| ("web".to_owned(), number);
         for number in 0..100 {
-            kept.add(key(number), text.clone());
-            kept.add(key(number), text.clone());
-            assert!(kept.young_bytes <= GENERATION_BYTES && kept.young.len() + kept.old.len() <= 8);
+            cache.add(key(number), text.clone());
+            cache.add(key(number), text.clone());
+            assert!(cache.young_bytes <= GENERATION_BYTES && cache.young.len() + cache.old.len() <= 8);
         }
-        assert!(kept.young.contains_key(&key(99)) && !kept.old.contains_key(&key(9)));
-        kept.add(key(100), "x".repeat(GENERATION_BYTES + 1).into());
-        assert!(!kept.young.contains_key(&key(100)), "one service must not displace all others");
+        assert!(cache.young.contains_key(&key(99)) && !cache.old.contains_key(&key(9)));
+        cache.add(key(100), "x".repeat(GENERATION_BYTES + 1).into());
+        assert!(!cache.young.contains_key(&key(100)), "one service must not displace all others");
     }
 
     #[test]
     fn each_shown_value_changes_the_key() {
-        let known = KnownServices::on(&BTreeMap::new());
+        let known = ServiceCache::on(&BTreeMap::new());
         let service = pb::Service { id: "one".into(), revision: 1, ..Default::default() };
         let status = pb::ServiceStatus { running: 1, ..Default::default() };
         let key = known.key(&service, None);

@@ -1,9 +1,9 @@
 //! Docker's HTTP API on unix sockets, and on a TCP port for other machines, for the tools that speak it: the docker
 //! command, Traefik, Prometheus, Portainer.
 //!
-//! Each request is translated into calls to the daemon, and their answers into Docker's JSON. Long lists are read from
-//! the state of the daemon, which is in this process. Deliberately absent are rules of its own: the daemon decides who
-//! may do what, and what is possible.
+//! Each request is translated into calls to the daemon, and their responses into Docker's JSON. Long lists are read
+//! from the state of the daemon, which runs in this process. This crate has no policy of its own: the daemon does all
+//! authorization and validation.
 
 mod address;
 mod archive;
@@ -70,15 +70,15 @@ use std::sync::Arc;
 use tokio::sync::OnceCell;
 use tonic::Status;
 
-/// The newest version of the API that is spoken here, and the oldest.
+/// The newest and oldest supported API versions.
 const VERSION: &str = "1.52";
 const VERSION_MIN: &str = "1.24";
 
 /// The author of changes, in the histories of services. Docker's clients do not name their user.
 const AUTHOR: &str = "Docker API";
 
-/// Reads the state of the daemon in this process, as new as the daemon's answers are. There is none on nodes that pass
-/// reads on to a manager.
+/// Reads the in-process daemon's state, with the same freshness as its responses. Returns `None` on nodes that forward
+/// reads to a manager.
 pub type ReadState = Arc<dyn Fn() -> BoxFuture<'static, Result<Option<Arc<State>>, Status>> + Send + Sync>;
 
 /// The parts that all requests share.
@@ -90,11 +90,11 @@ pub(crate) struct Api {
     read_state: Option<ReadState>,
     /// The task in whose container the clients are, if any. They see the cluster from workers, too.
     pub(crate) own_task: Option<String>,
-    /// The programs that clients run in containers.
+    /// The exec instances that clients have created.
     execs: Arc<exec::Execs>,
     unchanged: unchanged::Unchanged,
     latest: metrics::Latest,
-    share: shares::Share,
+    share: shares::SocketLimits,
     events: event_feed::Feed,
 }
 
@@ -108,7 +108,7 @@ impl Api {
             execs: Arc::default(),
             unchanged: unchanged::Unchanged::default(),
             latest: metrics::Latest::default(),
-            share: shares::Share::of_machine(),
+            share: shares::SocketLimits::of_machine(),
             events: event_feed::Feed::default(),
         }
     }
@@ -118,7 +118,7 @@ impl Api {
         Self { read_state: Some(read), ..self }
     }
 
-    /// An API for the clients in a container, with a client that has the container's rights.
+    /// An API for the clients in a container, using a client with the container's permissions.
     pub(crate) fn for_container(task: String, client: Client) -> Self {
         let client = OnceCell::new_with(Some(client));
         Self {
@@ -129,7 +129,7 @@ impl Api {
             execs: Arc::default(),
             unchanged: unchanged::Unchanged::default(),
             latest: metrics::Latest::default(),
-            share: shares::Share::of_container(),
+            share: shares::SocketLimits::of_container(),
             events: event_feed::Feed::default(),
         }
     }
@@ -139,7 +139,7 @@ impl Api {
         Ok(self.client.get_or_try_init(|| rswarm_client::connect_or_masked(&self.daemon)).await?.clone())
     }
 
-    /// The cluster's state. Without one, the client has to ask.
+    /// The cluster's state. If there is none, the caller must query the daemon.
     pub(crate) async fn state(&self) -> Result<Option<Arc<State>>, Failure> {
         match &self.read_state {
             Some(read) => Ok(read().await?),

@@ -11,12 +11,12 @@ use std::io;
 use tokio::sync::mpsc;
 use tonic::Streaming;
 
-/// The number of lines that may wait for a slow client.
-const AHEAD: usize = 64;
+/// The number of lines buffered for a slow client.
+const CHANNEL_CAPACITY: usize = 64;
 /// The longest line that is sent as one, in bytes. Clients begin a line of their own with each frame.
 const LINE_BYTES_MAX: usize = 1 << 20;
-/// The number of tasks whose place is remembered.
-const PLACES_MAX: usize = 4_096;
+/// The maximum number of tasks whose log details are cached.
+const CACHED_TASKS_MAX: usize = 4_096;
 
 /// `/services/{id}/logs` and `/tasks/{id}/logs`.
 pub(crate) async fn read(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
@@ -35,7 +35,7 @@ pub(crate) async fn read(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
         stdout,
         stderr,
     };
-    let (with_times, with_places) = (call.flag("timestamps"), call.flag("details"));
+    let (with_times, with_details) = (call.flag("timestamps"), call.flag("details"));
     let mut client = api.client().await?;
     let task = if of_service {
         let service = services::find(&mut client, &name).await?;
@@ -48,13 +48,13 @@ pub(crate) async fn read(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     };
     let is_terminal = task.containers.first().is_some_and(|container| container.tty);
     let lines = client.control.logs(masked(request)).await?.into_inner();
-    let (sink, pieces) = mpsc::channel(AHEAD);
-    let places = with_places.then(|| Places {
+    let (sink, pieces) = mpsc::channel(CHANNEL_CAPACITY);
+    let log_details = with_details.then(|| LogDetails {
         client,
         attributes: task.containers.first().map(attributes).unwrap_or_default(),
-        known: BTreeMap::new(),
+        cache: BTreeMap::new(),
     });
-    let output = Output { stdout, stderr, with_times, is_terminal, places, begun: BTreeMap::new() };
+    let output = Output { stdout, stderr, with_times, is_terminal, log_details, partial_lines: BTreeMap::new() };
     tokio::spawn(output.copy(lines, sink));
     Ok(Reply::stream(streams::kind(is_terminal, call.version), pieces))
 }
@@ -81,10 +81,10 @@ struct Output {
     with_times: bool,
     /// The container has a terminal: its output has no frames.
     is_terminal: bool,
-    /// Set if clients want to know the place of each line.
-    places: Option<Places>,
+    /// Set if the client requested `details`.
+    log_details: Option<LogDetails>,
     /// The time and the text of unfinished lines, by task and stream.
-    begun: BTreeMap<(String, bool), (u64, Vec<u8>)>,
+    partial_lines: BTreeMap<(String, bool), (u64, Vec<u8>)>,
 }
 
 impl Output {
@@ -95,25 +95,25 @@ impl Output {
                 () = sink.closed() => return,
                 next = lines.message() => next,
             };
-            let piece = match next {
+            let chunk = match next {
                 Ok(Some(line)) => self.piece(line).await,
                 Ok(None) => break,
                 Err(status) => {
-                    let words = format!("the logs end early: {}\n", status.message());
-                    let piece = streams::frame(self.is_terminal, streams::SYSTEM, words.as_bytes());
-                    let _ = sink.send(Ok(piece)).await;
+                    let message = format!("the log stream was interrupted: {}\n", status.message());
+                    let chunk = streams::frame(self.is_terminal, streams::SYSTEM, message.as_bytes());
+                    let _ = sink.send(Ok(chunk)).await;
                     return;
                 }
             };
-            if let Some(piece) = piece
-                && sink.send(Ok(piece)).await.is_err()
+            if let Some(chunk) = chunk
+                && sink.send(Ok(chunk)).await.is_err()
             {
                 return;
             }
         }
-        for ((task, is_stderr), (at_ns, text)) in std::mem::take(&mut self.begun) {
-            let piece = self.line(&task, is_stderr, at_ns, &text).await;
-            if sink.send(Ok(piece)).await.is_err() {
+        for ((task, is_stderr), (at_ns, text)) in std::mem::take(&mut self.partial_lines) {
+            let chunk = self.line(&task, is_stderr, at_ns, &text).await;
+            if sink.send(Ok(chunk)).await.is_err() {
                 return;
             }
         }
@@ -130,12 +130,12 @@ impl Output {
             return None;
         }
         let of = (next.task_id, next.stderr);
-        let (_, text) = self.begun.entry(of.clone()).or_insert_with(|| (next.at_ns, Vec::new()));
+        let (_, text) = self.partial_lines.entry(of.clone()).or_insert_with(|| (next.at_ns, Vec::new()));
         text.extend_from_slice(&next.line);
         if next.partial && text.len() < LINE_BYTES_MAX {
             return None;
         }
-        let (at_ns, text) = self.begun.remove(&of)?;
+        let (at_ns, text) = self.partial_lines.remove(&of)?;
         Some(self.line(&of.0, of.1, at_ns, &text).await)
     }
 
@@ -144,8 +144,8 @@ impl Output {
         if self.with_times {
             line.extend_from_slice(format!("{} ", rfc3339(at_ns)).as_bytes());
         }
-        if let Some(places) = &mut self.places {
-            line.extend_from_slice(places.of(task).await.as_bytes());
+        if let Some(log_details) = &mut self.log_details {
+            line.extend_from_slice(log_details.of(task).await.as_bytes());
         }
         line.extend_from_slice(text);
         line.push(b'\n');
@@ -154,31 +154,31 @@ impl Output {
 }
 
 /// The nodes and services of tasks, which clients read at the beginning of each line.
-struct Places {
+struct LogDetails {
     client: Client,
     attributes: String,
-    known: BTreeMap<String, String>,
+    cache: BTreeMap<String, String>,
 }
 
-impl Places {
+impl LogDetails {
     async fn of(&mut self, task: &str) -> String {
-        if let Some(known) = self.known.get(task) {
-            return known.clone();
+        if let Some(cached) = self.cache.get(task) {
+            return cached.clone();
         }
         let request = pb::ListTasksRequest { tasks: vec![task.to_owned()], ..Default::default() };
         // The last lines of a task may arrive when it is gone.
-        let found = self.client.tasks(request).await.map(|answer| answer.tasks).unwrap_or_default();
+        let found = self.client.tasks(request).await.map(|response| response.tasks).unwrap_or_default();
         let pb::Task { node, service, .. } = found.into_iter().next().unwrap_or_default();
-        let place = format!(
+        let details = format!(
             "com.docker.swarm.node.id={node},com.docker.swarm.service.id={service},com.docker.swarm.task.id={task}{}{} ",
             if self.attributes.is_empty() { "" } else { "," },
             self.attributes
         );
-        if self.known.len() >= PLACES_MAX {
-            self.known.clear();
+        if self.cache.len() >= CACHED_TASKS_MAX {
+            self.cache.clear();
         }
-        self.known.insert(task.to_owned(), place.clone());
-        place
+        self.cache.insert(task.to_owned(), details.clone());
+        details
     }
 }
 
@@ -187,8 +187,8 @@ mod tests {
     use super::*;
 
     fn output(is_terminal: bool) -> Output {
-        let begun = BTreeMap::new();
-        Output { stdout: true, stderr: false, with_times: true, is_terminal, places: None, begun }
+        let partial_lines = BTreeMap::new();
+        Output { stdout: true, stderr: false, with_times: true, is_terminal, log_details: None, partial_lines }
     }
 
     fn line(task: &str, text: &str, partial: bool) -> pb::LogLine {

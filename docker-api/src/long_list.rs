@@ -1,7 +1,7 @@
-//! Lists of thousands of objects as answers. Each piece is written while the client reads the one before, so that the
+//! Streams lists of thousands of objects. Each chunk is serialized while the client reads the previous one, so the
 //! JSON of a whole list is never in memory.
 
-use crate::reply::{PIECE_BYTES, ROOM_BYTES, Reply};
+use crate::reply::{CHUNK_BYTES, CHUNK_CAPACITY, Reply};
 use bytes::Bytes;
 use rswarm_formats::docker::value::Value;
 
@@ -9,7 +9,7 @@ use rswarm_formats::docker::value::Value;
 struct LongList<I> {
     values: I,
     /// The part that was written last.
-    piece: String,
+    chunk: String,
     is_begun: bool,
     is_complete: bool,
 }
@@ -17,29 +17,29 @@ struct LongList<I> {
 impl Reply {
     /// A list of objects in Docker's JSON.
     pub(crate) fn list(values: impl Iterator<Item = Value> + Send + 'static) -> Self {
-        let mut list = LongList { values, piece: "[".to_owned(), is_begun: false, is_complete: false };
+        let mut list = LongList { values, chunk: "[".to_owned(), is_begun: false, is_complete: false };
         list.write();
         if list.is_complete {
-            return Self::written("application/json", list.piece);
+            return Self::written("application/json", list.chunk);
         }
         Self::pieces("application/json", list)
     }
 }
 
 impl<I: Iterator<Item = Value>> LongList<I> {
-    /// Writes until the piece is full, or the list is complete.
+    /// Writes until the chunk is full or the list is complete.
     fn write(&mut self) {
-        while self.piece.len() < PIECE_BYTES {
+        while self.chunk.len() < CHUNK_BYTES {
             let Some(value) = self.values.next() else {
-                self.piece.push(']');
+                self.chunk.push(']');
                 self.is_complete = true;
                 return;
             };
             if self.is_begun {
-                self.piece.push(',');
+                self.chunk.push(',');
             }
             self.is_begun = true;
-            value.write_json(&mut self.piece);
+            value.write_json(&mut self.chunk);
         }
     }
 }
@@ -48,19 +48,19 @@ impl<I: Iterator<Item = Value>> Iterator for LongList<I> {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
-        if self.piece.is_empty() && !self.is_complete {
-            self.piece.reserve(ROOM_BYTES);
+        if self.chunk.is_empty() && !self.is_complete {
+            self.chunk.reserve(CHUNK_CAPACITY);
             self.write();
         }
-        let piece = std::mem::take(&mut self.piece);
-        (!piece.is_empty()).then(|| piece.into())
+        let chunk = std::mem::take(&mut self.chunk);
+        (!chunk.is_empty()).then(|| chunk.into())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::reply::hand_over;
+    use crate::reply::send_chunks;
     use http_body_util::BodyExt;
     use std::sync::Arc;
     use std::time::Duration;
@@ -82,13 +82,13 @@ mod tests {
         let text: Arc<str> = "an object".into();
         let held = text.clone();
         let values = std::iter::repeat_with(move || Value::from(&*held));
-        let list = LongList { values, piece: String::new(), is_begun: false, is_complete: false };
+        let list = LongList { values, chunk: String::new(), is_begun: false, is_complete: false };
         let (sender, mut receiver) = mpsc::channel(1);
-        tokio::spawn(hand_over(list, Duration::from_millis(20), sender));
+        tokio::spawn(send_chunks(list, Duration::from_millis(20), sender));
         while Arc::strong_count(&text) > 1 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        assert!(receiver.recv().await.is_some_and(|piece| piece.is_ok()));
+        assert!(receiver.recv().await.is_some_and(|chunk| chunk.is_ok()));
         assert!(receiver.recv().await.is_some_and(|broken| broken.is_err()), "it does not look complete");
     }
 }

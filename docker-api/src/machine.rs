@@ -1,4 +1,4 @@
-//! Facts about this machine that the daemon does not tell.
+//! Host information that the daemon does not report.
 
 use std::fs::read_to_string;
 

@@ -15,9 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 use tonic::Code;
 
-/// The longest wait for the last tasks on a network that is being removed, and the pause between two attempts.
-const TASKS_END_WITHIN: Duration = Duration::from_secs(120);
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+/// How long removing a network waits for its last tasks to stop, and the interval between attempts.
+const TASK_STOP_TIMEOUT: Duration = Duration::from_secs(120);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(crate) async fn all(client: &mut Client) -> Result<BTreeMap<NetworkId, Network>, Failure> {
     let networks: Vec<Network> = checked(client.networks(&[]).await?)?;
@@ -49,7 +49,7 @@ pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
             && names.matches(&network.name)
             && dangling.is_none_or(|dangling| dangling != used.contains(&network.id))
     });
-    Ok(Reply::value(&passing.map(shown).collect::<Vec<_>>().into()))
+    Ok(Reply::value(&passing.map(render).collect::<Vec<_>>().into()))
 }
 
 pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
@@ -57,11 +57,11 @@ pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure
     let mut client = api.client().await?;
     let network = match find(&mut client, &name).await {
         Err(failure) if failure.status == StatusCode::NOT_FOUND && name == HOST_NETWORK => {
-            return Ok(Reply::value(&nodes_own().into()));
+            return Ok(Reply::value(&host_network().into()));
         }
         found => found?,
     };
-    let mut view = shown(&network);
+    let mut view = render(&network);
     view.set("Containers", Containers::ask(&mut client).await?.on_network(&network));
     if !is_verbose {
         return Ok(Reply::value(&view.into()));
@@ -89,7 +89,7 @@ pub(crate) async fn create(api: &Api, call: &mut Call) -> Result<Reply, Failure>
 pub(crate) async fn remove(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let mut client = api.client().await?;
     let network = find(&mut client, &call.path[1]).await?;
-    let until = Instant::now() + TASKS_END_WITHIN;
+    let until = Instant::now() + TASK_STOP_TIMEOUT;
     loop {
         let request = pb::RemoveNetworkRequest { network: network.id.to_string() };
         let Err(status) = client.control.remove_network(request).await else {
@@ -99,11 +99,11 @@ pub(crate) async fn remove(api: &Api, call: &mut Call) -> Result<Reply, Failure>
         if !may_change || is_wanted(&mut client, &network).await? {
             return Err(status.into());
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
-/// Whether a network has more than tasks that are about to end.
+/// Whether a network is in use by anything other than tasks that are stopping.
 async fn is_wanted(client: &mut Client, network: &Network) -> Result<bool, Failure> {
     let services = listed::services(client).await?;
     let is_joined = services.iter().any(|service| service.spec.task.networks.contains(&network.id));
@@ -125,7 +125,7 @@ pub(crate) async fn prune(api: &Api, call: &mut Call) -> Result<Reply, Failure> 
         let request = pb::RemoveNetworkRequest { network: network.id.to_string() };
         match client.control.remove_network(request).await {
             Ok(_) => removed.push(network.name),
-            // Somebody else was faster, with a service or with the removal.
+            // A concurrent request attached a service or removed the network.
             Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::NotFound) => {}
             Err(status) => return Err(status.into()),
         }
@@ -160,11 +160,11 @@ fn passes(filters: &Filters, network: &Network) -> bool {
 }
 
 /// A network with the keys that only clients of the API look for.
-fn shown(network: &Network) -> Struct {
+fn render(network: &Network) -> Struct {
     let mut view = described(network);
     if let Some(Value::Map(options)) = view.get("Options") {
         let mut options = options.clone();
-        // Tools that keep a network as declared make it again if an option is missing that they have asked for.
+        // Declarative tools recreate the network if an option that they requested is missing.
         options.insert("encrypted".to_owned(), "".into());
         view.set("Options", Value::Map(options));
     }
@@ -174,8 +174,8 @@ fn shown(network: &Network) -> Struct {
         .with("Containers", Struct::new("Containers"))
 }
 
-/// The nodes' own network. Clients look for it before they name it in a service.
-fn nodes_own() -> Struct {
+/// The host network. Clients look it up before they use it in a service.
+fn host_network() -> Struct {
     Struct::new("Network")
         .with("Name", HOST_NETWORK)
         .with("Id", HOST_NETWORK)
@@ -238,7 +238,7 @@ mod tests {
         };
         assert!(passes(r#"{"name":["front"],"scope":{"swarm":true},"type":["custom"],"label":["a=b"]}"#));
         assert!(!passes(r#"{"driver":["bridge"]}"#) && !passes(r#"{"type":["builtin"]}"#));
-        let json = Value::from(shown(&network)).to_json();
+        let json = Value::from(render(&network)).to_json();
         assert!(json.contains(r#""encrypted":"""#) && json.contains(r#""vni":"4096""#), "{json}");
         assert!(json.contains(r#""Containers":{}"#) && json.contains(r#""Subnet":"10.0.1.0/24""#), "{json}");
     }

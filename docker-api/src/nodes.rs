@@ -23,7 +23,7 @@ struct Nodes {
 }
 
 impl Nodes {
-    async fn ask(api: &Api) -> Result<Self, Failure> {
+    async fn fetch(api: &Api) -> Result<Self, Failure> {
         let mut client = api.client().await?;
         let root = client.control.get_cluster(pb::GetClusterRequest {}).await?.into_inner().ca_cert_pem;
         let mut rest = client.control.list_nodes(pb::ListNodesRequest {}).await?.into_inner();
@@ -35,7 +35,7 @@ impl Nodes {
         find("node", text, &self.all, |node| (vec![node.id.to_string()], vec![node.hostname.clone()]))
     }
 
-    fn shown(&self, node: &Node) -> Value {
+    fn render(&self, node: &Node) -> Value {
         let manager = manager(node, &self.rest);
         drivers::added(node::node(node, manager, state(node.status), &self.root)).into()
     }
@@ -70,20 +70,20 @@ fn passes(node: &Node, filters: &Filters) -> bool {
 
 pub(crate) async fn list(api: &Api, call: &Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &FILTERS)?;
-    let nodes = Nodes::ask(api).await?;
+    let nodes = Nodes::fetch(api).await?;
     let passing = nodes.all.iter().filter(|node| passes(node, &filters));
-    Ok(Reply::value(&Value::List(passing.map(|node| nodes.shown(node)).collect())))
+    Ok(Reply::value(&Value::List(passing.map(|node| nodes.render(node)).collect())))
 }
 
 pub(crate) async fn inspect(api: &Api, name: &str) -> Result<Reply, Failure> {
-    let nodes = Nodes::ask(api).await?;
-    Ok(Reply::value(&nodes.shown(nodes.find(name)?)))
+    let nodes = Nodes::fetch(api).await?;
+    Ok(Reply::value(&nodes.render(nodes.find(name)?)))
 }
 
 pub(crate) async fn update(api: &Api, call: &mut Call, name: &str) -> Result<Reply, Failure> {
     let version = versions::read(call)?;
     let spec = call.json().await?;
-    let nodes = Nodes::ask(api).await?;
+    let nodes = Nodes::fetch(api).await?;
     let request = change(nodes.find(name)?, version, &spec)?;
     api.client().await?.control.update_node(request).await?;
     Ok(Reply::empty(StatusCode::OK))
@@ -114,7 +114,7 @@ fn change(node: &Node, version: u64, spec: &Json) -> Result<pb::UpdateNodeReques
         _ => return Err(Failure::invalid(format!("invalid Role: {}", field(spec, "Role")))),
     };
     let availability = availability(field(spec, "Availability"))?;
-    let invalid = |error: serde_json::Error| Failure::invalid(format!("the labels or the taints: {error}"));
+    let invalid = |error: serde_json::Error| Failure::invalid(format!("invalid labels or taints: {error}"));
     let labels: Option<BTreeMap<String, String>> =
         serde_json::from_value(field(spec, "Labels").clone()).map_err(invalid)?;
     let labels = labels.unwrap_or_default();
@@ -166,7 +166,7 @@ mod tests {
     fn a_node_is_written_with_dockers_words() {
         let rest = pb::ListNodesResponse { leader_id: node().id.to_string(), ..Default::default() };
         let nodes = Nodes { all: vec![node()], rest, root: "PEM".into() };
-        let json: Json = serde_json::from_str(&nodes.shown(&nodes.all[0]).to_json()).expect("it is JSON");
+        let json: Json = serde_json::from_str(&nodes.render(&nodes.all[0]).to_json()).expect("it is JSON");
         assert_eq!(json["Version"]["Index"], 7);
         assert_eq!(json["Spec"]["Role"], "manager");
         assert_eq!(json["Status"]["State"], "disconnected");

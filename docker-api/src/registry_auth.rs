@@ -11,11 +11,11 @@ use std::collections::BTreeSet;
 
 /// The credentials in the form in which the cluster stores them. Many clients send an empty object.
 pub(crate) fn read(headers: &HeaderMap) -> Result<Option<Json>, Failure> {
-    let wrong = || Failure::invalid("the header X-Registry-Auth is not JSON in Base64");
+    let wrong = || Failure::invalid("the X-Registry-Auth header is not Base64-encoded JSON");
     let Some(header) = headers.get("x-registry-auth").filter(|header| !header.is_empty()) else {
         return Ok(None);
     };
-    // Clients use both alphabets, with or without signs that fill up the end.
+    // Clients use both Base64 alphabets, with or without padding.
     let text = header.to_str().map_err(|_| wrong())?.replace('+', "-").replace('/', "_");
     let bytes = BASE64_URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).map_err(|_| wrong())?;
     let json: Json = serde_json::from_slice(&bytes).map_err(|_| wrong())?;

@@ -1,4 +1,4 @@
-//! Answers, with the headers that Docker's clients look for.
+//! Responses, with the headers that Docker's clients expect.
 
 use crate::Failure;
 use bytes::Bytes;
@@ -16,12 +16,12 @@ use tokio::time::timeout;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
-/// Longer answers are sent in pieces of this size, in bytes.
-pub(crate) const PIECE_BYTES: usize = 256 << 10;
-/// The room for a piece that is written part by part, in bytes: its last part ends behind it.
-pub(crate) const ROOM_BYTES: usize = PIECE_BYTES + PIECE_BYTES / 8;
-/// How long a piece waits for a client that does not read. A long answer takes memory until then.
-const READ_WITHIN: Duration = Duration::from_secs(60);
+/// Longer responses are sent in chunks of this size, in bytes.
+pub(crate) const CHUNK_BYTES: usize = 256 << 10;
+/// The buffer capacity for a chunk, in bytes. The last item written may overshoot the chunk size.
+pub(crate) const CHUNK_CAPACITY: usize = CHUNK_BYTES + CHUNK_BYTES / 8;
+/// How long to wait for a client that is not reading. A long response holds memory until then.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) type Body = BoxBody<Bytes, io::Error>;
 
@@ -30,7 +30,7 @@ pub(crate) struct Reply(pub(crate) Response<Body>);
 impl Reply {
     fn new(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> Self {
         let body: Bytes = body.into();
-        if body.len() > PIECE_BYTES {
+        if body.len() > CHUNK_BYTES {
             return Self::pieces(kind, cut(body)).status(status);
         }
         let mut response = Response::new(Full::new(body).map_err(|never| match never {}).boxed());
@@ -63,16 +63,16 @@ impl Reply {
         Self(response)
     }
 
-    /// A long answer, each piece of which is made while the client reads the one before.
+    /// A long response. Each chunk is produced while the client reads the previous one.
     pub(crate) fn pieces(kind: &'static str, pieces: impl Iterator<Item = Bytes> + Send + 'static) -> Self {
         let (sender, receiver) = mpsc::channel(1);
-        tokio::spawn(hand_over(pieces, READ_WITHIN, sender));
+        tokio::spawn(send_chunks(pieces, WRITE_TIMEOUT, sender));
         Self::stream(kind, receiver)
     }
 
-    /// Pieces as they come, until the sender is dropped. A slow client holds the sender up.
+    /// Streams chunks until the sender is dropped. A slow client applies backpressure to the sender.
     pub(crate) fn stream(kind: &'static str, pieces: mpsc::Receiver<io::Result<Bytes>>) -> Self {
-        let frames = ReceiverStream::new(pieces).map(|piece| piece.map(Frame::data));
+        let frames = ReceiverStream::new(pieces).map(|chunk| chunk.map(Frame::data));
         let mut response = Response::new(BodyExt::boxed(StreamBody::new(frames)));
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
         Self(response)
@@ -97,7 +97,7 @@ impl Reply {
         Self::json(&json!({ "message": failure.words })).status(failure.status)
     }
 
-    /// Adds the headers that every answer has.
+    /// Adds the headers common to all responses.
     pub(crate) fn sign(&mut self) {
         let headers = self.0.headers_mut();
         for (name, value) in [
@@ -111,28 +111,28 @@ impl Reply {
     }
 }
 
-/// The pieces of a long answer.
+/// Splits a long response into chunks.
 fn cut(mut rest: Bytes) -> impl Iterator<Item = Bytes> {
     std::iter::from_fn(move || {
-        let next = rest.split_to(rest.len().min(PIECE_BYTES));
-        // A part that is no copy would keep the whole in memory.
+        let next = rest.split_to(rest.len().min(CHUNK_BYTES));
+        // Without the copy, each chunk would keep the whole buffer alive.
         (!next.is_empty()).then(|| Bytes::copy_from_slice(&next))
     })
 }
 
-/// Sends a long answer. If its client does not read the pieces, the rest is forgotten, and the answer breaks off.
-pub(crate) async fn hand_over(
+/// Sends a long response. If the client stops reading, the rest is dropped and the response is aborted.
+pub(crate) async fn send_chunks(
     mut pieces: impl Iterator<Item = Bytes>,
-    within: Duration,
+    time_limit: Duration,
     sender: mpsc::Sender<io::Result<Bytes>>,
 ) {
-    while let Some(piece) = pieces.next() {
-        match timeout(within, sender.send(Ok(piece))).await {
+    while let Some(chunk) = pieces.next() {
+        match timeout(time_limit, sender.send(Ok(chunk))).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) => return,
             Err(_) => {
                 drop(pieces);
-                let _ = sender.send(Err(io::Error::other("the client does not read the answer"))).await;
+                let _ = sender.send(Err(io::Error::other("the client stopped reading the response"))).await;
                 return;
             }
         }
@@ -145,7 +145,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_long_answer_arrives_whole() {
-        let bytes: Bytes = (0..PIECE_BYTES + 9).map(|at| at as u8).collect();
+        let bytes: Bytes = (0..CHUNK_BYTES + 9).map(|at| at as u8).collect();
         let reply = Reply::new(StatusCode::CREATED, "text/plain", bytes.clone());
         assert_eq!(reply.0.status(), StatusCode::CREATED);
         assert_eq!(reply.0.into_body().collect().await.expect("it is whole").to_bytes(), bytes);
@@ -153,13 +153,13 @@ mod tests {
 
     #[tokio::test]
     async fn an_unread_answer_does_not_stay_in_memory() {
-        let bytes = Bytes::from(vec![7; 3 * PIECE_BYTES]);
+        let bytes = Bytes::from(vec![7; 3 * CHUNK_BYTES]);
         let (sender, mut receiver) = mpsc::channel(1);
-        tokio::spawn(hand_over(cut(bytes.clone()), Duration::from_millis(20), sender));
+        tokio::spawn(send_chunks(cut(bytes.clone()), Duration::from_millis(20), sender));
         while !bytes.is_unique() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        assert!(receiver.recv().await.is_some_and(|piece| piece.is_ok()));
+        assert!(receiver.recv().await.is_some_and(|chunk| chunk.is_ok()));
         assert!(receiver.recv().await.is_some_and(|broken| broken.is_err()), "it does not look complete");
     }
 }

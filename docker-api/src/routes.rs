@@ -1,4 +1,4 @@
-//! Which function answers which request.
+//! Routes requests to their handlers.
 
 use crate::metrics::discovery;
 use crate::{
@@ -8,11 +8,11 @@ use crate::{
 use http::{Method, StatusCode};
 use rswarm_proto::v1::task_ask::What;
 
-/// Answers a request, or says that there is nothing like it here.
+/// Dispatches a request. Unknown routes get 501.
 pub(crate) async fn answer(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let path = call.path.clone();
     let path: Vec<&str> = path.iter().map(String::as_str).collect();
-    // A request for the head is one for the whole, without its body.
+    // HEAD is handled as GET, and the body is dropped later.
     let method = if call.method == Method::HEAD { Method::GET } else { call.method.clone() };
     match (method.as_str(), path.as_slice()) {
         ("GET", ["_ping"]) => system::ping(api).await,
@@ -105,6 +105,6 @@ fn unknown(call: &Call) -> Failure {
     let path = call.path.join("/");
     Failure::new(
         StatusCode::NOT_IMPLEMENTED,
-        format!("rswarm does not know the request {} /{path}", call.method),
+        format!("{} /{path} is not supported by rswarm", call.method),
     )
 }

@@ -1,6 +1,6 @@
 //! Services.
 
-use crate::known_services::KnownServices;
+use crate::known_services::ServiceCache;
 use crate::{AUTHOR, Api, Call, Failure, Filters, Reply, networks, pb, registry_auth, versions};
 use http::StatusCode;
 use http::header::USER_AGENT;
@@ -27,8 +27,8 @@ pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let mut client = api.client().await?;
     let request = pb::ListServicesRequest { previous_max: Some(1), ..Default::default() };
     let mut control = client.control.clone();
-    let (answer, networks) = tokio::join!(control.list_services(request), networks::all(&mut client));
-    let (pb::ListServicesResponse { services, statuses }, networks) = (answer?.into_inner(), networks?);
+    let (response, networks) = tokio::join!(control.list_services(request), networks::all(&mut client));
+    let (pb::ListServicesResponse { services, statuses }, networks) = (response?.into_inner(), networks?);
     let all = services.into_iter().zip(statuses);
     let all = all.map(|(service, status)| (service, with_status.then_some(status)));
     Ok(Reply::list(in_answer(all, &filters, &networks)?.into_iter()))
@@ -37,15 +37,15 @@ pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
 /// The services of a state that pass, with their statuses if these are wanted.
 fn in_state(state: &State, filters: &Filters, with_status: bool) -> Vec<Value> {
     let networks = networks::of(state);
-    let known = KnownServices::on(&networks);
+    let cache = ServiceCache::on(&networks);
     let passing = state.services().filter(|service| passes(filters, service));
-    let shown = passing.map(|service| {
+    let rendered = passing.map(|service| {
         let status = with_status.then(|| pb::ServiceStatus::from(convergence::task_counts(state, service)));
-        let key = known.key_in_state(service, status.as_ref());
-        let json = known.get(&key);
-        json.unwrap_or_else(|| known.add(key, written(service, status.as_ref(), &networks)))
+        let key = cache.key_in_state(service, status.as_ref());
+        let json = cache.get(&key);
+        json.unwrap_or_else(|| cache.add(key, written(service, status.as_ref(), &networks)))
     });
-    shown.map(|json| Struct::of_json("Service", json).into()).collect()
+    rendered.map(|json| Struct::of_json("Service", json).into()).collect()
 }
 
 /// The services of an answer that pass, with their statuses if these are wanted.
@@ -54,19 +54,19 @@ fn in_answer(
     filters: &Filters,
     networks: &BTreeMap<NetworkId, Network>,
 ) -> Result<Vec<Value>, Failure> {
-    let known = KnownServices::on(networks);
+    let cache = ServiceCache::on(networks);
     let mut list = Vec::new();
     for (service, status) in services {
-        let key = known.key(&service, status.as_ref());
+        let key = cache.key(&service, status.as_ref());
         // Filters look into the service itself.
-        let json = match filters.is_empty().then(|| known.get(&key)).flatten() {
+        let json = match filters.is_empty().then(|| cache.get(&key)).flatten() {
             Some(json) => json,
             None => {
                 let service: Service = one(service)?;
                 if !passes(filters, &service) {
                     continue;
                 }
-                known.add(key, written(&service, status.as_ref(), networks))
+                cache.add(key, written(&service, status.as_ref(), networks))
             }
         };
         list.push(Struct::of_json("Service", json).into());

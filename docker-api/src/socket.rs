@@ -9,18 +9,18 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use tokio::net::{UnixListener, UnixStream};
 
-/// Answers requests at `socket` with the help of the daemon at `daemon`, until the future is dropped. `state` reads the
+/// Serves the API on `socket`, backed by the daemon at `daemon`, until the future is dropped. `state` reads the
 /// state of that daemon.
 ///
 /// # Errors
-/// If the socket cannot be made, or another program answers there.
+/// If the socket cannot be created, or another process is listening on it.
 pub async fn serve(socket: &Path, daemon: PathBuf, state: ReadState) -> Result<()> {
     let listener = listen(socket).await?;
     let _file = SocketFile { path: socket.to_owned(), identity: identity(socket) };
     accept(listener, Api::new(daemon).with_state(state)).await
 }
 
-/// The file of a socket. It goes with its listener, unless another program has replaced it.
+/// Removes the socket file on drop, unless another process has replaced it.
 struct SocketFile {
     path: PathBuf,
     identity: Option<(u64, u64)>,
@@ -34,13 +34,13 @@ impl Drop for SocketFile {
     }
 }
 
-/// The file system of a file, and the file's number there.
+/// The device and inode numbers of a file.
 fn identity(path: &Path) -> Option<(u64, u64)> {
     std::fs::symlink_metadata(path).ok().map(|found| (found.dev(), found.ino()))
 }
 
-/// Answers requests from a container, until the future is dropped. `connect` connects to the daemon, which knows by the
-/// connection what the container may do.
+/// Serves the API to a container until the future is dropped. `connect` connects to the daemon, which derives the
+/// container's permissions from the connection.
 ///
 /// # Errors
 /// If the socket cannot be used.
@@ -54,7 +54,7 @@ pub async fn serve_container(
     accept(listener, Api::for_container(task, rswarm_client::over(connect))).await
 }
 
-/// Answers all connections. They end with the future.
+/// Serves all connections. Dropping the future closes them.
 ///
 /// The future is boxed because an `async fn` is compiled again by the crate that awaits it, and with it all that it
 /// contains: here, the whole API.
@@ -65,9 +65,9 @@ fn accept(listener: UnixListener, api: Api) -> BoxFuture<'static, Result<()>> {
 async fn accept_all(listener: UnixListener, api: Api) -> Result<()> {
     let mut connections = Connections::new(api);
     loop {
-        let place = connections.place().await?;
+        let permit = connections.permit().await?;
         match listener.accept().await {
-            Ok((stream, _)) => connections.answer(place, std::future::ready(Some(stream))),
+            Ok((stream, _)) => connections.answer(permit, std::future::ready(Some(stream))),
             Err(error) => pause(&error).await,
         }
     }
@@ -80,7 +80,7 @@ async fn listen(socket: &Path) -> Result<UnixListener> {
     }
     // The run directory may be `/run`, where Docker itself has a socket of this name.
     if UnixStream::connect(socket).await.is_ok() {
-        bail!("another program answers at {}", socket.display());
+        bail!("another process is already listening on {}", socket.display());
     }
     match std::fs::remove_file(socket) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {

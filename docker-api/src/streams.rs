@@ -3,7 +3,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// The streams in the head of a frame. Clients take text on the last one for the error that ended the output.
+/// Stream IDs in a frame header. Clients treat text on the last one as the error that ended the output.
 const STDOUT: u8 = 1;
 const STDERR: u8 = 2;
 pub(crate) const SYSTEM: u8 = 3;
@@ -17,12 +17,12 @@ pub(crate) fn kind(tty: bool, version: (u32, u32)) -> &'static str {
     }
 }
 
-/// A piece of output.
+/// Frames a chunk of stdout or stderr.
 pub(crate) fn piece(tty: bool, stderr: bool, bytes: &[u8]) -> Bytes {
     frame(tty, if stderr { STDERR } else { STDOUT }, bytes)
 }
 
-/// A piece of one of the streams.
+/// Frames a chunk of the given stream.
 pub(crate) fn frame(tty: bool, stream: u8, bytes: &[u8]) -> Bytes {
     if tty {
         return Bytes::copy_from_slice(bytes);

@@ -15,17 +15,17 @@ pub(crate) async fn inspect(api: &Api) -> Result<Reply, Failure> {
     let mut client = api.client().await?;
     let cluster = client.control.get_cluster(pb::GetClusterRequest {}).await?.into_inner();
     let tokens = match client.control.get_join_tokens(pb::GetJoinTokensRequest {}).await {
-        // Clients that may only look see the rest.
+        // Read-only clients see everything but the tokens.
         Err(status) if status.code() == Code::PermissionDenied => pb::GetJoinTokensResponse::default(),
         tokens => tokens?.into_inner(),
     };
-    let mut swarm = shown(&cluster);
+    let mut swarm = render(&cluster);
     swarm["JoinTokens"] = json!({ "Worker": tokens.worker, "Manager": tokens.manager });
     Ok(Reply::json(&swarm))
 }
 
 /// The cluster without its tokens.
-pub(crate) fn shown(cluster: &pb::GetClusterResponse) -> Json {
+pub(crate) fn render(cluster: &pb::GetClusterResponse) -> Json {
     let time = |at_ms: u64| rfc3339(at_ms.saturating_mul(1_000_000));
     json!({
         "ID": cluster.cluster_id,
@@ -75,7 +75,7 @@ pub(crate) async fn init(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
         check_not_member(&mut client).await?;
     }
     let made = client.local.init(request).await?.into_inner();
-    changes.carry_out(&mut client).await?;
+    changes.apply(&mut client).await?;
     Ok(Reply::json(&made.node_id.into()))
 }
 
@@ -142,7 +142,7 @@ pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure>
             .update_cluster(pb::UpdateClusterRequest { address_pools, ..Default::default() })
             .await?;
     }
-    changes.carry_out(&mut client).await?;
+    changes.apply(&mut client).await?;
     for (key, role) in [("rotateWorkerToken", pb::Role::Worker), ("rotateManagerToken", pb::Role::Manager)] {
         if call.flag(key) {
             client.control.rotate_join_token(pb::RotateJoinTokenRequest { role: role.into() }).await?;
@@ -195,7 +195,7 @@ impl Changes {
         })
     }
 
-    async fn carry_out(self, client: &mut Client) -> Result<(), Failure> {
+    async fn apply(self, client: &mut Client) -> Result<(), Failure> {
         if self.task_history_limit.is_some() {
             let task_history_limit = self.task_history_limit;
             let request = pb::UpdateClusterRequest { task_history_limit, ..Default::default() };
@@ -229,13 +229,13 @@ fn differing(path: &str, now: &Json, wanted: &Json, found: &mut Vec<String>) {
     }
 }
 
-/// Refuses what a cluster cannot have, instead of making another one than was asked for.
+/// Rejects unsupported settings instead of silently ignoring them.
 fn supported(body: &Json) -> Result<(), Failure> {
     // Containers' packets leave from the advertised address; the port is Docker's default.
-    let usual = json!({ "DataPathAddr": field(body, "AdvertiseAddr"), "DataPathPort": 4789 });
+    let default = json!({ "DataPathAddr": field(body, "AdvertiseAddr"), "DataPathPort": 4789 });
     for key in ["AutoLockManagers", "DataPathAddr", "DataPathPort"] {
         let mut found = Vec::new();
-        differing(key, &usual[key], field(body, key), &mut found);
+        differing(key, &default[key], field(body, key), &mut found);
         if let Some(path) = found.first() {
             return Err(unsupported(path));
         }
@@ -255,7 +255,7 @@ fn address_pools(body: &Json) -> Result<Option<pb::AddressPools>, Failure> {
 }
 
 fn unsupported(what: &str) -> Failure {
-    Failure::unsupported(format!("rswarm cannot set {what} of a swarm"))
+    Failure::unsupported(format!("setting {what} is not supported by rswarm"))
 }
 
 fn text(body: &Json, key: &str) -> String {
@@ -300,7 +300,7 @@ mod tests {
         assert!(with(["CAConfig", "ForceRotate"], json!(1)).is_ok_and(|changes| changes.rotate_root));
         assert_eq!(
             with(["Dispatcher", "HeartbeatPeriod"], json!(6_000_000_000_u64)),
-            Err("rswarm cannot set Dispatcher.HeartbeatPeriod of a swarm".into())
+            Err("setting Dispatcher.HeartbeatPeriod is not supported by rswarm".into())
         );
         assert!(with(["EncryptionConfig", "AutoLockManagers"], json!(true)).is_err());
     }

@@ -1,4 +1,4 @@
-//! The daemon itself: whether it answers, its version, and its place in the cluster.
+//! System endpoints: ping, version, and information about the node and its cluster membership.
 
 use crate::containers::Containers;
 use crate::moment::now_ms;
@@ -12,8 +12,8 @@ use rswarm_proto::v1::container::State;
 use rswarm_proto::v1::status_response::State as Membership;
 use serde_json::{Value as Json, json};
 
-/// Abilities of the kernel, with the cgroup controller that each needs. Clients warn about those that are missing.
-const ABLE: [(&str, &str); 9] = [
+/// Kernel features, with the cgroup controller that each needs. Clients warn about those that are missing.
+const KERNEL_FEATURES: [(&str, &str); 9] = [
     ("CPUSet", ""),
     ("CPUShares", "cpu"),
     ("CpuCfsPeriod", "cpu"),
@@ -74,7 +74,7 @@ pub(crate) async fn info(api: &Api) -> Result<Reply, Failure> {
     let node = status.nodes.iter().find(|node| node.id == status.node_id);
     let described = node.and_then(|node| node.description.clone()).unwrap_or_default();
     let capacity = described.capacity.unwrap_or_default();
-    let mut shown = json!({
+    let mut rendered = json!({
         "ID": status.node_id,
         "Name": status.hostname,
         "ServerVersion": status.version,
@@ -111,14 +111,14 @@ pub(crate) async fn info(api: &Api) -> Result<Reply, Failure> {
         "SecurityOptions": ["name=seccomp,profile=builtin"],
         "Warnings": described.warnings,
     });
-    for (able, controller) in ABLE {
-        shown[able] = json!(!status.missing_controllers.iter().any(|missing| missing == controller));
+    for (feature, controller) in KERNEL_FEATURES {
+        rendered[feature] = json!(!status.missing_controllers.iter().any(|missing| missing == controller));
     }
-    shown["Swarm"] = swarm(api, &mut client, &status).await;
-    Ok(Reply::json(&shown))
+    rendered["Swarm"] = swarm(api, &mut client, &status).await;
+    Ok(Reply::json(&rendered))
 }
 
-/// The node's place in its cluster.
+/// The node's cluster membership.
 async fn swarm(api: &Api, client: &mut Client, status: &pb::StatusResponse) -> Json {
     let sees_cluster = status.role() == pb::Role::Manager || api.own_task.is_some();
     let is_manager = status.state() == Membership::Active && sees_cluster;
@@ -130,7 +130,7 @@ async fn swarm(api: &Api, client: &mut Client, status: &pb::StatusResponse) -> J
     };
     let manager = |manager: &pb::ManagerStatus| json!({ "NodeID": manager.node_id, "Addr": manager.addr });
     let managers: Vec<Json> = status.managers.iter().map(manager).collect();
-    let mut shown = json!({
+    let mut rendered = json!({
         "NodeID": status.node_id,
         "NodeAddr": host(&status.addr),
         "LocalNodeState": state,
@@ -142,20 +142,20 @@ async fn swarm(api: &Api, client: &mut Client, status: &pb::StatusResponse) -> J
         let mut nodes = status.nodes.len();
         // A worker itself knows few of them.
         if status.role() != pb::Role::Manager
-            && let Ok(answer) = client.control.list_nodes(pb::ListNodesRequest {}).await
+            && let Ok(response) = client.control.list_nodes(pb::ListNodesRequest {}).await
         {
-            nodes = answer.into_inner().nodes.len();
+            nodes = response.into_inner().nodes.len();
         }
-        shown["Nodes"] = json!(nodes);
-        shown["Managers"] = json!(status.managers.len());
-        // Without a quorum, the rest is still worth telling.
+        rendered["Nodes"] = json!(nodes);
+        rendered["Managers"] = json!(status.managers.len());
+        // Without a quorum, the rest is still useful.
         if let Ok(cluster) = client.control.get_cluster(pb::GetClusterRequest {}).await {
-            shown["Cluster"] = crate::swarm::shown(&cluster.into_inner());
+            rendered["Cluster"] = crate::swarm::render(&cluster.into_inner());
             let port = status.addr.rsplit(':').next().and_then(|port| port.parse::<u16>().ok());
-            shown["Cluster"]["DataPathPort"] = json!(port.unwrap_or_default());
+            rendered["Cluster"]["DataPathPort"] = json!(port.unwrap_or_default());
         }
     }
-    shown
+    rendered
 }
 
 /// Checks a client's credentials for a registry, and keeps them for later pulls.

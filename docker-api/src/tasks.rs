@@ -24,9 +24,9 @@ pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let found = match state.and_then(|state| Found::in_state(&state, &filters).ok()) {
         Some(found) => found,
         // If there is no such service or node, the daemon says so.
-        None => Found::ask(api, &filters).await?,
+        None => Found::fetch(api, &filters).await?,
     };
-    Ok(Reply::list(found.shown(filters)))
+    Ok(Reply::list(found.render(filters)))
 }
 
 /// The tasks of the services and on the nodes that a client names, or all. With them are the objects that their JSON
@@ -50,7 +50,7 @@ impl Found {
         })
     }
 
-    async fn ask(api: &Api, filters: &Filters) -> Result<Self, Failure> {
+    async fn fetch(api: &Api, filters: &Filters) -> Result<Self, Failure> {
         let mut client = api.client().await?;
         let (services, nodes) = (filters.values("service"), filters.values("node"));
         let is_progress = !filters.values(UP_TO_DATE).is_empty();
@@ -74,7 +74,7 @@ impl Found {
     }
 
     /// The JSON of the tasks that pass.
-    fn shown(self, filters: Filters) -> impl Iterator<Item = Value> + Send + 'static {
+    fn render(self, filters: Filters) -> impl Iterator<Item = Value> + Send + 'static {
         let Self { tasks, owners, homes, networks } = self;
         let mut list = TaskList::new(networks);
         tasks.into_iter().filter_map(move |task| {
@@ -135,8 +135,8 @@ fn passes(filters: &Filters, task: &Task, owner: Option<&Service>, home: Option<
         && filters.passes("runtime", |runtime| runtime == "container")
 }
 
-/// Whether a task counts towards the progress of an update. A task of an earlier revision counts if it goes on with the
-/// newest one: clients would wait for its successor in vain.
+/// Whether a task counts toward the progress of an update. A task of an earlier revision counts if it keeps running
+/// under the newest one: clients would otherwise wait forever for its replacement.
 fn is_up_to_date(service: &Service, task: &Task, home: Option<&Node>) -> bool {
     task.spec_version == service.spec_version
         || task.is_wanted() && convergence::is_current(service, task, home)
@@ -180,7 +180,7 @@ mod tests {
         let listed = |filters: &str| {
             let filters = Filters::read(filters, &FILTERS).expect("a filter");
             let found = Found::in_state(&state, &filters).expect("it names nothing");
-            Value::List(found.shown(filters).collect()).to_json()
+            Value::List(found.render(filters).collect()).to_json()
         };
         let alone = super::task(&running, None, &BTreeMap::new());
         assert_eq!(listed(""), Value::List(vec![alone]).to_json());

@@ -22,9 +22,9 @@ async fn get(path: &str, state: Result<Option<Arc<State>>, Status>) -> String {
     connections.answer(place, std::future::ready(Some(server)));
     let request = format!("GET {path} HTTP/1.1\r\nHost: docker\r\nConnection: close\r\n\r\n");
     client.write_all(request.as_bytes()).await.expect("it reads");
-    let mut answer = String::new();
-    client.read_to_string(&mut answer).await.expect("it answers");
-    answer
+    let mut response = String::new();
+    client.read_to_string(&mut response).await.expect("it answers");
+    response
 }
 
 #[tokio::test]

@@ -1,5 +1,5 @@
-//! The TCP port, for clients on other machines. Both sides prove with certificates who they are; a client without one
-//! gets no answer. Deliberately absent are rights: all that have a certificate may do everything.
+//! The TCP port for remote clients, secured with mutual TLS. There is no authorization: every client with a valid
+//! certificate has full access.
 
 use crate::connections::{Connections, pause};
 use crate::{Api, ReadState};
@@ -22,16 +22,16 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 /// How long a client may take for its handshake.
-const HANDSHAKE: Duration = Duration::from_secs(10);
-/// The pause between two attempts to listen: the machine may get the address, or another program leave the port.
-const LISTEN_AGAIN: Duration = Duration::from_secs(2);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The delay between attempts to bind: the host may get the address later, or another process may release the port.
+const BIND_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// The files with a port's certificates, in PEM. They are those of `dockerd --tlsverify`.
 #[derive(Clone, Debug)]
 pub struct TlsFiles {
-    /// The authorities that sign clients' certificates.
+    /// The CAs that sign client certificates.
     pub ca: PathBuf,
-    /// The port's own certificate, and those between it and its authority.
+    /// The server certificate, followed by any intermediates.
     pub cert: PathBuf,
     /// The key of the port's certificate.
     pub key: PathBuf,
@@ -58,20 +58,20 @@ impl TlsFiles {
         let mut authorities = RootCertStore::empty();
         for certificate in certificates(&self.ca)? {
             let added = authorities.add(certificate);
-            added.with_context(|| format!("{} is not an authority's certificate", self.ca.display()))?;
+            added.with_context(|| format!("{} is not a valid CA certificate", self.ca.display()))?;
         }
         let key = PrivateKeyDer::from_pem_slice(&read(&self.key)?)
-            .map_err(|error| anyhow::anyhow!("{} has no key in PEM: {error}", self.key.display()))?;
+            .map_err(|error| anyhow::anyhow!("{} contains no PEM private key: {error}", self.key.display()))?;
         let provider = Arc::new(ring::default_provider());
         let clients = WebPkiClientVerifier::builder_with_provider(Arc::new(authorities), provider.clone());
-        let clients = clients.build().context("clients' certificates cannot be checked")?;
+        let clients = clients.build().context("cannot set up client certificate verification")?;
         let config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .context("TLS is not available")?
             .with_client_cert_verifier(clients)
             .with_single_cert(certificates(&self.cert)?, key);
         let config = config.with_context(|| {
-            format!("{} and {} do not belong together", self.cert.display(), self.key.display())
+            format!("certificate {} does not match key {}", self.cert.display(), self.key.display())
         });
         config.map(Arc::new)
     }
@@ -85,8 +85,8 @@ fn read(path: &Path) -> Result<Vec<u8>> {
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
     let pem = read(path)?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
-    let found = found.map_err(|error| anyhow::anyhow!("{} is damaged: {error}", path.display()))?;
-    anyhow::ensure!(!found.is_empty(), "{} has no certificate in PEM", path.display());
+    let found = found.map_err(|error| anyhow::anyhow!("{} is not valid PEM: {error}", path.display()))?;
+    anyhow::ensure!(!found.is_empty(), "{} contains no PEM certificate", path.display());
     Ok(found)
 }
 
@@ -110,7 +110,7 @@ impl TlsPort {
         Ok(Self { addr, files, versions, config, check: None })
     }
 
-    /// Answers requests with the help of the daemon at `daemon`, until the future is dropped. `state` reads the
+    /// Serves the API, backed by the daemon at `daemon`, until the future is dropped. `state` reads the
     /// state of that daemon.
     ///
     /// # Errors
@@ -124,11 +124,11 @@ impl TlsPort {
         let listener = self.listen().await;
         let mut connections = Connections::new(api);
         loop {
-            let place = connections.place().await?;
+            let permit = connections.permit().await?;
             match listener.accept().await {
                 Ok((stream, addr)) => {
                     let acceptor = TlsAcceptor::from(self.current().await);
-                    connections.answer(place, shake_hands(acceptor, stream, addr));
+                    connections.answer(permit, handshake(acceptor, stream, addr));
                 }
                 Err(error) => pause(&error).await,
             }
@@ -141,12 +141,12 @@ impl TlsPort {
             match TcpListener::bind(self.addr).await {
                 Ok(listener) => return listener,
                 Err(error) if is_first => {
-                    tracing::warn!(addr = %self.addr, %error, "the port for Docker's clients is not open yet");
+                    tracing::warn!(addr = %self.addr, %error, "cannot listen on the Docker API port; retrying");
                 }
                 Err(_) => {}
             }
             is_first = false;
-            sleep(LISTEN_AGAIN).await;
+            sleep(BIND_RETRY_DELAY).await;
         }
     }
 
@@ -167,7 +167,7 @@ impl TlsPort {
             match loaded {
                 Ok(config) => self.config = config,
                 Err(error) => {
-                    tracing::warn!("the port for Docker's clients keeps its former certificates: {error:#}");
+                    tracing::warn!("cannot reload the Docker API certificates; keeping the previous ones: {error:#}");
                 }
             }
         }
@@ -175,16 +175,16 @@ impl TlsPort {
     }
 }
 
-async fn shake_hands(
+async fn handshake(
     acceptor: TlsAcceptor,
     stream: TcpStream,
     addr: SocketAddr,
 ) -> Option<TlsStream<TcpStream>> {
     let _ = stream.set_nodelay(true);
-    match timeout(HANDSHAKE, acceptor.accept(stream)).await {
+    match timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
         Ok(Ok(stream)) => Some(stream),
         Ok(Err(error)) => {
-            tracing::info!(%addr, %error, "a Docker client was refused");
+            tracing::info!(%addr, %error, "TLS handshake with a Docker client failed");
             None
         }
         Err(_) => None,

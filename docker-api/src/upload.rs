@@ -1,8 +1,8 @@
-//! The bodies of requests. Clients may send them slowly, but not for ever: each holds a connection, and an archive
-//! also a way into a container.
+//! Request bodies and their timeouts. A slow upload holds a connection, and an archive also holds a stream into a
+//! container.
 
 use crate::Failure;
-use crate::shares::{Place, Places};
+use crate::shares::{Permit, Limiter};
 use bytes::{Bytes, BytesMut};
 use http::StatusCode;
 use http_body_util::BodyExt;
@@ -10,68 +10,69 @@ use hyper::body::Incoming;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// The time in which a client must have sent all of a body that is read as a whole.
-pub(crate) const WHOLE_WITHIN: Duration = Duration::from_secs(60);
-/// The longest pause within an archive. Another program may still be making it while the client sends it.
-const PAUSE_MAX: Duration = Duration::from_secs(300);
+/// The time limit for receiving a buffered body.
+pub(crate) const BODY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The idle timeout for an archive, which another process may still be producing while the client sends it.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The size up to which all clients may send bodies at the same time, in bytes. Services are smaller.
+/// Bodies up to this size, in bytes, need no permit. Service specs are smaller.
 const SMALL_BYTES: usize = 64 << 10;
 
 /// A body that was read as a whole.
-pub(crate) struct Whole {
+pub(crate) struct BufferedBody {
     pub(crate) bytes: Bytes,
-    /// The place of a large body. It is free again when the request has been answered.
-    pub(crate) place: Option<Place>,
+    /// The permit for a large body, which is released once the request has been handled.
+    pub(crate) permit: Option<Permit>,
 }
 
-/// Reads a body of at most `most` bytes. A large one takes one of the places.
+/// Reads a request body of at most `max_bytes` bytes. A large body must acquire a permit, which limits concurrent large
+/// uploads.
 pub(crate) async fn whole(
     mut body: Incoming,
-    most: usize,
-    within: Duration,
-    large: &Places,
-) -> Result<Whole, Failure> {
+    max_bytes: usize,
+    time_limit: Duration,
+    large: &Limiter,
+) -> Result<BufferedBody, Failure> {
     let read = async {
-        let (mut all, mut place) = (BytesMut::new(), None);
+        let (mut all, mut permit) = (BytesMut::new(), None);
         while let Some(frame) = body.frame().await {
             let frame =
-                frame.map_err(|error| Failure::invalid(format!("the body cannot be read: {error}")))?;
+                frame.map_err(|error| Failure::invalid(format!("cannot read the request body: {error}")))?;
             let Ok(bytes) = frame.into_data() else { continue };
             let size = all.len() + bytes.len();
-            if size > most {
-                let words = format!("the body has more than {most} bytes");
-                return Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, words));
+            if size > max_bytes {
+                let message = format!("the request body exceeds {max_bytes} bytes");
+                return Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, message));
             }
-            if size > SMALL_BYTES && place.is_none() {
-                place = large.take().await;
+            if size > SMALL_BYTES && permit.is_none() {
+                permit = large.take().await;
             }
             all.extend_from_slice(&bytes);
         }
-        Ok(Whole { bytes: all.freeze(), place })
+        Ok(BufferedBody { bytes: all.freeze(), permit })
     };
-    timeout(within, read).await.map_err(|_| late("the body did not arrive", within))?
+    timeout(time_limit, read).await.map_err(|_| late("the body did not arrive", time_limit))?
 }
 
 /// An archive, as it arrives.
 pub(crate) struct Upload {
     body: Incoming,
-    pause_max: Duration,
+    idle_timeout: Duration,
 }
 
 impl Upload {
     pub(crate) fn new(body: Incoming) -> Self {
-        Self { body, pause_max: PAUSE_MAX }
+        Self { body, idle_timeout: IDLE_TIMEOUT }
     }
 
-    /// The next piece; `None` at the end.
+    /// The next chunk; `None` at the end.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
         loop {
-            let frame = timeout(self.pause_max, self.body.frame()).await;
-            let frame = frame.map_err(|_| late("nothing of the archive arrived", self.pause_max))?;
+            let frame = timeout(self.idle_timeout, self.body.frame()).await;
+            let frame = frame.map_err(|_| late("no archive data arrived", self.idle_timeout))?;
             let Some(frame) = frame else { return Ok(None) };
             let frame =
-                frame.map_err(|error| Failure::invalid(format!("the archive cannot be read: {error}")))?;
+                frame.map_err(|error| Failure::invalid(format!("cannot read the archive: {error}")))?;
             if let Ok(bytes) = frame.into_data() {
                 return Ok(Some(bytes));
             }
@@ -79,15 +80,15 @@ impl Upload {
     }
 }
 
-fn late(what: &str, within: Duration) -> Failure {
-    Failure::new(StatusCode::REQUEST_TIMEOUT, format!("{what} within {} s", within.as_secs()))
+fn late(what: &str, time_limit: Duration) -> Failure {
+    Failure::new(StatusCode::REQUEST_TIMEOUT, format!("{what} within {} s", time_limit.as_secs()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::reply::{Body, Reply};
-    use crate::shares::Share;
+    use crate::shares::SocketLimits;
     use hyper::server::conn::http1;
     use hyper::service::service_fn;
     use hyper_util::rt::TokioIo;
@@ -100,7 +101,7 @@ mod tests {
     async fn answer(request: http::Request<Incoming>) -> Result<http::Response<Body>, Infallible> {
         let is_whole = request.uri().path() == "/whole";
         let body = request.into_body();
-        let large = Share::of_machine().large_bodies;
+        let large = SocketLimits::of_machine().large_bodies;
         let read = if is_whole { whole(body, 8, SOON, &large).await.map(|_| ()) } else { drain(body).await };
         let reply = match read {
             Ok(()) => Reply::empty(StatusCode::OK),
@@ -110,7 +111,7 @@ mod tests {
     }
 
     async fn drain(body: Incoming) -> Result<(), Failure> {
-        let mut upload = Upload { body, pause_max: SOON };
+        let mut upload = Upload { body, idle_timeout: SOON };
         while upload.next().await?.is_some() {}
         Ok(())
     }
@@ -118,7 +119,7 @@ mod tests {
     /// The status for a client that sends this, and then waits.
     async fn status(path: &str, rest: &str) -> String {
         let (mut client, server) = UnixStream::pair().expect("a pair of sockets");
-        let served = http1::Builder::new().serve_connection(TokioIo::new(server), service_fn(answer));
+        let served = http1::Builder::new().serve_connection(TokioIo::new(server), service_fn(response));
         let served = tokio::spawn(served);
         let request = format!("POST /{path} HTTP/1.1\r\nhost: docker\r\n{rest}");
         client.write_all(request.as_bytes()).await.expect("the server reads it");

@@ -20,8 +20,8 @@ fn parsed(text: &str) -> Result<u64, Failure> {
 /// The failure for a change of an object that somebody else has changed. Clients look for its first words, and try
 /// again.
 pub(crate) fn out_of_sequence(what: &str) -> Failure {
-    let words = format!("update out of sequence: {what} has changed since it was read");
-    Failure::new(StatusCode::INTERNAL_SERVER_ERROR, words)
+    let message = format!("update out of sequence: {what} has changed since it was read");
+    Failure::new(StatusCode::INTERNAL_SERVER_ERROR, message)
 }
 
 #[cfg(test)]

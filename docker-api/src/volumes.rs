@@ -20,7 +20,7 @@ pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
             && filters.labels("label", &volume.labels)
     });
     let list = Struct::new("VolumeList")
-        .with("Volumes", passing.map(shown).collect::<Vec<_>>())
+        .with("Volumes", passing.map(render).collect::<Vec<_>>())
         .with("Warnings", Vec::<String>::new());
     Ok(Reply::value(&list.into()))
 }
@@ -29,13 +29,13 @@ pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure
     let name = &call.path[1];
     let all = all(&mut api.client().await?).await?;
     let found = all.iter().find(|volume| volume.name == *name).ok_or_else(|| missing(name))?;
-    Ok(Reply::value(&shown(found).into()))
+    Ok(Reply::value(&render(found).into()))
 }
 
 pub(crate) async fn create(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let request = request(&call.json().await?)?;
     let created = api.client().await?.local.create_volume(request).await?.into_inner();
-    Ok(Reply::value(&shown(&created).into()).status(StatusCode::CREATED))
+    Ok(Reply::value(&render(&created).into()).status(StatusCode::CREATED))
 }
 
 pub(crate) async fn remove(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
@@ -128,13 +128,13 @@ pub(crate) fn request(json: &Json) -> Result<pb::CreateVolumeRequest, Failure> {
         }
     }
     if !field(json, "ClusterVolumeSpec").is_null() {
-        return Err(Failure::unsupported("there are no cluster volumes; each volume belongs to a node"));
+        return Err(Failure::unsupported("cluster volumes are not supported; each volume belongs to a node"));
     }
     let (labels, options) = (pairs("Labels")?, pairs("DriverOpts")?);
     Ok(pb::CreateVolumeRequest { name: text("Name").to_owned(), labels, options })
 }
 
-fn shown(volume: &pb::Volume) -> Struct {
+fn render(volume: &pb::Volume) -> Struct {
     Struct::new("Volume")
         .with("CreatedAt", Value::time_ms(volume.created_at_ms))
         .with("Driver", "local")

@@ -4,7 +4,7 @@ use super::rows::{List, Row};
 use super::state::{State, Typing};
 use crate::output::table::align;
 use crate::output::units::rough;
-use crate::picture::{Mood, Picture};
+use crate::picture::{DisplayStatus, Snapshot};
 use std::time::Duration;
 
 /// Lines that are not rows: the cluster, the lists, the columns, and the last line.
@@ -16,7 +16,7 @@ pub(super) enum Style {
     Plain,
     Bold,
     Selected,
-    Mood(Mood),
+    DisplayStatus(DisplayStatus),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,37 +29,37 @@ pub(super) struct Line {
 pub(super) fn draw(
     state: &State,
     rows: &[Row],
-    picture: &Picture,
+    snapshot: &Snapshot,
     now_ms: u64,
     (width, height): (usize, usize),
 ) -> Vec<Line> {
     let line = |text: String, style| Line { text: text.chars().take(width).collect(), style };
-    let room = height.saturating_sub(FRAME);
-    let (text, mood) = header(picture, now_ms);
-    let mut lines = vec![line(text, Style::Mood(mood)), line(tabs(state), Style::Plain)];
+    let available = height.saturating_sub(FRAME);
+    let (text, mood) = header(snapshot, now_ms);
+    let mut lines = vec![line(text, Style::DisplayStatus(mood)), line(tabs(state), Style::Plain)];
     match &state.text {
         Some(text) => {
             lines.push(line(text.heading(), Style::Bold));
-            lines.extend(text.rows(width, room).into_iter().map(|text| Line { text, style: Style::Plain }));
+            lines.extend(text.rows(width, available).into_iter().map(|text| Line { text, style: Style::Plain }));
         }
         None => {
-            let place = state.place(rows);
+            let selected = state.selected_index(rows);
             // Only what is near the selection has to be aligned.
-            let first = (place + 1).saturating_sub(room);
-            let shown = &rows[first.min(rows.len())..(first + room).min(rows.len())];
+            let first = (selected + 1).saturating_sub(available);
+            let visible = &rows[first.min(rows.len())..(first + available).min(rows.len())];
             // Errors of tasks may contain anything.
             let is_unsafe = |next: char| next.is_control() && next != '\t';
             let row = |row: &Row| format!("\n{} {}", sign(row.mood), row.text.replace(is_unsafe, " "));
-            let table: String = shown.iter().map(row).collect();
+            let table: String = visible.iter().map(row).collect();
             let table = align(&format!("  {}{table}", state.list.columns()));
             let mut aligned = table.lines().map(str::to_owned);
             lines.push(line(aligned.next().unwrap_or_default(), Style::Bold));
-            lines.extend(aligned.zip(shown).enumerate().map(|(index, (text, row))| {
-                let is_selected = first + index == place;
-                line(text, if is_selected { Style::Selected } else { Style::Mood(row.mood) })
+            lines.extend(aligned.zip(visible).enumerate().map(|(index, (text, row))| {
+                let is_selected = first + index == selected;
+                line(text, if is_selected { Style::Selected } else { Style::DisplayStatus(row.mood) })
             }));
             if rows.is_empty() {
-                lines.push(line(nothing(state, picture).to_owned(), Style::Plain));
+                lines.push(line(nothing(state, snapshot).to_owned(), Style::Plain));
             }
         }
     }
@@ -68,23 +68,23 @@ pub(super) fn draw(
     lines
 }
 
-/// How the cluster is, in words.
-fn header(picture: &Picture, now_ms: u64) -> (String, Mood) {
-    let cluster = &picture.cluster;
+/// The cluster's status line.
+fn header(snapshot: &Snapshot, now_ms: u64) -> (String, DisplayStatus) {
+    let cluster = &snapshot.cluster;
     let (text, mood) = if !cluster.trouble.is_empty() {
-        (format!("No answer: {}", cluster.trouble), Mood::Bad)
+        (format!("Cluster unavailable: {}", cluster.trouble), DisplayStatus::Bad)
     } else if cluster.node.is_empty() {
-        ("Reading the cluster …".to_owned(), Mood::Busy)
+        ("Loading…".to_owned(), DisplayStatus::Busy)
     } else if cluster.leaderless_since_ms != 0 {
         let since = Duration::from_millis(now_ms.saturating_sub(cluster.leaderless_since_ms));
-        (format!("No leader for {}: nothing can be changed", rough(since).to_lowercase()), Mood::Bad)
+        (format!("No leader for {}: the cluster is read-only", rough(since).to_lowercase()), DisplayStatus::Bad)
     } else if cluster.behind_s != 0 {
-        (format!("This is {} s old", cluster.behind_s), Mood::Waiting)
+        (format!("Data is {} s old", cluster.behind_s), DisplayStatus::Waiting)
     } else {
         match cluster.problems {
-            0 => ("All is well".to_owned(), Mood::Good),
-            1 => ("1 problem".to_owned(), Mood::Bad),
-            count => (format!("{count} problems"), Mood::Bad),
+            0 => ("No problems".to_owned(), DisplayStatus::Good),
+            1 => ("1 problem".to_owned(), DisplayStatus::Bad),
+            count => (format!("{count} problems"), DisplayStatus::Bad),
         }
     };
     (format!("{} {text}", sign(mood)), mood)
@@ -105,17 +105,17 @@ fn tabs(state: &State) -> String {
         parts.push(format!("with “{}”", state.filter));
     }
     if state.only_bad {
-        parts.push("only what is wrong".to_owned());
+        parts.push("problems only".to_owned());
     }
     parts.join("  ")
 }
 
-fn nothing(state: &State, picture: &Picture) -> &'static str {
+fn nothing(state: &State, snapshot: &Snapshot) -> &'static str {
     let is_restricted = state.only_bad || !state.filter.is_empty() || state.within.is_some();
     match state.list {
-        _ if picture.cluster.node.is_empty() => "",
-        _ if is_restricted => "  nothing; Escape shows more",
-        List::Problems => "  nothing is wrong",
+        _ if snapshot.cluster.node.is_empty() => "",
+        _ if is_restricted => "  no matches; press Escape to show more",
+        List::Problems => "  no problems",
         _ => "  none",
     }
 }
@@ -127,17 +127,17 @@ fn footer(state: &State) -> String {
         }
         Some(Typing::Jump(name)) => format!(":{name}"),
         None if state.text.is_some() => "Escape back   ↑ ↓ PageUp PageDown scroll   / filter".to_owned(),
-        None => "Enter open   l logs   w why   / filter   ctrl-z only what is wrong   ? keys".to_owned(),
+        None => "Enter open   l logs   w why   / filter   ctrl-z problems only   ? keys".to_owned(),
     }
 }
 
-/// A sign that says the same as the colour.
-fn sign(mood: Mood) -> char {
+/// A symbol that conveys the status without color.
+fn sign(mood: DisplayStatus) -> char {
     match mood {
-        Mood::Bad => '✖',
-        Mood::Waiting => '○',
-        Mood::Busy => '◐',
-        Mood::Good => '●',
-        Mood::Ended => '–',
+        DisplayStatus::Bad => '✖',
+        DisplayStatus::Waiting => '○',
+        DisplayStatus::Busy => '◐',
+        DisplayStatus::Good => '●',
+        DisplayStatus::Ended => '–',
     }
 }

@@ -1,8 +1,8 @@
-//! The questions of the dashboard to the daemon: pictures all the time, and texts when the user wants to read them.
+//! The dashboard's queries to the daemon: snapshots continuously, and explanations, logs and charts on demand.
 
 use super::charts::charts;
 use crate::output::units::now_ms;
-use crate::picture::{Events, KnownTasks, Picture, Task, history};
+use crate::picture::{Events, TaskCache, Snapshot, Task, history};
 use crate::{pb, refused, why};
 use futures_util::StreamExt as _;
 use rswarm_client::{Ages, Client};
@@ -12,30 +12,30 @@ use std::time::Instant;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
-/// The lines of output before the present with which logs begin.
+/// The number of past log lines to show.
 const TAIL: i64 = 1_000;
-/// The most lines that are passed on together.
+/// The maximum number of lines in a batch.
 const LINES_MAX: usize = 256;
-/// The most tasks whose use is fetched together.
+/// The maximum number of tasks whose usage is fetched at once.
 const TASKS_MAX: usize = 30;
 
-/// Sends a picture after each change of the cluster.
-pub(super) async fn pictures(mut client: Client, ages: Ages, sender: watch::Sender<Picture>) {
+/// Sends a snapshot after each change in the cluster.
+pub(super) async fn watch_snapshots(mut client: Client, ages: Ages, sender: watch::Sender<Snapshot>) {
     let events = Arc::new(Events::default());
     let (followed, reader) = (events.clone(), client.clone());
     tokio::spawn(async move { followed.follow(reader).await });
-    let (mut picture, mut known) = (Picture::default(), KnownTasks::default());
+    let (mut snapshot, mut cache) = (Snapshot::default(), TaskCache::default());
     loop {
         let began = Instant::now();
-        picture.renew(&mut client, &ages, &events, &mut known).await;
+        snapshot.refresh(&mut client, &ages, &events, &mut cache).await;
         sender.send_if_modified(|shown| {
-            let has_changed = *shown != picture;
+            let has_changed = *shown != snapshot;
             if has_changed {
-                shown.clone_from(&picture);
+                shown.clone_from(&snapshot);
             }
             has_changed
         });
-        events.until_next_look(began.elapsed()).await;
+        events.wait_for_next_refresh(began.elapsed()).await;
     }
 }
 
@@ -51,7 +51,7 @@ impl Fetch {
         Self { client, running: None }
     }
 
-    /// The next lines. Waits for ever if there are none.
+    /// The next lines. Waits forever if there are none.
     pub(super) async fn next(&mut self) -> Vec<String> {
         if let Some((_, lines)) = &mut self.running
             && let Some(lines) = lines.recv().await
@@ -66,7 +66,7 @@ impl Fetch {
         let (mut client, request) = (self.client.clone(), pb::WhyRequest { of: id, r#type: kind.to_owned() });
         self.start(|lines| async move {
             let text = match client.insight.why(request).await {
-                Ok(told) => why::render(told.get_ref(), now_ms(), true).unwrap_or_default(),
+                Ok(response) => why::render(response.get_ref(), now_ms(), true).unwrap_or_default(),
                 Err(status) => refused(&status).to_string(),
             };
             let _ = lines.send(text.lines().map(str::to_owned).collect()).await;
@@ -80,7 +80,7 @@ impl Fetch {
             pb::LogsRequest { of: id, follow, tail, stdout: true, stderr: true, ..Default::default() };
         self.start(|lines| async move {
             let output = match client.control.logs(request).await {
-                Ok(answer) => answer.into_inner(),
+                Ok(response) => response.into_inner(),
                 Err(status) => {
                     let _ = lines.send(vec![refused(&status).to_string()]).await;
                     return;
@@ -95,21 +95,21 @@ impl Fetch {
         });
     }
 
-    /// Fetches the use of a machine, of a task, or of the tasks of a service.
-    pub(super) fn measure(&mut self, picture: &Picture, kind: &str, id: &str) {
+    /// Fetches the resource usage of a node, a task, or the tasks of a service.
+    pub(super) fn measure(&mut self, snapshot: &Snapshot, kind: &str, id: &str) {
         let is_wanted = |(task_id, task): &(&String, &Task)| match kind {
             "service" => task.service == id,
             "task" => *task_id == id,
             _ => false,
         };
-        let tasks: Vec<(&String, &Task)> = picture.tasks.iter().filter(is_wanted).take(TASKS_MAX).collect();
+        let tasks: Vec<(&String, &Task)> = snapshot.tasks.iter().filter(is_wanted).take(TASKS_MAX).collect();
         let mut nodes: BTreeSet<String> = tasks.iter().map(|(_, task)| task.node.clone()).collect();
         let mut names: BTreeMap<String, String> =
             tasks.iter().map(|(id, task)| ((*id).clone(), task.name.clone())).collect();
         let ids: BTreeSet<String> = names.keys().cloned().collect();
         if kind == "node" {
             nodes.insert(id.to_owned());
-            names.extend(picture.nodes.get(id).map(|node| (id.to_owned(), node.name.clone())));
+            names.extend(snapshot.nodes.get(id).map(|node| (id.to_owned(), node.name.clone())));
         }
         // A task may still wait for a node. Without any name, all nodes would be asked.
         nodes.remove("");

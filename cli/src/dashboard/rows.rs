@@ -2,7 +2,7 @@
 
 use crate::output::natural;
 use crate::output::units::{cpus, memory, rough};
-use crate::picture::{Event, Mood, Picture, Problem};
+use crate::picture::{Event, DisplayStatus, Snapshot, Problem};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -48,7 +48,7 @@ pub(super) struct Row {
     pub(super) kind: &'static str,
     pub(super) id: String,
     pub(super) name: String,
-    pub(super) mood: Mood,
+    pub(super) mood: DisplayStatus,
     /// The columns, separated by tabs.
     pub(super) text: String,
     /// Everything that is known about the row, if the screen may be too narrow for it; may be empty.
@@ -58,15 +58,15 @@ pub(super) struct Row {
 }
 
 /// The rows of a list, the worst first. `within` is the id of the service or node whose tasks are wanted.
-pub(super) fn rows(list: List, within: Option<&str>, picture: &Picture, now_ms: u64) -> Vec<Row> {
+pub(super) fn rows(list: List, within: Option<&str>, snapshot: &Snapshot, now_ms: u64) -> Vec<Row> {
     let mut rows: Vec<Row> = match list {
-        List::Problems => return problems(picture, now_ms),
+        List::Problems => return problems(snapshot, now_ms),
         List::Events => {
-            return picture.events.values().rev().map(|one| event(one, picture, now_ms)).collect();
+            return snapshot.events.values().rev().map(|one| event(one, snapshot, now_ms)).collect();
         }
-        List::Services => services(picture).collect(),
-        List::Tasks => tasks(picture, within, now_ms).collect(),
-        List::Nodes => nodes(picture).collect(),
+        List::Services => services(snapshot).collect(),
+        List::Tasks => tasks(snapshot, within, now_ms).collect(),
+        List::Nodes => nodes(snapshot).collect(),
     };
     rows.sort_by(order);
     rows
@@ -84,7 +84,7 @@ fn lasting(since_ms: u64, now_ms: u64) -> String {
     }
 }
 
-fn problems(picture: &Picture, now_ms: u64) -> Vec<Row> {
+fn problems(snapshot: &Snapshot, now_ms: u64) -> Vec<Row> {
     let row = |problem: &Problem| {
         let of = if problem.name.is_empty() { &problem.of } else { &problem.name };
         let since = lasting(problem.since_ms, now_ms);
@@ -92,22 +92,22 @@ fn problems(picture: &Picture, now_ms: u64) -> Vec<Row> {
         if !problem.command.is_empty() {
             whole.push(format!("`{}` shows more.", problem.command));
         }
-        if !picture.cluster.cures.is_empty() {
+        if !snapshot.cluster.cures.is_empty() {
             whole.extend(["", "What to do:"].map(str::to_owned));
-            whole.extend((1..).zip(&picture.cluster.cures).map(|(step, cure)| format!("{step}. {cure}")));
+            whole.extend((1..).zip(&snapshot.cluster.cures).map(|(step, cure)| format!("{step}. {cure}")));
         }
         Row {
             kind: kind(&problem.of),
             id: problem.id.clone(),
             name: problem.name.clone(),
-            mood: if problem.severity == "warning" { Mood::Waiting } else { Mood::Bad },
+            mood: if problem.severity == "warning" { DisplayStatus::Waiting } else { DisplayStatus::Bad },
             text: format!("{of}\t{since}\t{}", problem.words),
             whole: whole.join("\n"),
             ..Row::default()
         }
     };
     // They are sorted already.
-    picture.problems.iter().map(row).collect()
+    snapshot.problems.iter().map(row).collect()
 }
 
 /// The kind of an object, if it has reasons or tasks.
@@ -115,8 +115,8 @@ fn kind(name: &str) -> &'static str {
     ["service", "task", "node"].into_iter().find(|kind| *kind == name).unwrap_or_default()
 }
 
-fn event(event: &Event, picture: &Picture, now_ms: u64) -> Row {
-    let node = picture.nodes.get(&event.node).map_or(event.node.as_str(), |node| node.name.as_str());
+fn event(event: &Event, snapshot: &Snapshot, now_ms: u64) -> Row {
+    let node = snapshot.nodes.get(&event.node).map_or(event.node.as_str(), |node| node.name.as_str());
     let is_bad = ["reject", "orphan", "health_status: unhealthy"].contains(&event.action.as_str());
     let what = format!("{} {}", event.kind, event.action);
     Row {
@@ -124,15 +124,15 @@ fn event(event: &Event, picture: &Picture, now_ms: u64) -> Row {
         kind: if event.service.is_empty() { kind(&event.kind) } else { "task" },
         id: event.id.clone(),
         name: event.name.clone(),
-        mood: if is_bad { Mood::Bad } else { Mood::Ended },
+        mood: if is_bad { DisplayStatus::Bad } else { DisplayStatus::Ended },
         text: format!("{}\t{what}\t{}\t{node}\t{}", lasting(event.at_ms, now_ms), event.name, event.words),
         whole: format!("{what}: {}\n{}", event.name, event.words.replace(", ", "\n")),
         ..Row::default()
     }
 }
 
-fn services(picture: &Picture) -> impl Iterator<Item = Row> {
-    picture.services.iter().map(|(id, service)| {
+fn services(snapshot: &Snapshot) -> impl Iterator<Item = Row> {
+    snapshot.services.iter().map(|(id, service)| {
         let tasks = match service.total {
             0 => format!("{}/{}", service.running, service.desired),
             total => format!("{}/{total} completed", service.completed),
@@ -150,16 +150,16 @@ fn services(picture: &Picture) -> impl Iterator<Item = Row> {
     })
 }
 
-fn tasks(picture: &Picture, within: Option<&str>, now_ms: u64) -> impl Iterator<Item = Row> {
-    let past = picture.tasks.iter().filter(|(_, task)| task.is_past);
+fn tasks(snapshot: &Snapshot, within: Option<&str>, now_ms: u64) -> impl Iterator<Item = Row> {
+    let past = snapshot.tasks.iter().filter(|(_, task)| task.is_past);
     let past: BTreeMap<(&str, &str), &String> =
         past.map(|(id, task)| ((task.service.as_str(), task.name.as_str()), id)).collect();
-    let wanted = picture
+    let wanted = snapshot
         .tasks
         .iter()
         .filter(move |(_, task)| within.is_none_or(|within| task.service == within || task.node == within));
     wanted.map(move |(id, task)| {
-        let node = picture.nodes.get(&task.node).map_or(task.node.as_str(), |node| node.name.as_str());
+        let node = snapshot.nodes.get(&task.node).map_or(task.node.as_str(), |node| node.name.as_str());
         let since = lasting(task.since_ms, now_ms);
         Row {
             kind: "task",
@@ -177,12 +177,12 @@ fn tasks(picture: &Picture, within: Option<&str>, now_ms: u64) -> impl Iterator<
     })
 }
 
-fn nodes(picture: &Picture) -> impl Iterator<Item = Row> {
+fn nodes(snapshot: &Snapshot) -> impl Iterator<Item = Row> {
     let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
-    for task in picture.tasks.values().filter(|task| !task.is_past) {
+    for task in snapshot.tasks.values().filter(|task| !task.is_past) {
         *counts.entry(&task.node).or_default() += 1;
     }
-    picture.nodes.iter().map(move |(id, node)| {
+    snapshot.nodes.iter().map(move |(id, node)| {
         let tasks = counts.get(id.as_str()).copied().unwrap_or_default();
         let role = if node.is_leader { "leader" } else { node.role.as_str() };
         let availability = if node.availability == "active" { "" } else { node.availability };

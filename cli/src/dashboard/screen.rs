@@ -1,12 +1,12 @@
 //! The terminal. Only lines that have changed are written, so a quiet cluster sends nothing over a slow connection.
 
 use super::draw::{Line, Style};
-use crate::picture::Mood;
+use crate::picture::DisplayStatus;
 use crate::task::exec::Raw;
 use std::fmt::Write as _;
 use std::io::{self, Write};
 
-/// The terminal in the hands of the dashboard, until this value is dropped.
+/// Holds the terminal in raw mode on the alternate screen until dropped.
 pub(super) struct Screen {
     shown: Vec<Line>,
     colours: bool,
@@ -17,7 +17,7 @@ impl Screen {
     /// Takes the terminal over. `None` if there is none.
     pub(super) fn enter(colours: bool) -> Option<Self> {
         let raw = Raw::enter()?;
-        // Another screen, so that the former content comes back at the end, and no cursor.
+        // Switch to the alternate screen, so that the previous content is restored on exit, and hide the cursor.
         print("\x1b[?1049h\x1b[?25l");
         Some(Self { shown: Vec::new(), colours, _raw: raw })
     }
@@ -65,10 +65,10 @@ fn style(style: Style, colours: bool) -> &'static str {
     match style {
         Style::Bold => "\x1b[1m",
         Style::Selected => "\x1b[7m",
-        Style::Mood(Mood::Bad) if colours => "\x1b[31m",
-        Style::Mood(Mood::Waiting) if colours => "\x1b[33m",
-        Style::Mood(Mood::Busy) if colours => "\x1b[36m",
-        Style::Mood(_) | Style::Plain => "",
+        Style::DisplayStatus(DisplayStatus::Bad) if colours => "\x1b[31m",
+        Style::DisplayStatus(DisplayStatus::Waiting) if colours => "\x1b[33m",
+        Style::DisplayStatus(DisplayStatus::Busy) if colours => "\x1b[36m",
+        Style::DisplayStatus(_) | Style::Plain => "",
     }
 }
 
@@ -80,7 +80,7 @@ mod tests {
     fn only_changed_lines_are_written() {
         let line = |text: &str, style| Line { text: text.into(), style };
         let before = [line("a", Style::Plain), line("b", Style::Selected)];
-        let after = [line("a", Style::Plain), line("b", Style::Mood(Mood::Bad))];
+        let after = [line("a", Style::Plain), line("b", Style::DisplayStatus(DisplayStatus::Bad))];
         assert_eq!(changes(&before, &before, true), "");
         assert_eq!(changes(&before, &after, true), "\x1b[2;1H\x1b[31mb\x1b[0m\x1b[K");
         assert_eq!(changes(&before, &after, false), "\x1b[2;1Hb\x1b[0m\x1b[K");

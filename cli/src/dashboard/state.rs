@@ -3,7 +3,7 @@
 use super::keys::Key;
 use super::rows::{List, Row, rows};
 use super::text::Text;
-use crate::picture::{Mood, Picture};
+use crate::picture::{DisplayStatus, Snapshot};
 
 pub(super) const HELP: &str = "\
 1 2 3 4 5    problems, services, tasks, nodes, events; also `:tasks` and so on
@@ -12,21 +12,21 @@ Enter        open: the tasks of a service or a node, the reason for a task's sta
 w or d       why: the reason for the state of the selected object, with its history
 l            logs of the selected service or task
 p            logs of the task that failed before the selected one
-u            use of processors and memory in the last hour
+u            CPU and memory usage over the last hour
 /            show only rows with this text, also in logs
-ctrl-z       show only what is wrong, or everything again
+ctrl-z       toggle showing problems only
 Escape       back
-q or ctrl-c  end";
+q or ctrl-c  quit";
 
-/// Something to be fetched or ended.
+/// An action that a key press triggers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Act {
+pub(super) enum Action {
     None,
     /// Fetch the reason for the state of an object of this kind, with this id.
     Explain(&'static str, String),
     /// Follow the output of the service or task with this id.
     Follow(String),
-    /// Fetch the use of the object of this kind, with this id.
+    /// Fetch the resource usage of the object with this kind and ID.
     Measure(&'static str, String),
     /// Stop fetching.
     Stop,
@@ -50,43 +50,43 @@ pub(super) struct State {
     pub(super) within: Option<(String, String)>,
     pub(super) filter: String,
     pub(super) typing: Option<Typing>,
-    /// Whether only what is wrong is shown.
+    /// Whether only rows with problems are shown.
     pub(super) only_bad: bool,
-    /// The selected row. Its id counts as long as there is such a row, so that the selection moves with it.
+    /// The selected row. While a row with this ID exists, the selection follows it.
     pub(super) selected: (usize, String),
     /// A text in place of the list.
     pub(super) text: Option<Text>,
 }
 
 impl State {
-    pub(super) fn rows(&self, picture: &Picture, now_ms: u64) -> Vec<Row> {
+    pub(super) fn rows(&self, snapshot: &Snapshot, now_ms: u64) -> Vec<Row> {
         let within = self.within.as_ref().map(|(id, _)| id.as_str());
-        let mut rows = rows(self.list, within, picture, now_ms);
+        let mut rows = rows(self.list, within, snapshot, now_ms);
         let filter = self.filter.to_lowercase();
         rows.retain(|row| {
-            (!self.only_bad || row.mood <= Mood::Waiting) && row.text.to_lowercase().contains(&filter)
+            (!self.only_bad || row.mood <= DisplayStatus::Waiting) && row.text.to_lowercase().contains(&filter)
         });
         rows
     }
 
-    pub(super) fn place(&self, rows: &[Row]) -> usize {
-        let (place, id) = &self.selected;
+    pub(super) fn selected_index(&self, rows: &[Row]) -> usize {
+        let (index, id) = &self.selected;
         // An object may have several problems, and so several rows.
-        if rows.get(*place).is_some_and(|row| row.id == *id) {
-            return *place;
+        if rows.get(*index).is_some_and(|row| row.id == *id) {
+            return *index;
         }
         let found = rows.iter().position(|row| !id.is_empty() && row.id == *id);
-        found.unwrap_or(*place).min(rows.len().saturating_sub(1))
+        found.unwrap_or(*index).min(rows.len().saturating_sub(1))
     }
 
-    /// Reacts to a key. `rows` are those of the list, and `size` is the width and the height of the room for them.
-    pub(super) fn press(&mut self, key: Key, rows: &[Row], size: (usize, usize)) -> Act {
+    /// Handles a key. `rows` are those of the list, and `size` is the width and height available for them.
+    pub(super) fn press(&mut self, key: Key, rows: &[Row], size: (usize, usize)) -> Action {
         if key == Key::CtrlC {
-            return Act::Quit;
+            return Action::Quit;
         }
         if self.typing.is_some() {
             self.type_in(key);
-            return Act::None;
+            return Action::None;
         }
         if let Some(text) = &mut self.text {
             match key {
@@ -94,65 +94,65 @@ impl State {
                 Key::Escape if !text.filter.is_empty() => text.filter.clear(),
                 Key::Escape | Key::Char('q') => {
                     self.text = None;
-                    return Act::Stop;
+                    return Action::Stop;
                 }
                 _ => text.press(key, size),
             }
-            return Act::None;
+            return Action::None;
         }
-        let place = self.place(rows);
+        let index = self.selected_index(rows);
         let last = rows.len().saturating_sub(1);
-        if let Some(place) = key.moved(place, last, size.1) {
-            self.selected = (place, rows.get(place).map(|row| row.id.clone()).unwrap_or_default());
-            return Act::None;
+        if let Some(index) = key.moved(index, last, size.1) {
+            self.selected = (index, rows.get(index).map(|row| row.id.clone()).unwrap_or_default());
+            return Action::None;
         }
         match key {
-            Key::Char('q') => return Act::Quit,
+            Key::Char('q') => return Action::Quit,
             Key::Char('/') => self.typing = Some(Typing::Filter),
             Key::Char(':') => self.typing = Some(Typing::Jump(String::new())),
             Key::Char('?') => self.text = Some(Text::whole("Keys", HELP)),
             Key::Char(digit @ '1'..='5') => self.show(List::ALL[digit as usize - '1' as usize], None),
             Key::CtrlZ => self.only_bad = !self.only_bad,
             Key::Escape => self.back(),
-            _ => return rows.get(place).map_or(Act::None, |row| self.act(key, row)),
+            _ => return rows.get(index).map_or(Action::None, |row| self.act(key, row)),
         }
-        Act::None
+        Action::None
     }
 
     /// Reacts to a key that is about the selected row.
-    fn act(&mut self, key: Key, row: &Row) -> Act {
+    fn act(&mut self, key: Key, row: &Row) -> Action {
         let Row { kind, id, name, whole, previous, .. } = row;
         match (key, *kind) {
             // An event's object may be gone, but what happened to it is known.
             (Key::Enter, _) if self.list == List::Events => {
                 self.text = Some(Text::whole("Event", whole));
-                Act::None
+                Action::None
             }
             (Key::Enter | Key::Char('w' | 'd'), "") if !whole.is_empty() => {
                 self.text = Some(Text::whole("Problem", whole));
-                Act::None
+                Action::None
             }
             (Key::Enter, "service" | "node") => {
                 self.show(List::Tasks, Some((id.clone(), name.clone())));
-                Act::None
+                Action::None
             }
             (Key::Enter | Key::Char('w' | 'd'), "service" | "node" | "task") => {
                 self.text = Some(Text::waiting(format!("Why {name}")));
-                Act::Explain(kind, id.clone())
+                Action::Explain(kind, id.clone())
             }
             (Key::Char('l'), "service" | "task") => {
                 self.text = Some(Text::following(format!("Logs of {name}")));
-                Act::Follow(id.clone())
+                Action::Follow(id.clone())
             }
             (Key::Char('u'), "service" | "node" | "task") => {
-                self.text = Some(Text::waiting(format!("Use of {name} in the last hour")));
-                Act::Measure(kind, id.clone())
+                self.text = Some(Text::waiting(format!("Resource usage of {name} over the last hour")));
+                Action::Measure(kind, id.clone())
             }
             (Key::Char('p'), "task") if !previous.is_empty() => {
                 self.text = Some(Text::following(format!("Logs of {name} before it was replaced")));
-                Act::Follow(previous.clone())
+                Action::Follow(previous.clone())
             }
-            _ => Act::None,
+            _ => Action::None,
         }
     }
 
@@ -161,7 +161,7 @@ impl State {
         self.filter.clear();
     }
 
-    /// Takes the last restriction away.
+    /// Removes the most recent filter.
     fn back(&mut self) {
         if !self.filter.is_empty() {
             self.filter.clear();

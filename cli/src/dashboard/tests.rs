@@ -1,11 +1,11 @@
 use super::keys::Key;
 use super::*;
-use crate::picture::{Cluster, Event, Mood, Node, Problem, Service, Task};
+use crate::picture::{Cluster, Event, DisplayStatus, Node, Problem, Service, Task};
 use expect_test::expect;
 
 const NOW: u64 = 1_795_216_027_000;
 
-fn picture() -> Picture {
+fn picture() -> Snapshot {
     let task = |name: &str, node: &str, mood, state: &str, words: &str| Task {
         name: name.into(),
         service: "s1".into(),
@@ -34,7 +34,7 @@ fn picture() -> Picture {
         node: "n1".into(),
         words: "exitCode=1, error=\x1b[2Jout of memory".into(),
     };
-    Picture {
+    Snapshot {
         cluster: Cluster {
             node: "n1".into(),
             problems: 2,
@@ -58,16 +58,16 @@ fn picture() -> Picture {
                 ..Problem::default()
             },
         ],
-        nodes: [("n1".to_owned(), Node { name: "one".into(), mood: Mood::Good, ..Node::default() })].into(),
+        nodes: [("n1".to_owned(), Node { name: "one".into(), mood: DisplayStatus::Good, ..Node::default() })].into(),
         services: [
-            ("s1".to_owned(), service("web", Mood::Bad, 2)),
-            ("s2".to_owned(), service("db", Mood::Good, 3)),
+            ("s1".to_owned(), service("web", DisplayStatus::Bad, 2)),
+            ("s2".to_owned(), service("db", DisplayStatus::Good, 3)),
         ]
         .into(),
         tasks: [
-            ("t1".to_owned(), task("web.1", "n1", Mood::Good, "running", "")),
-            ("t2".to_owned(), task("web.2", "", Mood::Waiting, "pending", "no suitable\x1b[2J node")),
-            ("t0".to_owned(), Task { is_past: true, ..task("web.1", "n1", Mood::Ended, "failed", "") }),
+            ("t1".to_owned(), task("web.1", "n1", DisplayStatus::Good, "running", "")),
+            ("t2".to_owned(), task("web.2", "", DisplayStatus::Waiting, "pending", "no suitable\x1b[2J node")),
+            ("t0".to_owned(), Task { is_past: true, ..task("web.1", "n1", DisplayStatus::Ended, "failed", "") }),
         ]
         .into(),
         events: [((7, 0), event("create")), ((8, 0), event("die"))].into(),
@@ -75,14 +75,14 @@ fn picture() -> Picture {
 }
 
 /// The dashboard after these keys, on a small screen.
-fn shown(state: &mut State, keys: &[Key]) -> (String, Act) {
-    let (picture, size) = (picture(), (70, 8));
-    let mut act = Act::None;
+fn shown(state: &mut State, keys: &[Key]) -> (String, Action) {
+    let (snapshot, size) = (picture(), (70, 8));
+    let mut act = Action::None;
     for key in keys {
-        let rows = state.rows(&picture, NOW);
+        let rows = state.rows(&snapshot, NOW);
         act = state.press(*key, &rows, (size.0, size.1 - FRAME));
     }
-    let lines = draw(state, &state.rows(&picture, NOW), &picture, NOW, size);
+    let lines = draw(state, &state.rows(&snapshot, NOW), &snapshot, NOW, size);
     assert_eq!(lines.len(), size.1);
     (lines.into_iter().map(|line| line.text + "\n").collect(), act)
 }
@@ -122,12 +122,12 @@ fn keys_lead_from_a_problem_to_its_task_and_back() {
     let (text, _) = shown(&mut state, &[Key::Enter]);
     assert!(text.contains("[3 tasks]") && text.contains(" of web"), "{text}");
     let (text, act) = shown(&mut state, &[Key::Down, Key::Char('l')]);
-    assert_eq!(act, Act::Follow("t1".into()));
+    assert_eq!(act, Action::Follow("t1".into()));
     assert!(text.contains("Logs of web.1"), "{text}");
     let (_, act) = shown(&mut state, &[Key::Escape]);
-    assert_eq!(act, Act::Stop);
+    assert_eq!(act, Action::Stop);
     let (_, act) = shown(&mut state, &[Key::Char('w')]);
-    assert_eq!(act, Act::Explain("task", "t1".into()), "the selection stays");
+    assert_eq!(act, Action::Explain("task", "t1".into()), "the selection stays");
     let (text, _) = shown(&mut state, &[Key::Escape, Key::Escape, Key::Escape]);
     assert!(text.contains("[1 problems]"), "{text}");
 }
@@ -142,13 +142,13 @@ fn rows_can_be_searched_and_lists_be_named() {
     assert!(text.contains("✖ web") && !text.contains("● db") && text.ends_with("/web\n"), "{text}");
     let (text, _) = shown(&mut state, &[Key::Escape, Key::CtrlZ]);
     assert!(text.contains("✖ web") && !text.contains("● db"), "{text}");
-    assert_eq!(shown(&mut state, &[Key::Char('q')]).1, Act::Quit);
+    assert_eq!(shown(&mut state, &[Key::Char('q')]).1, Action::Quit);
 }
 
 #[test]
 fn a_problem_that_is_longer_than_its_line_is_shown_whole_with_its_cure() {
     let (text, act) = shown(&mut State::default(), &[Key::Down, Key::Enter]);
-    assert_eq!(act, Act::None);
+    assert_eq!(act, Action::None);
     assert!(text.contains("because only two of three ans\nwer\n"), "{text}");
     let (text, _) = shown(&mut State::default(), &[Key::Down, Key::Enter, Key::End]);
     assert!(text.contains("1. on two: rswarm start"), "{text}");
@@ -164,19 +164,19 @@ fn the_last_event_comes_first_and_cannot_control_the_terminal() {
     let (text, _) = shown(&mut state, &[Key::Enter]);
     assert!(text.contains("\nexitCode=1\nerror=out of memory\n"), "{text}");
     let (_, act) = shown(&mut state, &[Key::Escape, Key::Char('l')]);
-    assert_eq!(act, Act::Follow("t1".into()));
+    assert_eq!(act, Action::Follow("t1".into()));
 }
 
 #[test]
 fn the_use_of_a_node_is_a_key_away() {
     let (text, act) = shown(&mut State::default(), &[Key::Char('4'), Key::Char('u')]);
-    assert_eq!(act, Act::Measure("node", "n1".into()));
-    assert!(text.contains("Use of one in the last hour"), "{text}");
+    assert_eq!(act, Action::Measure("node", "n1".into()));
+    assert!(text.contains("Resource usage of one over the last hour"), "{text}");
 }
 
 #[test]
 fn the_output_of_the_failed_task_before_a_running_one_is_a_key_away() {
     let (text, act) = shown(&mut State::default(), &[Key::Char('3'), Key::Down, Key::Char('p')]);
-    assert_eq!(act, Act::Follow("t0".into()));
+    assert_eq!(act, Action::Follow("t0".into()));
     assert!(text.contains("Logs of web.1 before it was replaced"), "{text}");
 }

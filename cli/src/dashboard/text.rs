@@ -1,9 +1,9 @@
-//! A text that takes the place of a list: an explanation, output of tasks, or help.
+//! A text view that replaces the list: an explanation, task logs, or help.
 
 use super::keys::Key;
 use std::collections::VecDeque;
 
-/// The most lines that are kept.
+/// The maximum number of lines retained.
 const LINES_MAX: usize = 5_000;
 
 #[derive(Debug)]
@@ -59,11 +59,11 @@ impl Text {
 
     /// The number of lines above the last screen. Long lines take several rows of it.
     fn end(&self, (width, height): (usize, usize)) -> usize {
-        let mut room = height;
+        let mut available = height;
         let last = self.found().rev().take_while(|line| {
             let rows = line.chars().count().div_ceil(width.max(1)).max(1);
-            let fits = rows <= room;
-            room = room.saturating_sub(rows);
+            let fits = rows <= available;
+            available = available.saturating_sub(rows);
             fits
         });
         let last = last.count().max(1);
@@ -94,16 +94,16 @@ impl Text {
     }
 }
 
-/// The line in pieces of at most `width` characters.
+/// Wraps a line at `width` characters.
 fn wrapped(line: &str, width: usize) -> Vec<String> {
     let all: Vec<char> = line.chars().collect();
     match all.is_empty() {
         true => vec![String::new()],
-        false => all.chunks(width.max(1)).map(|piece| piece.iter().collect()).collect(),
+        false => all.chunks(width.max(1)).map(|chunk| chunk.iter().collect()).collect(),
     }
 }
 
-/// The line without what would control the terminal.
+/// Strips control characters and escape sequences.
 fn plain(line: &str) -> String {
     let (mut text, mut chars) = (String::new(), line.chars());
     while let Some(next) = chars.next() {

@@ -1,7 +1,7 @@
-//! The last events of the cluster.
+//! The cluster's recent events.
 
-use super::known::News;
-use super::pace::{EVENTS_AGAIN, until_next_look};
+use super::known::ChangedServices;
+use super::pace::{RESUBSCRIBE_DELAY, wait_for_next_refresh};
 use crate::output::units::now_ms;
 use rswarm_client::Client;
 use rswarm_proto::v1 as pb;
@@ -12,14 +12,14 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-/// The most events that are kept.
+/// The maximum number of events retained.
 const EVENTS_MAX: usize = 400;
-/// The age of the oldest events that are asked for.
-const EVENTS_OF_MS: u64 = 24 * 60 * 60 * 1000;
+/// How far back events are requested.
+const EVENT_WINDOW_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// The index of an event's log entry, and its place among the events of that entry. So events that are read twice,
-/// because the daemon was restarted, are there once.
-pub type Place = (u64, usize);
+/// The index of an event's log entry, and its position among the events of that entry. This deduplicates events that
+/// are read twice after a daemon restart.
+pub type EventPosition = (u64, usize);
 
 /// An event.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -53,44 +53,44 @@ pub struct Events {
 
 #[derive(Debug, Default)]
 struct Last {
-    events: BTreeMap<Place, Event>,
-    /// The place of the event that was read last.
-    at: Place,
-    /// The subjects of the events since the last look.
-    news: News,
+    events: BTreeMap<EventPosition, Event>,
+    /// The position of the event that was read last.
+    at: EventPosition,
+    /// The services affected by events since the last refresh.
+    changed: ChangedServices,
 }
 
 impl Events {
     /// Reads the cluster's events as they happen, until the future is dropped.
     pub async fn follow(&self, mut client: Client) {
         loop {
-            let since_ms = now_ms().saturating_sub(EVENTS_OF_MS);
+            let since_ms = now_ms().saturating_sub(EVENT_WINDOW_MS);
             let request = pb::EventsRequest { since_ms, until_ms: 0, follow: true };
-            if let Ok(answer) = client.events.events(request).await {
-                let mut batches = answer.into_inner();
-                self.lock().at = Place::default();
+            if let Ok(response) = client.events.events(request).await {
+                let mut batches = response.into_inner();
+                self.lock().at = EventPosition::default();
                 while let Ok(Some(batch)) = batches.message().await {
                     self.lock().add(batch.events);
                     self.happened.notify_one();
                 }
             }
-            sleep(EVENTS_AGAIN).await;
+            sleep(RESUBSCRIBE_DELAY).await;
         }
     }
 
-    /// Waits after a look at the cluster that took this long, until the next one is worth it.
-    pub async fn until_next_look(&self, took: Duration) {
-        until_next_look(took, &self.happened).await;
+    /// Waits until the next refresh is due, given how long the last one took.
+    pub async fn wait_for_next_refresh(&self, took: Duration) {
+        wait_for_next_refresh(took, &self.happened).await;
     }
 
     /// The last events, oldest first.
-    pub fn last(&self) -> BTreeMap<Place, Event> {
+    pub fn last(&self) -> BTreeMap<EventPosition, Event> {
         self.lock().events.clone()
     }
 
-    /// The subjects of the events since the last call.
-    pub(super) fn take_news(&self) -> News {
-        std::mem::take(&mut self.lock().news)
+    /// The services affected by events since the last call.
+    pub(super) fn take_changed(&self) -> ChangedServices {
+        std::mem::take(&mut self.lock().changed)
     }
 
     fn lock(&self) -> MutexGuard<'_, Last> {
@@ -103,13 +103,13 @@ impl Last {
     fn add(&mut self, events: Vec<pb::Event>) {
         for event in events {
             match event.r#type.as_str() {
-                "node" => self.news.is_about_all = true,
-                "service" => self.news.add(&event.id),
-                _ if !event.service.is_empty() => self.news.add(&event.service),
+                "node" => self.changed.affects_all = true,
+                "service" => self.changed.add(&event.id),
+                _ if !event.service.is_empty() => self.changed.add(&event.service),
                 _ => {}
             }
-            let (index, place) = self.at;
-            self.at = (event.index, if event.index == index { place + 1 } else { 0 });
+            let (index, position) = self.at;
+            self.at = (event.index, if event.index == index { position + 1 } else { 0 });
             self.events.insert(self.at, event.into());
             if self.events.len() > EVENTS_MAX {
                 self.events.pop_first();
@@ -121,7 +121,7 @@ impl Last {
 impl From<pb::Event> for Event {
     fn from(event: pb::Event) -> Self {
         let pairs = event.attributes.iter().filter(|attribute| attribute.name != "image");
-        let words: Vec<String> = pairs.map(|pair| format!("{}={}", pair.name, pair.value)).collect();
+        let details: Vec<String> = pairs.map(|pair| format!("{}={}", pair.name, pair.value)).collect();
         Self {
             at_ms: event.at_ms,
             kind: event.r#type,
@@ -130,7 +130,7 @@ impl From<pb::Event> for Event {
             name: event.name,
             service: event.service,
             node: event.node,
-            words: words.join(", "),
+            words: details.join(", "),
         }
     }
 }
@@ -148,10 +148,10 @@ mod tests {
         let mut last = Last::default();
         let all = [event(3, "create"), event(3, "start"), event(4, "die")];
         last.add(all.to_vec());
-        last.at = Place::default();
+        last.at = EventPosition::default();
         last.add(all[..1].to_vec());
         last.add(all[1..].to_vec());
-        let actions = last.events.iter().map(|(place, event)| (*place, event.action.as_str()));
+        let actions = last.events.iter().map(|(position, event)| (*position, event.action.as_str()));
         assert_eq!(actions.collect::<Vec<_>>(), [((3, 0), "create"), ((3, 1), "start"), ((4, 0), "die")]);
     }
 
@@ -165,11 +165,11 @@ mod tests {
             of("network"),
         ]);
         assert_eq!(
-            events.take_news(),
-            News { services: ["db".into(), "web".into()].into(), is_about_all: false }
+            events.take_changed(),
+            ChangedServices { services: ["db".into(), "web".into()].into(), affects_all: false }
         );
         events.lock().add(vec![of("node")]);
-        assert_eq!(events.take_news(), News { is_about_all: true, ..News::default() });
+        assert_eq!(events.take_changed(), ChangedServices { affects_all: true, ..ChangedServices::default() });
     }
 
     #[test]
@@ -177,6 +177,6 @@ mod tests {
         let mut last = Last::default();
         last.add((1..=EVENTS_MAX as u64 + 5).map(|index| event(index, "start")).collect());
         assert_eq!(last.events.len(), EVENTS_MAX);
-        assert_eq!(last.events.first_key_value().map(|(place, _)| *place), Some((6, 0)));
+        assert_eq!(last.events.first_key_value().map(|(position, _)| *position), Some((6, 0)));
     }
 }

@@ -1,4 +1,4 @@
-//! The use of the last hour or the last day, from the nodes that have it.
+//! Resource usage over the last hour or day, fetched from the nodes.
 
 use crate::usage;
 use rswarm_client::Client;
@@ -9,36 +9,36 @@ use std::collections::BTreeSet;
 /// The value that stands for a step without a measurement.
 const MISSING: u32 = u32::MAX;
 
-/// The use of a task, or of a machine.
+/// The resource usage of a task or a node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub struct Used {
+pub struct UsageSeries {
     /// The task's id, or the node's.
     pub id: String,
     /// The end of the last step.
     pub end_ms: u64,
     /// The length of a step.
     pub step_ms: u32,
-    /// The processors in thousandths: one value for each step, oldest first.
+    /// CPU usage in millicores: one value for each step, oldest first.
     pub milli_cpus: Vec<Option<u32>>,
     /// The memory, in the same way.
     pub memory_kib: Vec<Option<u32>>,
 }
 
-/// Asks these nodes for the use of tasks or, if none are named, of the machines. `day` asks for the last day in place of
-/// the last hour.
+/// Fetches from these nodes the usage of the given tasks or, if there are none, of the nodes themselves. `day` selects
+/// the last day instead of the last hour.
 pub async fn history(
     client: &mut Client,
     nodes: Vec<String>,
     tasks: &BTreeSet<String>,
     day: bool,
-) -> Vec<Used> {
+) -> Vec<UsageSeries> {
     let ask = pb::UseRequest { history: true, day, ..Default::default() };
     let measured = usage::measure(client, nodes, ask).await;
     measured.into_values().flat_map(|node| of_node(node, tasks)).collect()
 }
 
 /// The series that are wanted. A node of an older version has none.
-fn of_node(node: pb::NodeUsage, tasks: &BTreeSet<String>) -> Vec<Used> {
+fn of_node(node: pb::NodeUsage, tasks: &BTreeSet<String>) -> Vec<UsageSeries> {
     let Some(pb::UseHistory { end_ms, step_ms, series }) = node.r#use.and_then(|all| all.history) else {
         return Vec::new();
     };
@@ -47,7 +47,7 @@ fn of_node(node: pb::NodeUsage, tasks: &BTreeSet<String>) -> Vec<Used> {
         false => tasks.contains(&series.task),
     };
     let values = |all: Vec<u32>| all.into_iter().map(|value| (value != MISSING).then_some(value)).collect();
-    let used = |series: pb::UseSeries| Used {
+    let used = |series: pb::UseSeries| UsageSeries {
         id: if series.task.is_empty() { node.node.clone() } else { series.task },
         end_ms,
         step_ms,

@@ -1,71 +1,71 @@
-//! The tasks of the last look. In a large cluster, the list of all tasks is most of what a look costs the manager, so only
-//! those of services with news are asked for again.
+//! Caches the task list between refreshes. In a large cluster, listing all tasks dominates the manager's cost, so only
+//! the tasks of changed services are fetched again.
 
 use crate::pb;
 use rswarm_client::{Client, Result};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-/// Fewer tasks than these are always asked for.
+/// With fewer tasks than this, all are always fetched.
 const TASKS_MIN: usize = 2_000;
-/// With news of more services than these, all tasks are asked for.
+/// With more changed services than this, all tasks are fetched.
 const SERVICES_MAX: usize = 32;
-/// The longest time without all tasks. Some changes are no events, such as that of a task's readiness.
-const WHOLE_EVERY: Duration = Duration::from_secs(30);
+/// The maximum time between full fetches. Some changes, such as a task's readiness, emit no event.
+const FULL_FETCH_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The services whose tasks may have changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct News {
+pub(super) struct ChangedServices {
     /// Their ids.
     pub(super) services: BTreeSet<String>,
     /// Whether any may have, because a node has changed.
-    pub(super) is_about_all: bool,
+    pub(super) affects_all: bool,
 }
 
-impl News {
+impl ChangedServices {
     /// Notes a service.
     pub(super) fn add(&mut self, service: &str) {
         if self.services.len() < SERVICES_MAX {
             self.services.insert(service.to_owned());
         } else {
-            self.is_about_all |= !self.services.contains(service);
+            self.affects_all |= !self.services.contains(service);
         }
     }
 }
 
 /// The tasks that a manager has listed.
 #[derive(Debug, Default)]
-pub struct KnownTasks {
+pub struct TaskCache {
     list: pb::ListTasksResponse,
-    /// When all were asked for.
-    whole_at: Option<Instant>,
+    /// When all tasks were last fetched.
+    full_fetch_at: Option<Instant>,
 }
 
-impl KnownTasks {
+impl TaskCache {
     /// All tasks as they are now.
-    pub(super) async fn renew(&mut self, client: &mut Client, news: News) -> Result<pb::ListTasksResponse> {
+    pub(super) async fn refresh(&mut self, client: &mut Client, changed: ChangedServices) -> Result<pb::ListTasksResponse> {
         let brief = pb::ListTasksRequest { brief: true, ..Default::default() };
         let now = Instant::now();
-        if self.are_most_known(&news, now) {
-            if news.services.is_empty() {
+        if self.can_refresh_partially(&changed, now) {
+            if changed.services.is_empty() {
                 return Ok(self.list.clone());
             }
             let request =
-                pb::ListTasksRequest { services: news.services.iter().cloned().collect(), ..brief.clone() };
-            // A service that has been removed is refused.
+                pb::ListTasksRequest { services: changed.services.iter().cloned().collect(), ..brief.clone() };
+            // The request fails if a service has been removed.
             if let Ok(part) = client.tasks(request).await {
-                self.replace(&news.services, part);
+                self.replace(&changed.services, part);
                 return Ok(self.list.clone());
             }
         }
         self.list = client.tasks(brief).await?;
-        self.whole_at = Some(now);
+        self.full_fetch_at = Some(now);
         Ok(self.list.clone())
     }
 
-    fn are_most_known(&self, news: &News, now: Instant) -> bool {
-        let is_young = self.whole_at.is_some_and(|at| now.duration_since(at) < WHOLE_EVERY);
-        is_young && !news.is_about_all && self.list.tasks.len() >= TASKS_MIN
+    fn can_refresh_partially(&self, changed: &ChangedServices, now: Instant) -> bool {
+        let is_young = self.full_fetch_at.is_some_and(|at| now.duration_since(at) < FULL_FETCH_INTERVAL);
+        is_young && !changed.affects_all && self.list.tasks.len() >= TASKS_MIN
     }
 
     /// A brief list has the spec of a task with an earlier one of the same service, so services are replaced as a whole.
@@ -91,21 +91,21 @@ mod tests {
 
     #[test]
     fn the_tasks_of_services_with_news_are_replaced_and_the_others_stay() {
-        let mut known = KnownTasks { list: list([("web", "1"), ("db", "2"), ("job", "3")]), whole_at: None };
-        known.replace(&["web".into(), "job".into()].into(), list([("web", "4"), ("web", "5")]));
-        assert_eq!(known.list, list([("db", "2"), ("web", "4"), ("web", "5")]));
+        let mut cache = TaskCache { list: list([("web", "1"), ("db", "2"), ("job", "3")]), full_fetch_at: None };
+        cache.replace(&["web".into(), "job".into()].into(), list([("web", "4"), ("web", "5")]));
+        assert_eq!(cache.list, list([("db", "2"), ("web", "4"), ("web", "5")]));
     }
 
     #[test]
     fn all_tasks_are_asked_for_if_they_are_few_or_old_or_the_news_are_many() {
         let now = Instant::now();
-        let known = |count| KnownTasks { list: list(vec![("web", "1"); count]), whole_at: Some(now) };
-        let mut news = News::default();
-        (0..SERVICES_MAX).chain([0]).for_each(|number| news.add(&number.to_string()));
-        assert!(known(TASKS_MIN).are_most_known(&news, now));
-        assert!(!known(TASKS_MIN - 1).are_most_known(&news, now));
-        assert!(!known(TASKS_MIN).are_most_known(&news, now + WHOLE_EVERY));
-        news.add("one more");
-        assert!(!known(TASKS_MIN).are_most_known(&news, now));
+        let cache = |count| TaskCache { list: list(vec![("web", "1"); count]), full_fetch_at: Some(now) };
+        let mut changed = ChangedServices::default();
+        (0..SERVICES_MAX).chain([0]).for_each(|number| changed.add(&number.to_string()));
+        assert!(cache(TASKS_MIN).can_refresh_partially(&changed, now));
+        assert!(!cache(TASKS_MIN - 1).can_refresh_partially(&changed, now));
+        assert!(!cache(TASKS_MIN).can_refresh_partially(&changed, now + FULL_FETCH_INTERVAL));
+        changed.add("one more");
+        assert!(!cache(TASKS_MIN).can_refresh_partially(&changed, now));
     }
 }

@@ -1,6 +1,6 @@
-//! The cluster as a page or a terminal shows it: the daemon's answers go in, plain data with words comes out.
+//! The view model of the cluster, built from the daemon's responses, for the web UI and the dashboard.
 //!
-//! A picture changes only if the cluster does, so it has points in time and no ages. Deliberately absent is the layout.
+//! A snapshot changes only when the cluster does, so it holds timestamps rather than ages. It has no layout.
 
 mod events;
 mod history;
@@ -10,15 +10,15 @@ mod pace;
 mod service;
 mod task;
 
-pub use events::{Event, Events, Place};
-pub use history::{Used, history};
-pub use known::KnownTasks;
+pub use events::{Event, Events, EventPosition};
+pub use history::{UsageSeries, history};
+pub use known::TaskCache;
 pub use node::Node;
 pub use service::{Service, Update};
 pub use task::Task;
 
 use crate::{Failure, pb};
-use known::News;
+use known::ChangedServices;
 use rswarm_client::{Ages, Client, checked, one};
 use rswarm_control::model;
 use rswarm_proto::convert::Tasks;
@@ -27,12 +27,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::PoisonError;
 use std::time::Duration;
 
-/// The age from which a state is called old. A follower normally hears from the leader many times in that time.
-const OLD: Duration = Duration::from_secs(2);
+/// The age at which a state is stale. A follower normally hears from the leader many times in that period.
+const STALE_AFTER: Duration = Duration::from_secs(2);
 
-/// The answers from which a picture is made.
+/// The responses from which a snapshot is built.
 #[derive(Clone, Debug, Default)]
-pub struct Answers {
+pub struct Responses {
     /// The state of the daemon's node.
     pub status: pb::StatusResponse,
     /// All services.
@@ -43,37 +43,37 @@ pub struct Answers {
     pub unconfirmed: Duration,
 }
 
-impl Answers {
-    /// Checks that the daemon can give the answers.
+impl Responses {
+    /// Checks that the daemon can serve these requests.
     ///
     /// # Errors
-    /// If it does not answer, or its node is a worker, which knows only its own tasks.
+    /// If it does not respond, or its node is a worker, which knows only its own tasks.
     pub async fn check(client: &mut Client) -> Result<(), Failure> {
         let status = client.brief_status().await?;
         if status.state() == pb::status_response::State::Active && status.role() == pb::Role::Worker {
-            let failure = Failure::failed("this node is a worker, and knows only its own tasks");
-            return Err(failure.help("run the command on a manager; `rswarm status` names them"));
+            let failure = Failure::failed("this node is a worker and can only see its own tasks");
+            return Err(failure.help("run the command on a manager; `rswarm status` lists them"));
         }
         Ok(())
     }
 
-    /// Asks the daemon. `ages` are those with which the client was made, so that it answers without a leader too.
-    async fn ask(
+    /// Queries the daemon. `ages` must be the handle that the client was created with, which allows stale reads.
+    async fn fetch(
         client: &mut Client,
         ages: &Ages,
-        known: &mut KnownTasks,
-        news: News,
+        cache: &mut TaskCache,
+        changed: ChangedServices,
     ) -> rswarm_client::Result<Self> {
         *ages.lock().unwrap_or_else(PoisonError::into_inner) = None;
         // The headroom is not shown, and takes seconds on a thousand nodes.
         let status = client.status_without_headroom().await?;
         if status.state() != pb::status_response::State::Active {
-            *known = KnownTasks::default();
+            *cache = TaskCache::default();
             return Ok(Self { status, ..Self::default() });
         }
         let brief = pb::ListServicesRequest { previous_max: Some(0), ..Default::default() };
         let services = client.control.list_services(brief).await?.into_inner();
-        let tasks = known.renew(client, news).await?;
+        let tasks = cache.refresh(client, changed).await?;
         let age = *ages.lock().unwrap_or_else(PoisonError::into_inner);
         let unconfirmed = age.and_then(|age| age.unheard).unwrap_or_default();
         Ok(Self { status, services, tasks, unconfirmed })
@@ -82,7 +82,7 @@ impl Answers {
 
 /// The cluster at one time. The keys of its maps are ids.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Picture {
+pub struct Snapshot {
     /// The cluster as a whole.
     pub cluster: Cluster,
     /// The problems, the worst first.
@@ -94,13 +94,13 @@ pub struct Picture {
     /// The tasks that have not ended, and the last failed one of each slot.
     pub tasks: BTreeMap<String, Task>,
     /// The last events, oldest first.
-    pub events: BTreeMap<Place, Event>,
+    pub events: BTreeMap<EventPosition, Event>,
 }
 
-/// How well an object is, for colours and signs.
+/// An object's display status, which selects its color and symbol.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Mood {
+pub enum DisplayStatus {
     /// It has failed, or does not work as it should.
     Bad,
     /// It waits for something else.
@@ -119,7 +119,7 @@ pub enum Mood {
 pub struct Cluster {
     /// The cluster's id.
     pub id: String,
-    /// The host name of the node that answers.
+    /// The hostname of the node that responded.
     pub node: String,
     /// The version of its daemon.
     pub version: String,
@@ -133,7 +133,7 @@ pub struct Cluster {
     pub problems: u32,
     /// Commands that solve the problems of the managers, one step each.
     pub cures: Vec<String>,
-    /// Why nothing is known of the cluster; empty if it is known.
+    /// Why the cluster's state is unavailable; empty if it is available.
     pub trouble: String,
 }
 
@@ -158,13 +158,13 @@ pub struct Problem {
     pub command: String,
 }
 
-impl Picture {
-    /// Makes a picture.
+impl Snapshot {
+    /// Builds a snapshot.
     ///
     /// # Errors
-    /// If the daemon is of another version, and its answers make no sense.
-    pub fn new(answers: Answers) -> rswarm_client::Result<Self> {
-        let Answers { status, services, tasks, unconfirmed } = answers;
+    /// If the daemon has another version and its responses cannot be decoded.
+    pub fn new(responses: Responses) -> rswarm_client::Result<Self> {
+        let Responses { status, services, tasks, unconfirmed } = responses;
         let (problems, count) = problems(&status);
         let nodes: Vec<model::Node> = checked(status.nodes.clone())?;
         let of_services: Vec<model::Service> = checked(services.services)?;
@@ -177,13 +177,13 @@ impl Picture {
         // Daemons of the first release send no numbers.
         let statuses =
             services.statuses.iter().copied().chain(std::iter::repeat(pb::ServiceStatus::default()));
-        let shown_services = of_services.iter().zip(statuses).map(|(service, status)| {
+        let service_views = of_services.iter().zip(statuses).map(|(service, status)| {
             let id = service.id.to_string();
             let is_impaired = impaired.contains(&id);
             (id, Service::new(service, status, is_impaired))
         });
         let reserved = node::reserved(&of_tasks);
-        let shown_nodes = nodes.iter().map(|node| {
+        let node_views = nodes.iter().map(|node| {
             let reserved = reserved.get(&node.id).copied().unwrap_or_default();
             let id = node.id.to_string();
             let is_leader = id == status.leader_id;
@@ -191,31 +191,30 @@ impl Picture {
         });
         Ok(Self {
             cluster: cluster(&status, count, unconfirmed),
-            nodes: shown_nodes.collect(),
-            services: shown_services.collect(),
+            nodes: node_views.collect(),
+            services: service_views.collect(),
             tasks: task::all(&of_tasks, &of_services, &lost),
             problems,
             events: BTreeMap::new(),
         })
     }
 
-    /// Looks at the cluster again. Without an answer, the picture stays, because it is better than none, and names the
-    /// reason.
-    pub async fn renew(&mut self, client: &mut Client, ages: &Ages, events: &Events, known: &mut KnownTasks) {
-        let mut news = events.take_news();
-        let unsettled = self.tasks.values().filter(|task| !matches!(task.mood, Mood::Good | Mood::Ended));
-        unsettled.for_each(|task| news.add(&task.service));
-        match Answers::ask(client, ages, known, news).await.and_then(Self::new) {
-            Ok(picture) => *self = picture,
+    /// Refreshes the snapshot. On failure, it keeps the old data, which is better than none, and records the error.
+    pub async fn refresh(&mut self, client: &mut Client, ages: &Ages, events: &Events, cache: &mut TaskCache) {
+        let mut changed = events.take_changed();
+        let unsettled = self.tasks.values().filter(|task| !matches!(task.mood, DisplayStatus::Good | DisplayStatus::Ended));
+        unsettled.for_each(|task| changed.add(&task.service));
+        match Responses::fetch(client, ages, cache, changed).await.and_then(Self::new) {
+            Ok(snapshot) => *self = snapshot,
             Err(error) => {
-                *known = KnownTasks::default();
+                *cache = TaskCache::default();
                 self.cluster.trouble = error.what;
             }
         }
         self.events = events.last();
     }
 
-    /// A picture of a cluster of which nothing is known, with the reason.
+    /// An empty snapshot with the reason why the cluster's state is unavailable.
     pub fn unknown(trouble: impl Into<String>) -> Self {
         let cluster = Cluster { trouble: trouble.into(), ..Cluster::default() };
         Self { cluster, ..Self::default() }
@@ -238,7 +237,7 @@ fn cluster(status: &pb::StatusResponse, problems: u32, unconfirmed: Duration) ->
         version: status.version.clone(),
         leader: leader.map(|manager| manager.hostname.clone()).unwrap_or_default(),
         leaderless_since_ms: status.leaderless_since_ms,
-        behind_s: if unconfirmed < OLD { 0 } else { unconfirmed.as_secs() },
+        behind_s: if unconfirmed < STALE_AFTER { 0 } else { unconfirmed.as_secs() },
         problems,
         cures: status.cures.clone(),
         trouble,
@@ -249,12 +248,12 @@ fn cluster(status: &pb::StatusResponse, problems: u32, unconfirmed: Duration) ->
 fn problems(status: &pb::StatusResponse) -> (Vec<Problem>, u32) {
     if status.troubles.is_empty() {
         // Daemons of the first release send only sentences.
-        let told = |words: &String| Problem {
+        let to_problem = |words: &String| Problem {
             severity: "degraded".into(),
             words: words.clone(),
             ..Problem::default()
         };
-        let all: Vec<Problem> = status.problems.iter().map(told).collect();
+        let all: Vec<Problem> = status.problems.iter().map(to_problem).collect();
         let count = u32::try_from(all.len()).unwrap_or(u32::MAX);
         return (all, count);
     }

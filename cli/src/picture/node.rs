@@ -1,6 +1,6 @@
-//! Nodes in a picture.
+//! Nodes in a snapshot.
 
-use super::Mood;
+use super::DisplayStatus;
 use rswarm_control::NodeId;
 use rswarm_control::model::{self, Availability, NodeStatus, Resources};
 use rswarm_formats::named::Named as _;
@@ -16,8 +16,8 @@ pub struct Node {
     pub role: String,
     /// Whether the node leads the managers.
     pub is_leader: bool,
-    /// How well it is.
-    pub mood: Mood,
+    /// Its display status.
+    pub mood: DisplayStatus,
     /// Whether it responds: `ready`, `down`, …
     pub status: &'static str,
     /// Whether it accepts tasks: `active`, `pause` or `drain`.
@@ -26,9 +26,9 @@ pub struct Node {
     pub since_ms: u64,
     /// The reason for its status; may be empty.
     pub words: String,
-    /// Its processors, in billionths.
+    /// Its CPU capacity, in nano-CPUs.
     pub nano_cpus: u64,
-    /// The processors that its tasks have reserved, in billionths.
+    /// The CPU that its tasks have reserved, in nano-CPUs.
     pub reserved_nano_cpus: u64,
     /// Its memory.
     pub memory_bytes: u64,
@@ -56,12 +56,12 @@ impl Node {
     }
 }
 
-fn mood(node: &model::Node) -> Mood {
+fn mood(node: &model::Node) -> DisplayStatus {
     match (node.status, node.availability) {
-        (NodeStatus::Ready, Availability::Active) => Mood::Good,
-        (NodeStatus::Ready, Availability::Pause | Availability::Drain) | (NodeStatus::Left, _) => Mood::Ended,
-        (NodeStatus::Unknown | NodeStatus::Suspect, _) => Mood::Waiting,
-        (NodeStatus::Down, _) => Mood::Bad,
+        (NodeStatus::Ready, Availability::Active) => DisplayStatus::Good,
+        (NodeStatus::Ready, Availability::Pause | Availability::Drain) | (NodeStatus::Left, _) => DisplayStatus::Ended,
+        (NodeStatus::Unknown | NodeStatus::Suspect, _) => DisplayStatus::Waiting,
+        (NodeStatus::Down, _) => DisplayStatus::Bad,
     }
 }
 

@@ -1,21 +1,21 @@
-//! The pause between two looks at the cluster.
+//! The poll interval between refreshes of the cluster's state.
 
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-/// The pause after a look, as a multiple of the time that it took. So a display takes at most a small share of a
-/// manager, however large the cluster is.
-const PAUSE_PER_LOOK: u32 = 50;
+/// The pause after a refresh, as a multiple of its duration. This bounds the share of a manager's time that a display
+/// takes, however large the cluster is.
+const PAUSE_FACTOR: u32 = 50;
 const PAUSE_MIN: Duration = Duration::from_millis(250);
-/// The longest time without a look. Some problems come with time alone.
+/// The longest wait before a refresh. Some problems arise from the passage of time alone.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// The pause before the events are asked for again, when the daemon has ended their stream.
-pub(super) const EVENTS_AGAIN: Duration = Duration::from_secs(2);
+/// The delay before resubscribing to events after the daemon closes the stream.
+pub(super) const RESUBSCRIBE_DELAY: Duration = Duration::from_secs(2);
 
-/// Waits after a look that took this long: for a pause, and then until something has happened in the cluster.
-pub(super) async fn until_next_look(took: Duration, happened: &Notify) {
-    sleep((took * PAUSE_PER_LOOK).clamp(PAUSE_MIN, PAUSE_MAX)).await;
-    // After the longest time, there is a look in any case.
+/// Waits after a refresh that took this long: first for a pause, and then until something happens in the cluster.
+pub(super) async fn wait_for_next_refresh(took: Duration, happened: &Notify) {
+    sleep((took * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+    // Refresh after the timeout even if nothing happened.
     let _ = timeout(PAUSE_MAX, happened.notified()).await;
 }

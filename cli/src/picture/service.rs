@@ -1,6 +1,6 @@
-//! Services in a picture.
+//! Services in a snapshot.
 
-use super::Mood;
+use super::DisplayStatus;
 use crate::service::ls::{ports, without_digest};
 use rswarm_control::model::{self, PortMode, UpdateState};
 use rswarm_formats::named::Named as _;
@@ -18,8 +18,8 @@ pub struct Service {
     pub image: String,
     /// `replicated`, `global`, `replicated-job` or `global-job`.
     pub mode: &'static str,
-    /// How well it is.
-    pub mood: Mood,
+    /// Its display status.
+    pub mood: DisplayStatus,
     /// Number of running tasks.
     pub running: u32,
     /// Number of wanted tasks.
@@ -64,17 +64,17 @@ impl Service {
         let is_done = total > 0 && completed >= total;
         let is_changing = update.as_ref().is_some_and(|update| update.is_open);
         let mood = if is_impaired {
-            Mood::Bad
+            DisplayStatus::Bad
         } else if service.held {
-            Mood::Waiting
+            DisplayStatus::Waiting
         } else if is_done {
-            Mood::Ended
+            DisplayStatus::Ended
         } else if running < desired || is_changing {
-            Mood::Busy
+            DisplayStatus::Busy
         } else if desired == 0 {
-            Mood::Ended
+            DisplayStatus::Ended
         } else {
-            Mood::Good
+            DisplayStatus::Good
         };
         Self {
             name: service.spec.name.clone(),

@@ -1,6 +1,6 @@
-//! Tasks in a picture.
+//! Tasks in a snapshot.
 
-use super::Mood;
+use super::DisplayStatus;
 use crate::output::units::memory;
 use rswarm_containers::executor::OUT_OF_MEMORY;
 use rswarm_control::health::health_text;
@@ -19,8 +19,8 @@ pub struct Task {
     /// The node's id; empty before the task has one.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub node: String,
-    /// How well it is.
-    pub mood: Mood,
+    /// Its display status.
+    pub mood: DisplayStatus,
     /// The observed state: `running`.
     pub state: String,
     /// Why it waits, how it failed, or what is wrong with it; empty if it works.
@@ -87,7 +87,7 @@ impl Task {
             name: task.name(),
             service: task.service.to_string(),
             node: task.node.map(|node| node.to_string()).unwrap_or_default(),
-            mood: if is_past { Mood::Ended } else { mood },
+            mood: if is_past { DisplayStatus::Ended } else { mood },
             state: task.observed.to_string(),
             words: words(task, mood, is_lost),
             since_ms: at.0,
@@ -98,33 +98,33 @@ impl Task {
     }
 }
 
-fn mood(task: &model::Task, is_lost: bool) -> Mood {
+fn mood(task: &model::Task, is_lost: bool) -> DisplayStatus {
     match task.observed {
-        _ if is_lost => Mood::Bad,
-        Observed::Running if !task.is_wanted() => Mood::Busy,
-        Observed::Running if task.serves() => Mood::Good,
-        Observed::Running if task.status.health == Health::Unhealthy => Mood::Bad,
-        Observed::Running => Mood::Busy,
-        Observed::New | Observed::Pending => Mood::Waiting,
+        _ if is_lost => DisplayStatus::Bad,
+        Observed::Running if !task.is_wanted() => DisplayStatus::Busy,
+        Observed::Running if task.serves() => DisplayStatus::Good,
+        Observed::Running if task.status.health == Health::Unhealthy => DisplayStatus::Bad,
+        Observed::Running => DisplayStatus::Busy,
+        Observed::New | Observed::Pending => DisplayStatus::Waiting,
         // The task waits for its restart delay, or for the end of the one before it.
-        Observed::Ready if task.desired == Desired::Ready => Mood::Waiting,
+        Observed::Ready if task.desired == Desired::Ready => DisplayStatus::Waiting,
         Observed::Assigned
         | Observed::Accepted
         | Observed::Preparing
         | Observed::Ready
-        | Observed::Starting => Mood::Busy,
-        Observed::Completed | Observed::Shutdown => Mood::Ended,
-        Observed::Failed | Observed::Rejected | Observed::Orphaned => Mood::Bad,
+        | Observed::Starting => DisplayStatus::Busy,
+        Observed::Completed | Observed::Shutdown => DisplayStatus::Ended,
+        Observed::Failed | Observed::Rejected | Observed::Orphaned => DisplayStatus::Bad,
     }
 }
 
-fn words(task: &model::Task, mood: Mood, is_lost: bool) -> String {
+fn words(task: &model::Task, mood: DisplayStatus, is_lost: bool) -> String {
     if is_lost {
-        return "its node does not answer".into();
+        return "its node is unresponsive".into();
     }
     let limit_bytes = task.spec.resources.limits.memory_bytes;
     match (mood, task.observed) {
-        (Mood::Good | Mood::Ended, _) => String::new(),
+        (DisplayStatus::Good | DisplayStatus::Ended, _) => String::new(),
         (_, Observed::Running) if !task.is_wanted() => "is being stopped".into(),
         (_, Observed::Running) => health_text(task).unwrap_or_default().trim_matches(['(', ')']).to_owned(),
         _ if task.status.error == OUT_OF_MEMORY && limit_bytes > 0 => {

@@ -3,11 +3,11 @@ use crate::view::samples;
 use rswarm_control::model::{Desired, Health, Observed, Task as TaskModel};
 
 /// A cluster with two nodes and the sample service, of which these are the tasks.
-fn answers(tasks: &[TaskModel]) -> Answers {
+fn answers(tasks: &[TaskModel]) -> Responses {
     let nodes = [samples::node("n1", 1), samples::node("n2", 2)];
     let running = tasks.iter().filter(|task| task.observed == Observed::Running).count();
     let status = pb::ServiceStatus { running: running as u32, desired: 3, completed: 0, total: 3 };
-    Answers {
+    Responses {
         status: pb::StatusResponse {
             state: pb::status_response::State::Active.into(),
             hostname: "n1".into(),
@@ -24,8 +24,8 @@ fn answers(tasks: &[TaskModel]) -> Answers {
     }
 }
 
-fn picture(answers: Answers) -> Picture {
-    Picture::new(answers).expect("the answers make sense")
+fn picture(answers: Responses) -> Snapshot {
+    Snapshot::new(answers).expect("the answers make sense")
 }
 
 fn running(id: u64, slot: u32, node: u64) -> TaskModel {
@@ -49,9 +49,9 @@ fn a_waiting_task_has_its_reason_and_a_running_one_needs_none() {
         let task = tasks.values().find(|task| task.name == name);
         task.map(|task| (task.mood, task.words.as_str()))
     };
-    assert_eq!(of("web.1"), Some((Mood::Good, "")));
-    assert_eq!(of("web.2"), Some((Mood::Waiting, "insufficient memory on 2 nodes")));
-    assert_eq!(of("web.3"), Some((Mood::Bad, "unhealthy")));
+    assert_eq!(of("web.1"), Some((DisplayStatus::Good, "")));
+    assert_eq!(of("web.2"), Some((DisplayStatus::Waiting, "insufficient memory on 2 nodes")));
+    assert_eq!(of("web.3"), Some((DisplayStatus::Bad, "unhealthy")));
 }
 
 #[test]
@@ -62,8 +62,8 @@ fn only_the_last_failure_of_a_slot_is_kept() {
         picture(answers(&[failed(1, 1), failed(2, 1), running(3, 1, 1), failed(4, 2), stopped])).tasks;
     let find = |id: u64| tasks.get(&rswarm_control::TaskId(id).to_string());
     assert_eq!(tasks.len(), 3);
-    assert!(find(2).is_some_and(|task| task.is_past && task.mood == Mood::Ended));
-    assert!(find(4).is_some_and(|task| !task.is_past && task.mood == Mood::Bad));
+    assert!(find(2).is_some_and(|task| task.is_past && task.mood == DisplayStatus::Ended));
+    assert!(find(4).is_some_and(|task| !task.is_past && task.mood == DisplayStatus::Bad));
 }
 
 #[test]
@@ -83,15 +83,15 @@ fn tasks_on_a_lost_node_are_not_called_running() {
     let mut answers = answers(&[running(1, 1, 2)]);
     answers.tasks.lost_nodes = vec![samples::node("n2", 2).id.to_string()];
     let tasks = picture(answers).tasks;
-    assert!(tasks.values().all(|task| task.mood == Mood::Bad && task.words == "its node does not answer"));
+    assert!(tasks.values().all(|task| task.mood == DisplayStatus::Bad && task.words == "its node is unresponsive"));
 }
 
 #[test]
 fn a_service_with_a_problem_is_bad_and_a_warning_is_none() {
     let mut answers = answers(&[running(1, 1, 1), running(2, 2, 1), running(3, 3, 2)]);
     let id = samples::service("web").id.to_string();
-    let mood = |answers: &Answers| picture(answers.clone()).services.values().next().map(|web| web.mood);
-    assert_eq!(mood(&answers), Some(Mood::Good));
+    let mood = |answers: &Responses| picture(answers.clone()).services.values().next().map(|web| web.mood);
+    assert_eq!(mood(&answers), Some(DisplayStatus::Good));
     let trouble = |severity: &str| pb::Trouble {
         severity: severity.into(),
         of: "service".into(),
@@ -99,9 +99,9 @@ fn a_service_with_a_problem_is_bad_and_a_warning_is_none() {
         ..Default::default()
     };
     answers.status.troubles = vec![trouble("warning")];
-    assert_eq!(mood(&answers), Some(Mood::Good));
+    assert_eq!(mood(&answers), Some(DisplayStatus::Good));
     answers.status.troubles = vec![trouble("degraded")];
-    assert_eq!(mood(&answers), Some(Mood::Bad));
+    assert_eq!(mood(&answers), Some(DisplayStatus::Bad));
 }
 
 #[test]
@@ -119,6 +119,6 @@ fn a_picture_does_not_change_with_time_alone() {
 fn a_node_without_a_cluster_says_how_to_begin() {
     let status =
         pb::StatusResponse { state: pb::status_response::State::Inactive.into(), ..Default::default() };
-    let picture = picture(Answers { status, ..Answers::default() });
+    let picture = picture(Responses { status, ..Responses::default() });
     assert!(picture.cluster.trouble.contains("`rswarm init`"));
 }

@@ -1,6 +1,6 @@
-//! The decision whether a request comes from the browser of the user who started the command.
+//! Authenticates requests: only the browser of the user who started the command is allowed.
 
-use super::refusal::Refusal;
+use super::refusal::HttpError;
 use http::header::{COOKIE, HOST, ORIGIN};
 use http::{HeaderMap, HeaderName, Method, StatusCode};
 use rswarm_proto::secret::{base36, random};
@@ -9,78 +9,77 @@ use std::sync::{Mutex, PoisonError};
 /// The digits of a secret of 16 bytes.
 const DIGITS: usize = 25;
 
-/// The secrets of one page.
+/// The secrets of one web UI session.
 #[derive(Debug)]
 pub(super) struct Access {
     /// The name of the cookie. Browsers do not keep cookies apart by port.
     cookie: String,
     /// Its value.
-    pass: String,
-    /// The word in the address, until a browser has brought it.
-    word: Mutex<Option<String>>,
+    session_secret: String,
+    /// The one-time token in the URL, until a browser redeems it.
+    token: Mutex<Option<String>>,
 }
 
 impl Access {
-    /// The access to the page at this port, with the word for its address.
+    /// Creates the secrets for the web UI on this port, and returns the one-time token for its URL.
     pub(super) fn new(port: u16) -> (Self, String) {
         let secret = || base36(&random::<16>(), DIGITS);
-        let word = secret();
+        let token = secret();
         let access = Self {
             cookie: format!("rswarm-ui-{port}"),
-            pass: secret(),
-            word: Mutex::new(Some(word.clone())),
+            session_secret: secret(),
+            token: Mutex::new(Some(token.clone())),
         };
-        (access, word)
+        (access, token)
     }
 
-    /// Exchanges the word for the cookie, once.
-    pub(super) fn enter(&self, word: &str) -> Result<String, Refusal> {
-        let mut expected = self.word.lock().unwrap_or_else(PoisonError::into_inner);
-        if !expected.as_ref().is_some_and(|expected| is_same(expected, word)) {
+    /// Exchanges the one-time token for the cookie.
+    pub(super) fn enter(&self, token: &str) -> Result<String, HttpError> {
+        let mut expected = self.token.lock().unwrap_or_else(PoisonError::into_inner);
+        if !expected.as_ref().is_some_and(|expected| is_same(expected, token)) {
             return Err(unknown());
         }
         *expected = None;
-        Ok(format!("{}={}; Path=/; HttpOnly; SameSite=Strict", self.cookie, self.pass))
+        Ok(format!("{}={}; Path=/; HttpOnly; SameSite=Strict", self.cookie, self.session_secret))
     }
 
     /// Checks that the request has the cookie.
-    pub(super) fn check_cookie(&self, headers: &HeaderMap) -> Result<(), Refusal> {
+    pub(super) fn check_cookie(&self, headers: &HeaderMap) -> Result<(), HttpError> {
         let cookies = headers.get_all(COOKIE).into_iter().filter_map(|value| value.to_str().ok());
         let mut pairs =
             cookies.flat_map(|cookies| cookies.split(';')).filter_map(|one| one.trim().split_once('='));
-        if pairs.any(|(name, value)| name == self.cookie && is_same(value, &self.pass)) {
+        if pairs.any(|(name, value)| name == self.cookie && is_same(value, &self.session_secret)) {
             return Ok(());
         }
         Err(unknown())
     }
 }
 
-/// Checks that no other site is behind the request: neither a name that someone else made lead to this machine, nor a
-/// page that was opened beside ours.
-pub(super) fn check_site(method: &Method, headers: &HeaderMap) -> Result<(), Refusal> {
+/// Protects against DNS rebinding and cross-site request forgery by checking the `Host` and `Origin` headers.
+pub(super) fn check_site(method: &Method, headers: &HeaderMap) -> Result<(), HttpError> {
     let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let host = text(HOST);
     let name = match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|digit| digit.is_ascii_digit()) => name,
         _ => host,
     };
-    let refused = |why: &str| Err(Refusal::new(StatusCode::FORBIDDEN, why));
+    let refused = |why: &str| Err(HttpError::new(StatusCode::FORBIDDEN, why));
     if !["127.0.0.1", "localhost", "[::1]"].contains(&name) {
-        return refused("this page answers only under the name 127.0.0.1 or localhost");
+        return refused("the web UI is only served at 127.0.0.1 or localhost");
     }
     if *method != Method::GET && text(ORIGIN) != format!("http://{host}") {
-        return refused("another page may not change anything here");
+        return refused("cross-origin requests are not allowed");
     }
     Ok(())
 }
 
-fn unknown() -> Refusal {
-    let words = "This browser is not known here, or the address was used before: each works once. \
-                 Run `rswarm ui` again, and open the address that it prints.";
-    Refusal::new(StatusCode::UNAUTHORIZED, words)
+fn unknown() -> HttpError {
+    let message = "This browser is not signed in, or the one-time URL was already used. \
+    Run `rswarm ui` again and open the URL that it prints.";
+    HttpError::new(StatusCode::UNAUTHORIZED, message)
 }
 
-/// Compares secrets in a time that does not depend on the place of the first difference.
+/// Compares secrets in constant time.
 fn is_same(one: &str, other: &str) -> bool {
     let differences = one.bytes().zip(other.bytes()).fold(0, |all, (a, b)| all | (a ^ b));
     one.len() == other.len() && differences == 0
@@ -100,12 +99,12 @@ mod tests {
 
     #[test]
     fn a_word_works_once_and_gives_a_cookie() {
-        let (access, word) = Access::new(8080);
-        assert!(access.enter("").is_err() && access.enter(&word[1..]).is_err());
-        let cookie = access.enter(&word).expect("it is the word");
-        let again = access.enter(&word).expect_err("it was used");
+        let (access, token) = Access::new(8080);
+        assert!(access.enter("").is_err() && access.enter(&token[1..]).is_err());
+        let cookie = access.enter(&token).expect("it is the word");
+        let again = access.enter(&token).expect_err("it was used");
         assert_eq!(again.status, StatusCode::UNAUTHORIZED);
-        assert!(again.words.contains("`rswarm ui`"), "{}", again.words);
+        assert!(again.message.contains("`rswarm ui`"), "{}", again.message);
 
         let pair = cookie.split(';').next().expect("a cookie");
         assert!(access.check_cookie(&headers(&[(COOKIE, format!("other=1; {pair}").as_str())])).is_ok());

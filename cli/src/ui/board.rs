@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-/// The most removed objects that are remembered. A page that was away for longer begins anew.
+/// The maximum number of removals remembered. A page that missed more reloads everything.
 const REMOVED_MAX: usize = 50_000;
-/// The most objects in one event. A page draws nothing while it reads an event.
-const TOGETHER: usize = 2_000;
+/// The maximum number of objects in one event. A page cannot draw while it parses an event.
+const OBJECTS_PER_EVENT: usize = 2_000;
 
 /// The objects as JSON, by keys such as `task/0000000000001`. The keys need no escapes.
 pub(super) type Objects = BTreeMap<String, String>;
@@ -102,7 +102,7 @@ impl Board {
         let mut event = if seen.is_some() { "change" } else { "all" };
         let (mut message, mut rest) = (String::new(), &set[..]);
         while let Some((first, others)) =
-            rest.split_at_checked(TOGETHER).filter(|(_, others)| !others.is_empty())
+            rest.split_at_checked(OBJECTS_PER_EVENT).filter(|(_, others)| !others.is_empty())
         {
             message.push_str(&format!(
                 "event: {event}\ndata: {{\"set\":{{{}}},\"gone\":[],\"goes_on\":true}}\n\n",
@@ -150,14 +150,14 @@ mod tests {
     #[test]
     fn a_long_message_is_known_only_with_its_last_event() {
         let mut board = Board::new(7);
-        let many = (0..=2 * TOGETHER).map(|number| (format!("{number:04}"), "1".to_owned()));
+        let many = (0..=2 * OBJECTS_PER_EVENT).map(|number| (format!("{number:04}"), "1".to_owned()));
         board.replace(many.collect());
         let message = board.message(None);
         let events: Vec<&str> = message.split_terminator("\n\n").collect();
         let names = events.iter().map(|event| event.split("\ndata: ").next().unwrap_or_default());
         assert_eq!(names.collect::<Vec<_>>(), ["event: all", "event: change", "id: 7-1\nevent: change"]);
         let count = |event: &&str| event.matches(":1").count();
-        assert_eq!(events.iter().map(count).collect::<Vec<_>>(), [TOGETHER, TOGETHER, 1]);
+        assert_eq!(events.iter().map(count).collect::<Vec<_>>(), [OBJECTS_PER_EVENT, OBJECTS_PER_EVENT, 1]);
         let goes_on = events.iter().map(|event| event.ends_with(",\"goes_on\":true}"));
         assert_eq!(goes_on.collect::<Vec<_>>(), [true, true, false]);
     }

@@ -1,5 +1,4 @@
-//! The one stream of changes to a page, in the format of server-sent events. It goes on after the version that the page
-//! has seen.
+//! Streams changes to a page as server-sent events, resuming after the version that the page has seen.
 
 use super::board::Cursor;
 use super::live::Live;
@@ -10,8 +9,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// The time after which a silent stream sends an empty comment, so that broken connections are found.
-const SILENT_MAX: Duration = Duration::from_secs(15);
+/// An idle stream sends an empty comment at this interval, to detect broken connections.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 struct Viewer {
     live: Arc<Live>,
@@ -34,7 +33,7 @@ impl Viewer {
                 self.seen = Some(version);
                 return Some(message);
             }
-            match timeout(SILENT_MAX, self.changes.changed()).await {
+            match timeout(KEEPALIVE_INTERVAL, self.changes.changed()).await {
                 Ok(changed) => changed.ok()?,
                 Err(_) => return Some(":\n\n".into()),
             }

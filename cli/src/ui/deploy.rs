@@ -1,7 +1,7 @@
-//! Deploying a Compose file from the page: the browser gets the plan, and sends the same plan back to have it carried
-//! out. The managers refuse a plan whose result would differ by then.
+//! Deploys a Compose file from the web UI: the browser receives the plan and sends the same plan back to apply it.
+//! The managers reject a plan whose result would differ by then.
 
-use super::refusal::Refusal;
+use super::refusal::HttpError;
 use super::reply::{self, Reply};
 use super::to_json;
 use crate::service::{dry_run, results};
@@ -42,9 +42,9 @@ struct Remark {
     is_refused: bool,
 }
 
-/// Answers with the remarks about a file, and with the plan if the file can be deployed.
-pub(super) async fn plan(mut client: Client, body: &[u8]) -> Result<Reply, Refusal> {
-    let Draft { name, text, prune } = serde_json::from_slice(body).map_err(Refusal::invalid)?;
+/// Responds with the diagnostics for a file, and with the plan if the file can be deployed.
+pub(super) async fn plan(mut client: Client, body: &[u8]) -> Result<Reply, HttpError> {
+    let Draft { name, text, prune } = serde_json::from_slice(body).map_err(HttpError::invalid)?;
     let name = project::checked(&name).map_err(anyhow::Error::from)?;
     let declared = declared(name, text)?;
     let remarks = remarks(&declared);
@@ -52,25 +52,25 @@ pub(super) async fn plan(mut client: Client, body: &[u8]) -> Result<Reply, Refus
         return Ok(reply::json(to_json(&json!({ "remarks": remarks }))));
     }
     let origin = "rswarm ui".to_owned();
-    let asked =
+    let apply_set =
         request(&mut client, name, origin, declared, Mode { prune, ..Mode::default() }, ResolveImage::Always)
             .await?;
-    let request = pb::PlannedRequest { what: Some(What::ApplySet(asked)) };
-    let told = client.insight.rehearse(request).await?.into_inner();
+    let request = pb::PlannedRequest { what: Some(What::ApplySet(apply_set)) };
+    let response = client.insight.rehearse(request).await?.into_inner();
     let answer = json!({
         "remarks": remarks,
-        "warnings": told.warnings,
-        "is_settled": told.settled,
-        "diff": dry_run::diff(&told).into_iter().map(|(_, line)| line).collect::<Vec<_>>(),
-        "plan": dry_run::file(&told),
+        "warnings": response.warnings,
+        "is_settled": response.settled,
+        "diff": dry_run::diff(&response).into_iter().map(|(_, line)| line).collect::<Vec<_>>(),
+        "plan": dry_run::file(&response),
     });
     Ok(reply::json(to_json(&answer)))
 }
 
-/// Carries out a plan, and answers with a line for each object of the stack.
-pub(super) async fn apply(mut client: Client, body: &[u8]) -> Result<Reply, Refusal> {
-    let Chosen { plan } = serde_json::from_slice(body).map_err(Refusal::invalid)?;
-    let plan = BASE64.decode(plan).map_err(Refusal::invalid)?;
+/// Applies a plan, and responds with a line for each object of the stack.
+pub(super) async fn apply(mut client: Client, body: &[u8]) -> Result<Reply, HttpError> {
+    let Chosen { plan } = serde_json::from_slice(body).map_err(HttpError::invalid)?;
+    let plan = BASE64.decode(plan).map_err(HttpError::invalid)?;
     let done = client.insight.apply_plan(pb::ApplyPlanRequest { plan: plan.into() }).await?.into_inner();
     let set = done.set.unwrap_or_default();
     let lines: Vec<String> = set.objects.iter().map(results::line).collect();
@@ -78,7 +78,7 @@ pub(super) async fn apply(mut client: Client, body: &[u8]) -> Result<Reply, Refu
 }
 
 /// The objects that the text declares. The page has one file, so those that it refers to are missing.
-fn declared(name: &str, text: String) -> Result<Declared, Refusal> {
+fn declared(name: &str, text: String) -> Result<Declared, HttpError> {
     let options = Options { files: vec![FILE.to_owned()], name: Some(name.to_owned()), ..Options::default() };
     let mut files = Files::default();
     files.contents.insert(FILE.to_owned(), text.into_bytes());
@@ -88,24 +88,24 @@ fn declared(name: &str, text: String) -> Result<Declared, Refusal> {
             Reading::Done(declared) => return Ok(declared),
             Reading::Needs(needed) => needed,
         };
-        let known = files.missing.len();
-        let why = "a page in a browser has no further files; use `rswarm stack deploy`";
+        let missing_before = files.missing.len();
+        let why = "the web UI cannot read other files; use `rswarm stack deploy`";
         files.missing.extend(needed.into_iter().map(|name| (name, why.to_owned())));
-        if files.missing.len() == known {
-            return Err(Refusal::invalid("the file refers to others without end"));
+        if files.missing.len() == missing_before {
+            return Err(HttpError::invalid("cannot resolve the file's references to other files"));
         }
     }
 }
 
-/// The remarks that people need: what is refused, and what has no effect.
+/// The errors and warnings to show.
 fn remarks(declared: &Declared) -> Vec<Remark> {
-    let told = declared.remarks.iter().filter(|remark| remark.outcome != Outcome::Applied);
-    let shown = told.map(|remark| {
-        let place = remark.place.to_string();
-        let text = if place.is_empty() { remark.text.clone() } else { format!("{place}: {}", remark.text) };
+    let response = declared.remarks.iter().filter(|remark| remark.outcome != Outcome::Applied);
+    let rendered = response.map(|remark| {
+        let path = remark.place.to_string();
+        let text = if path.is_empty() { remark.text.clone() } else { format!("{path}: {}", remark.text) };
         Remark { line: remark.line, text, is_refused: remark.outcome == Outcome::Refused }
     });
-    let mut remarks: Vec<Remark> = shown.collect();
+    let mut remarks: Vec<Remark> = rendered.collect();
     remarks.dedup();
     remarks
 }
@@ -137,7 +137,7 @@ mod tests {
     fn a_file_that_needs_others_names_the_command_that_reads_them() {
         let declared = read("services:\n  web:\n    image: nginx\n    env_file: web.env\n");
         assert!(!declared.is_whole());
-        let told = remarks(&declared).iter().any(|remark| remark.text.contains("`rswarm stack deploy`"));
-        assert!(told, "{:?}", declared.remarks);
+        let is_mentioned = remarks(&declared).iter().any(|remark| remark.text.contains("`rswarm stack deploy`"));
+        assert!(is_mentioned, "{:?}", declared.remarks);
     }
 }

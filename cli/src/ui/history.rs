@@ -1,21 +1,21 @@
-//! The use of the last hour or the last day, for the page.
+//! Resource usage over the last hour or day, for the web UI.
 
 use super::query::Query;
-use super::refusal::Refusal;
+use super::refusal::HttpError;
 use super::reply::{self, Reply};
 use super::to_json;
 use crate::picture::history;
 use rswarm_client::Client;
 
-/// The most nodes that are asked together.
+/// The maximum number of nodes queried at once.
 const NODES_MAX: usize = 32;
 
-/// Answers with the use of the tasks in the query, or else of the machines. The query names the nodes too, and `day=1`
-/// asks for the last day.
-pub(super) async fn answer(mut client: Client, query: Query<'_>) -> Result<Reply, Refusal> {
+/// Responds with the usage of the tasks in the query, or else of the nodes. The query always names the nodes, and
+/// `day=1` selects the last day.
+pub(super) async fn answer(mut client: Client, query: Query<'_>) -> Result<Reply, HttpError> {
     let nodes: Vec<String> = query.all("node").take(NODES_MAX).map(str::to_owned).collect();
     if nodes.is_empty() {
-        return Err(Refusal::invalid("name a node"));
+        return Err(HttpError::invalid("the `node` parameter is required"));
     }
     let tasks = query.all("task").map(str::to_owned).collect();
     let day = query.one::<u8>("day")?.is_some_and(|day| day > 0);

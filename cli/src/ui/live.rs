@@ -1,10 +1,10 @@
-//! Keeps the board up to date while anybody looks at the page.
+//! Keeps the board up to date while any page is open.
 //!
-//! All browsers share one look at the daemon.
+//! All browsers share one polling loop.
 
 use super::board::{Board, Cursor, Objects};
 use super::to_json;
-use crate::picture::{Events, KnownTasks, Picture, Place};
+use crate::picture::{Events, TaskCache, Snapshot, EventPosition};
 use rswarm_client::{Ages, Client};
 use rswarm_proto::secret::random;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -47,17 +47,17 @@ impl Live {
         (seen != Some(version)).then(|| (version, board.message(seen)))
     }
 
-    /// Looks at the cluster again and again, while a page is open.
+    /// Polls the cluster while a page is open.
     pub(super) async fn follow(&self, mut client: Client, ages: Ages) {
-        let (mut picture, mut known) = (Picture::default(), KnownTasks::default());
+        let (mut snapshot, mut cache) = (Snapshot::default(), TaskCache::default());
         loop {
             while self.changed.receiver_count() == 0 {
                 self.opened.notified().await;
             }
             let began = Instant::now();
-            picture.renew(&mut client, &ages, &self.events, &mut known).await;
-            self.show(&picture);
-            self.events.until_next_look(began.elapsed()).await;
+            snapshot.refresh(&mut client, &ages, &self.events, &mut cache).await;
+            self.show(&snapshot);
+            self.events.wait_for_next_refresh(began.elapsed()).await;
         }
     }
 
@@ -66,24 +66,24 @@ impl Live {
         self.events.follow(client).await;
     }
 
-    fn show(&self, picture: &Picture) {
-        let objects = objects(picture);
+    fn show(&self, snapshot: &Snapshot) {
+        let objects = objects(snapshot);
         if lock(&self.board).replace(objects) {
             self.changed.send_replace(());
         }
     }
 }
 
-fn objects(picture: &Picture) -> Objects {
+fn objects(snapshot: &Snapshot) -> Objects {
     let mut objects = Objects::new();
-    objects.insert("cluster".into(), to_json(&picture.cluster));
-    objects.insert("problems".into(), to_json(&picture.problems));
-    objects.extend(picture.nodes.iter().map(|(id, node)| (format!("node/{id}"), to_json(node))));
-    objects.extend(picture.services.iter().map(|(id, service)| (format!("service/{id}"), to_json(service))));
-    objects.extend(picture.tasks.iter().map(|(id, task)| (format!("task/{id}"), to_json(task))));
+    objects.insert("cluster".into(), to_json(&snapshot.cluster));
+    objects.insert("problems".into(), to_json(&snapshot.problems));
+    objects.extend(snapshot.nodes.iter().map(|(id, node)| (format!("node/{id}"), to_json(node))));
+    objects.extend(snapshot.services.iter().map(|(id, service)| (format!("service/{id}"), to_json(service))));
+    objects.extend(snapshot.tasks.iter().map(|(id, task)| (format!("task/{id}"), to_json(task))));
     // Their keys sort as the events do.
-    let key = |(index, place): &Place| format!("event/{index:012}.{place:04}");
-    objects.extend(picture.events.iter().map(|(at, event)| (key(at), to_json(event))));
+    let key = |(index, position): &EventPosition| format!("event/{index:012}.{position:04}");
+    objects.extend(snapshot.events.iter().map(|(at, event)| (key(at), to_json(event))));
     objects
 }
 
@@ -100,12 +100,12 @@ mod tests {
         let live = Live::new();
         let mut changes = live.changes();
         let (seen, _) = live.message(None).expect("a new page gets the whole");
-        live.show(&Picture::unknown("the daemon is gone"));
+        live.show(&Snapshot::unknown("the daemon is gone"));
         assert!(changes.has_changed().expect("the board is there"));
         changes.mark_unchanged();
         let (seen, message) = live.message(Some(seen)).expect("there is news");
         assert!(message.contains(r#""trouble":"the daemon is gone""#), "{message}");
-        live.show(&Picture::unknown("the daemon is gone"));
+        live.show(&Snapshot::unknown("the daemon is gone"));
         assert!(!changes.has_changed().expect("the board is there"));
         assert_eq!(live.message(Some(seen)), None);
     }

@@ -1,7 +1,7 @@
-//! The output of tasks, for the page.
+//! Task logs for the web UI.
 
 use super::query::Query;
-use super::refusal::Refusal;
+use super::refusal::HttpError;
 use super::reply::{self, Reply};
 use super::to_json;
 use crate::failure::refused;
@@ -11,15 +11,15 @@ use rswarm_client::Client;
 use rswarm_proto::v1 as pb;
 use tonic::Status;
 
-/// The most services and tasks whose output is shown together.
+/// The maximum number of services and tasks whose logs are shown together.
 const STREAMS_MAX: usize = 64;
-/// The most lines that are sent as one piece. Lines that are there already do not wait for others.
+/// The maximum number of lines in a chunk. Lines that are ready never wait for more.
 const LINES_MAX: usize = 512;
 
-/// Sends the output of the services and tasks in the query: for each line a list in JSON, with its time in milliseconds,
-/// the task's name and id, the kind, the text, and whether the text goes on in the task's next line. With `file=1`, the
-/// answer is a text for people.
-pub(super) async fn answer(mut client: Client, query: Query<'_>) -> Result<Reply, Refusal> {
+/// Streams the logs of the services and tasks in the query. Each line is a JSON array: the time in milliseconds, the
+/// task's name and ID, the kind, the text, and whether the text continues in the task's next line. With `file=1`, the
+/// response is plain text.
+pub(super) async fn answer(mut client: Client, query: Query<'_>) -> Result<Reply, HttpError> {
     let request = pb::LogsRequest {
         of: String::new(),
         follow: query.one::<u8>("follow")?.is_some_and(|flag| flag != 0),
@@ -36,13 +36,13 @@ pub(super) async fn answer(mut client: Client, query: Query<'_>) -> Result<Reply
         streams.push(client.control.logs(request).await?.into_inner());
     }
     if streams.is_empty() {
-        return Err(Refusal::invalid("name a service or a task"));
+        return Err(HttpError::invalid("a service or a task is required"));
     }
     let is_file = query.one::<u8>("file")?.is_some_and(|flag| flag != 0);
     let kind = if is_file { "text/plain; charset=utf-8" } else { "application/x-ndjson" };
     let write: fn(Result<pb::LogLine, Status>) -> String = if is_file { line_of_file } else { line };
-    let pieces = select_all(streams).map(write).ready_chunks(LINES_MAX).map(|lines| lines.concat());
-    Ok(reply::stream(kind, pieces))
+    let chunks = select_all(streams).map(write).ready_chunks(LINES_MAX).map(|lines| lines.concat());
+    Ok(reply::stream(kind, chunks))
 }
 
 fn line_of_file(line: Result<pb::LogLine, Status>) -> String {
@@ -57,7 +57,7 @@ fn line_of_file(line: Result<pb::LogLine, Status>) -> String {
 }
 
 fn line(line: Result<pb::LogLine, Status>) -> String {
-    let note = |words: &str| to_json(&(0, "", "", "note", words, false)) + "\n";
+    let note = |message: &str| to_json(&(0, "", "", "note", message, false)) + "\n";
     let line = match line {
         Ok(line) if line.note.is_empty() => line,
         Ok(line) => return note(&line.note),

@@ -1,8 +1,8 @@
-//! `rswarm ui`: a page about the cluster, for a browser on this machine.
+//! `rswarm ui`: the cluster's web UI, for a browser on this machine.
 //!
-//! The page comes from a server on the loopback address, which asks the daemon as every command does. The address that
-//! the command prints contains a word, and the first browser that brings it gets a cookie: other users of the machine
-//! can connect too, and must not get the rights of this one.
+//! The server listens on loopback and queries the daemon like any other command. The printed URL contains a one-time
+//! token, which the first browser exchanges for a cookie: other users of the machine can connect too, and must not
+//! gain this user's permissions.
 
 mod access;
 mod board;
@@ -21,7 +21,7 @@ mod server;
 mod updates;
 
 use crate::context::Context;
-use crate::picture::Answers;
+use crate::picture::Responses;
 use access::Access;
 use anyhow::{Context as _, Result};
 use serde::Serialize;
@@ -34,48 +34,48 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::process::Command;
 
-/// The time after which the page ends, so that forgotten ones do not stay open for ever.
-const OPEN_FOR: Duration = Duration::from_secs(8 * 60 * 60);
+/// The server exits after this time, so that forgotten sessions do not stay open forever.
+const SESSION_LIFETIME: Duration = Duration::from_secs(8 * 60 * 60);
 
-/// Open a page about the cluster in a browser: what is wrong, nodes, services, logs and events
+/// Open the web UI, which shows problems, nodes, services, logs and events
 #[derive(Debug, clap::Args)]
 pub struct Ui {
     /// Port on 127.0.0.1 [default: a free one]
     #[arg(long, value_name = "PORT", default_value_t = 0, hide_default_value = true)]
     port: u16,
-    /// Print the page's address, and start no browser
+    /// Print the URL without opening a browser
     #[arg(long)]
     no_open: bool,
 }
 
 impl Ui {
-    /// Carries the command out, until it is interrupted.
+    /// Runs the server until it is interrupted.
     ///
     /// # Errors
-    /// If no daemon answers, or the port is taken.
+    /// If the daemon is unreachable, or the port is in use.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
-        Answers::check(&mut client).await?;
+        Responses::check(&mut client).await?;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.port));
         let what = || format!("cannot listen on {address}");
         let listener = TcpListener::bind(address).await.with_context(what)?;
         let port = listener.local_addr().with_context(what)?.port();
-        let (access, word) = Access::new(port);
-        let address = format!("http://127.0.0.1:{port}/#enter={word}");
+        let (access, token) = Access::new(port);
+        let address = format!("http://127.0.0.1:{port}/#enter={token}");
         writeln!(cx.out, "{address}")?;
         cx.out.flush()?;
-        writeln!(cx.err, "The address works once; the page, until this command ends.")?;
+        writeln!(cx.err, "This URL can be used once. The web UI is available until this command exits.")?;
         if let Some(tunnel) = env::var("SSH_CONNECTION").ok().and_then(|ssh| tunnel(&ssh, port)) {
-            writeln!(cx.err, "To reach it from the machine that you came from, run there: {tunnel}")?;
+            writeln!(cx.err, "To open it from your local machine, run this there: {tunnel}")?;
         }
         if !self.no_open && has_display() {
             open(&address);
         }
         let server = Server::new(&cx.socket, client, access).await?;
-        match tokio::time::timeout(OPEN_FOR, server.serve(listener)).await {
+        match tokio::time::timeout(SESSION_LIFETIME, server.serve(listener)).await {
             Ok(ended) => ended,
             Err(_) => {
-                writeln!(cx.err, "The page was open for {} hours, and ends now.", OPEN_FOR.as_secs() / 3600)?;
+                writeln!(cx.err, "Stopping the web UI after {} hours.", SESSION_LIFETIME.as_secs() / 3600)?;
                 Ok(())
             }
         }
@@ -92,7 +92,7 @@ fn tunnel(connection: &str, port: u16) -> Option<String> {
     ))
 }
 
-/// Whether a browser could show something. Those of root refuse to start.
+/// Whether a browser could be shown. Browsers refuse to start as root.
 fn has_display() -> bool {
     let is_set = |name: &str| env::var_os(name).is_some_and(|value| !value.is_empty());
     !nix::unistd::Uid::effective().is_root() && (is_set("DISPLAY") || is_set("WAYLAND_DISPLAY"))
@@ -102,7 +102,7 @@ fn has_display() -> bool {
 fn open(address: &str) {
     let mut browser = Command::new("xdg-open");
     browser.arg(address).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    // The runtime waits for a child that is no longer held.
+    // Tokio reaps a dropped child.
     drop(browser.spawn());
 }
 

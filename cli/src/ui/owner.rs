@@ -1,7 +1,7 @@
-//! The user behind a connection from this machine, by the kernel's tables of connections.
+//! Finds the user behind a local connection in the kernel's TCP tables.
 //!
-//! The page's word stands in the command line of the browser that is started for it, and all users of a machine can
-//! read those. So the word alone is not enough.
+//! The one-time token appears in the browser's command line, which every user of the machine can read. So the token
+//! alone is not enough.
 
 use std::fs;
 use std::net::SocketAddrV4;

@@ -1,5 +1,5 @@
-//! The files of the page. They are part of the program, and are served as they were written: without a build step, and
-//! without a source elsewhere.
+//! The web UI's static files. They are embedded in the binary and served as written, with no build step and no
+//! external resources.
 
 use super::reply::{self, Reply};
 
@@ -25,7 +25,7 @@ const FILES: &[(&str, &str, &str)] = &[
 ];
 
 pub(super) fn file(path: &str) -> Option<Reply> {
-    let (_, kind, content) = FILES.iter().find(|(known, ..)| *known == path)?;
+    let (_, kind, content) = FILES.iter().find(|(file_path, ..)| *file_path == path)?;
     Some(reply::whole(kind, *content))
 }
 
@@ -51,7 +51,7 @@ mod tests {
             });
             for name in named {
                 let name = name.trim_start_matches('.');
-                assert!(FILES.iter().any(|(known, ..)| *known == name), "{path} needs {name}");
+                assert!(FILES.iter().any(|(file_path, ..)| *file_path == name), "{path} needs {name}");
             }
         }
     }

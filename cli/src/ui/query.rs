@@ -1,6 +1,6 @@
-//! The part of an address after the question mark.
+//! Parses URL query strings.
 
-use super::refusal::Refusal;
+use super::refusal::HttpError;
 use std::str::FromStr;
 
 /// Names with values. The page sends only ids and numbers, so nothing is encoded.
@@ -15,9 +15,9 @@ impl<'a> Query<'a> {
     }
 
     /// The value of this name, if there is one.
-    pub(super) fn one<T: FromStr>(self, name: &'a str) -> Result<Option<T>, Refusal> {
+    pub(super) fn one<T: FromStr>(self, name: &'a str) -> Result<Option<T>, HttpError> {
         let Some(value) = self.all(name).next() else { return Ok(None) };
-        let invalid = |_| Refusal::invalid(format!("`{name}` cannot be `{value}`"));
+        let invalid = |_| HttpError::invalid(format!("invalid value `{value}` for `{name}`"));
         value.parse().map(Some).map_err(invalid)
     }
 }

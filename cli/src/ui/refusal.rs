@@ -1,34 +1,34 @@
-//! Refused requests of the page, in words for its reader.
+//! Error responses of the web UI, with messages for the user.
 
 use http::StatusCode;
 use std::fmt::Display;
 
-/// A refused request.
+/// An error response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Refusal {
+pub(super) struct HttpError {
     pub(super) status: StatusCode,
-    pub(super) words: String,
+    pub(super) message: String,
 }
 
-impl Refusal {
-    pub(super) fn new(status: StatusCode, words: impl Into<String>) -> Self {
-        Self { status, words: words.into() }
+impl HttpError {
+    pub(super) fn new(status: StatusCode, message: impl Into<String>) -> Self {
+        Self { status, message: message.into() }
     }
 
-    /// A request that makes no sense.
+    /// An invalid request.
     pub(super) fn invalid(why: impl Display) -> Self {
         Self::new(StatusCode::BAD_REQUEST, why.to_string())
     }
 }
 
-impl From<anyhow::Error> for Refusal {
+impl From<anyhow::Error> for HttpError {
     fn from(error: anyhow::Error) -> Self {
-        let words = crate::failure::report(&error);
-        Self::new(StatusCode::CONFLICT, words.trim_start_matches("Error: ").trim_end())
+        let message = crate::failure::report(&error);
+        Self::new(StatusCode::CONFLICT, message.trim_start_matches("Error: ").trim_end())
     }
 }
 
-impl From<tonic::Status> for Refusal {
+impl From<tonic::Status> for HttpError {
     fn from(status: tonic::Status) -> Self {
         anyhow::Error::from(crate::failure::refused(&status)).into()
     }

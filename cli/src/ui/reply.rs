@@ -1,6 +1,6 @@
-//! Answers to the browser.
+//! Responses to the browser.
 
-use super::refusal::Refusal;
+use super::refusal::HttpError;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use http::header::{
@@ -18,35 +18,35 @@ pub(super) type Reply = Response<UnsyncBoxBody<Bytes, io::Error>>;
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// An answer that is complete.
+/// A buffered response.
 pub(super) fn whole(kind: &'static str, body: impl Into<Bytes>) -> Reply {
-    signed(kind, Full::new(body.into()).map_err(|never| match never {}).boxed_unsync())
+    with_headers(kind, Full::new(body.into()).map_err(|never| match never {}).boxed_unsync())
 }
 
 pub(super) fn json(body: String) -> Reply {
     whole("application/json", body)
 }
 
-/// Pieces as they come. They are asked for only as fast as the browser reads.
-pub(super) fn stream(kind: &'static str, pieces: impl Stream<Item = String> + Send + 'static) -> Reply {
-    let frames = pieces.map(|piece| Ok::<_, io::Error>(Frame::data(Bytes::from(piece))));
-    signed(kind, StreamBody::new(frames).boxed_unsync())
+/// A streamed response. Chunks are pulled only as fast as the browser reads them.
+pub(super) fn stream(kind: &'static str, chunks: impl Stream<Item = String> + Send + 'static) -> Reply {
+    let frames = chunks.map(|chunk| Ok::<_, io::Error>(Frame::data(Bytes::from(chunk))));
+    with_headers(kind, StreamBody::new(frames).boxed_unsync())
 }
 
-pub(super) fn refused(refusal: Refusal) -> Reply {
-    let mut reply = whole("text/plain; charset=utf-8", refusal.words);
+pub(super) fn refused(refusal: HttpError) -> Reply {
+    let mut reply = whole("text/plain; charset=utf-8", refusal.message);
     *reply.status_mut() = refusal.status;
     reply
 }
 
-/// An answer without content.
+/// An empty response.
 pub(super) fn done() -> Reply {
     let mut reply = whole("text/plain; charset=utf-8", "");
     *reply.status_mut() = StatusCode::NO_CONTENT;
     reply
 }
 
-fn signed(kind: &'static str, body: UnsyncBoxBody<Bytes, io::Error>) -> Reply {
+fn with_headers(kind: &'static str, body: UnsyncBoxBody<Bytes, io::Error>) -> Reply {
     let mut reply = Response::new(body);
     for (name, value) in [
         (CONTENT_TYPE, kind),

@@ -1,10 +1,10 @@
-//! The addresses of the page's server. The files are for everybody on this machine; all else needs the cookie.
+//! The web UI's routes. Static files are open to all local users; everything else needs the cookie.
 
 use super::access::{Access, check_site};
 use super::board::Cursor;
 use super::live::Live;
 use super::query::Query;
-use super::refusal::Refusal;
+use super::refusal::HttpError;
 use super::reply::{self, Reply};
 use super::{changes, deploy, history, logs, owner, page, updates};
 use crate::why;
@@ -22,7 +22,7 @@ use std::sync::Arc;
 /// The largest request of the page, in bytes.
 const BODY_BYTES_MAX: usize = 8 << 20;
 
-/// Everything that answers need.
+/// The state that handlers share.
 #[derive(Debug)]
 pub(super) struct Site {
     pub(super) access: Access,
@@ -31,12 +31,12 @@ pub(super) struct Site {
 }
 
 impl Site {
-    /// Answers a request from `peer`.
+    /// Handles a request from `peer`.
     pub(super) async fn answer(
         &self,
         request: Request<Incoming>,
         peer: SocketAddr,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<Reply, HttpError> {
         let (head, body) = request.into_parts();
         check_site(&head.method, &head.headers)?;
         if let Some(file) = page::file(head.uri.path()).filter(|_| head.method == Method::GET) {
@@ -47,11 +47,11 @@ impl Site {
         }
         self.access.check_cookie(&head.headers)?;
         let body = read(body).await?;
-        self.answer_known(&head, &body).await
+        self.handle_authenticated(&head, &body).await
     }
 
-    /// Answers a request of a browser that has the cookie.
-    async fn answer_known(&self, head: &Parts, body: &[u8]) -> Result<Reply, Refusal> {
+    /// Handles an authenticated request.
+    async fn handle_authenticated(&self, head: &Parts, body: &[u8]) -> Result<Reply, HttpError> {
         let query = Query(head.uri.query().unwrap_or_default());
         match (head.method.as_str(), head.uri.path()) {
             ("GET", "/session") => Ok(reply::done()),
@@ -68,33 +68,33 @@ impl Site {
             ("POST", "/plan") => deploy::plan(self.client.clone(), body).await,
             ("POST", "/apply") => deploy::apply(self.client.clone(), body).await,
             ("POST", "/update") => updates::answer(self.client.clone(), body).await,
-            _ => Err(Refusal::new(StatusCode::NOT_FOUND, "there is nothing at this address")),
+            _ => Err(HttpError::new(StatusCode::NOT_FOUND, "not found")),
         }
     }
 
-    fn enter(&self, word: &[u8], peer: SocketAddr) -> Result<Reply, Refusal> {
+    fn enter(&self, token: &[u8], peer: SocketAddr) -> Result<Reply, HttpError> {
         // The server listens on IPv4 only.
         if !matches!(peer, SocketAddr::V4(peer) if owner::is_trusted(peer)) {
-            let words = "Only the user who ran `rswarm ui` can open this page.";
-            return Err(Refusal::new(StatusCode::FORBIDDEN, words));
+            let message = "Only the user who ran `rswarm ui` can open this page.";
+            return Err(HttpError::new(StatusCode::FORBIDDEN, message));
         }
-        let cookie = self.access.enter(&String::from_utf8_lossy(word))?;
+        let cookie = self.access.enter(&String::from_utf8_lossy(token))?;
         let mut reply = reply::done();
-        let cookie = HeaderValue::from_str(&cookie).map_err(Refusal::invalid)?;
+        let cookie = HeaderValue::from_str(&cookie).map_err(HttpError::invalid)?;
         reply.headers_mut().insert(SET_COOKIE, cookie);
         Ok(reply)
     }
 
     /// The explanation of an object's state, as `rswarm why --format json` prints it.
-    async fn why(&self, query: Query<'_>) -> Result<Reply, Refusal> {
+    async fn why(&self, query: Query<'_>) -> Result<Reply, HttpError> {
         let value = |name| query.all(name).next().unwrap_or_default().to_owned();
         let request = pb::WhyRequest { of: value("of"), r#type: value("type") };
-        let told = self.client.clone().insight.why(request).await?.into_inner();
-        Ok(reply::json(why::view(&told).to_json()))
+        let response = self.client.clone().insight.why(request).await?.into_inner();
+        Ok(reply::json(why::view(&response).to_json()))
     }
 }
 
-async fn read(body: Incoming) -> Result<Bytes, Refusal> {
+async fn read(body: Incoming) -> Result<Bytes, HttpError> {
     let whole = Limited::new(body, BODY_BYTES_MAX).collect().await;
-    Ok(whole.map_err(Refusal::invalid)?.to_bytes())
+    Ok(whole.map_err(HttpError::invalid)?.to_bytes())
 }

@@ -17,23 +17,23 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-/// The most connections at the same time. A browser opens six for all its tabs.
+/// The maximum number of open connections. A browser opens six for all its tabs.
 const CONNECTIONS_MAX: usize = 256;
-/// The time in which a browser must have sent the head of a request.
-const HEAD_WITHIN: Duration = Duration::from_secs(30);
+/// The time limit for receiving the request headers.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause after a connection that could not be accepted, such as when there are too many open files.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub(super) struct Server {
     site: Arc<Site>,
-    /// Also gets answers from old states, so that the page shows something while there is no leader.
+    /// Allows stale reads, so that the web UI works while there is no leader.
     reader: Client,
     ages: Ages,
 }
 
 impl Server {
-    /// A server that asks the daemon at `socket`. `client` makes the changes that users ask for.
+    /// A server backed by the daemon at `socket`. `client` makes the changes that users request.
     pub(super) async fn new(socket: &Path, client: Client, access: Access) -> Result<Self> {
         let ages = Ages::default();
         let reader = rswarm_client::connect(socket, Some(ages.clone())).await?;
@@ -41,7 +41,7 @@ impl Server {
         Ok(Self { site, reader, ages })
     }
 
-    /// Answers browsers until the future is dropped.
+    /// Serves browsers until the future is dropped.
     pub(super) async fn serve(self, listener: TcpListener) -> Result<()> {
         let Self { site, reader, ages } = self;
         let mut background = JoinSet::new();
@@ -60,8 +60,8 @@ impl Server {
                     connections.spawn(answer(site.clone(), stream, peer));
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "cannot accept a connection of a browser");
-                    tokio::time::sleep(ACCEPT_AGAIN).await;
+                    tracing::debug!(%error, "cannot accept a browser connection");
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
         }
@@ -75,10 +75,10 @@ async fn answer(site: Arc<Site>, stream: TcpStream, peer: SocketAddr) {
     });
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_WITHIN)
+        .header_read_timeout(HEADER_TIMEOUT)
         .serve_connection(TokioIo::new(stream), service);
     if let Err(error) = served.await {
-        tracing::debug!(%error, "a connection of a browser broke");
+        tracing::debug!(%error, "browser connection failed");
     }
 }
 

@@ -1,6 +1,6 @@
-//! The buttons of a service: pause and resume its update, and return to its earlier spec.
+//! A service's buttons: pause or resume its update, and roll it back.
 
-use super::refusal::Refusal;
+use super::refusal::HttpError;
 use super::reply::{self, Reply};
 use http::StatusCode;
 use rswarm_client::Client;
@@ -23,13 +23,13 @@ enum Button {
     Rollback,
 }
 
-/// Carries out what the button says, if the service is still the one that the user saw.
-pub(super) async fn answer(mut client: Client, body: &[u8]) -> Result<Reply, Refusal> {
-    let Pressed { service, revision, button } = serde_json::from_slice(body).map_err(Refusal::invalid)?;
+/// Performs the button's action, if the service still has the revision that the user saw.
+pub(super) async fn answer(mut client: Client, body: &[u8]) -> Result<Reply, HttpError> {
+    let Pressed { service, revision, button } = serde_json::from_slice(body).map_err(HttpError::invalid)?;
     let found = client.services(std::slice::from_ref(&service)).await.map_err(anyhow::Error::from)?;
     if found.services.first().is_none_or(|found| found.revision != revision) {
-        let words = "The service was changed meanwhile. Look at it again, and then decide.";
-        return Err(Refusal::new(StatusCode::CONFLICT, words));
+        let message = "The service has changed in the meantime. Review it and try again.";
+        return Err(HttpError::new(StatusCode::CONFLICT, message));
     }
     match button {
         Button::Pause | Button::Resume => {

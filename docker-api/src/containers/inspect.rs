@@ -100,7 +100,7 @@ impl View<'_> {
 fn state(container: &Container) -> Json {
     let state = &container.state;
     let time = |at_ns: u64| if at_ns == 0 { NEVER.to_owned() } else { rfc3339(at_ns) };
-    let mut shown = json!({
+    let mut rendered = json!({
         "Status": container.status_word(),
         "Running": container.runs(),
         "Paused": state.state() == State::Paused,
@@ -121,15 +121,15 @@ fn state(container: &Container) -> Json {
             json!({ "Start": start, "End": end, "ExitCode": u8::from(!result.healthy), "Output": result.output })
         };
         let log: Vec<Json> = results.iter().map(result).collect();
-        shown["Health"] =
+        rendered["Health"] =
             json!({ "Status": health_word(state.health()), "FailingStreak": failing_streak, "Log": log });
     }
-    shown
+    rendered
 }
 
 fn host_config(container: &Container) -> Json {
     let limits = container.task.as_ref().map(|task| task.spec.resources.limits).unwrap_or_default();
-    let mut shown = json!({
+    let mut rendered = json!({
         "NetworkMode": container.network_mode(),
         "PortBindings": {},
         "RestartPolicy": { "Name": "", "MaximumRetryCount": 0 },
@@ -141,18 +141,18 @@ fn host_config(container: &Container) -> Json {
     if let Some(spec) = container.spec() {
         let log = &spec.profile.log;
         let driver = log.name.as_deref().unwrap_or("local");
-        shown["LogConfig"] = json!({ "Type": driver, "Config": log.options });
-        shown["ReadonlyRootfs"] = json!(spec.read_only);
-        shown["Privileged"] = json!(spec.profile.privileged);
+        rendered["LogConfig"] = json!({ "Type": driver, "Config": log.options });
+        rendered["ReadonlyRootfs"] = json!(spec.read_only);
+        rendered["Privileged"] = json!(spec.profile.privileged);
         for (key, is_shared) in [("PidMode", spec.profile.host_pid), ("IpcMode", spec.profile.host_ipc)] {
             if is_shared {
-                shown[key] = json!("host");
+                rendered[key] = json!("host");
             }
         }
-        shown["Init"] = json!(spec.init);
-        shown["CapAdd"] = json!(spec.profile.cap_add);
-        shown["CapDrop"] = json!(spec.profile.cap_drop);
-        shown["OomScoreAdj"] = json!(spec.profile.oom_score_adj);
+        rendered["Init"] = json!(spec.init);
+        rendered["CapAdd"] = json!(spec.profile.cap_add);
+        rendered["CapDrop"] = json!(spec.profile.cap_drop);
+        rendered["OomScoreAdj"] = json!(spec.profile.oom_score_adj);
     }
-    shown
+    rendered
 }

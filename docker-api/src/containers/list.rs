@@ -33,15 +33,15 @@ pub(crate) async fn list(api: &Api, call: &Call) -> Result<Reply, Failure> {
     let (names, is_task) = (filters.names()?, filters.boolean("is-task")?);
     let limit = call.query("limit").parse::<usize>().ok().filter(|limit| *limit > 0);
     // A client that asks for a status or for the last containers means ended ones too.
-    let asks = ["exited", "status"].iter().any(|name| !filters.values(name).is_empty());
-    let all = call.flag("all") || limit.is_some() || asks;
+    let includes_exited = ["exited", "status"].iter().any(|name| !filters.values(name).is_empty());
+    let all = call.flag("all") || limit.is_some() || includes_exited;
     let mut client = api.client().await?;
     let request = pb::ListContainersRequest { sizes: call.flag("size"), ..Default::default() };
     let containers = Containers::request(&mut client, request).await?;
     let [since, before] = ["since", "before"].map(|name| filters.values(name).first());
     let since = since.map(|name| containers.find(name)).transpose()?.map(Container::created_ms);
     let before = before.map(|name| containers.find(name)).transpose()?.map(Container::created_ms);
-    let mut shown: Vec<&Container> = containers
+    let mut matching: Vec<&Container> = containers
         .all
         .iter()
         .filter(|container| all || container.runs())
@@ -50,22 +50,22 @@ pub(crate) async fn list(api: &Api, call: &Call) -> Result<Reply, Failure> {
         .filter(|container| is_task != Some(false) && names.matches_container(&container.name()))
         .filter(|container| passes(container, &containers, &filters))
         .collect();
-    let images = Containers::images(&mut client, &shown).await;
+    let images = Containers::images(&mut client, &matching).await;
     let view = View { containers: &containers, images: &images };
-    shown.retain(|container| passes_with_image(container, view.image(container), &filters));
-    shown.sort_by_key(|container| std::cmp::Reverse(container.created_ms()));
-    shown.truncate(limit.unwrap_or(usize::MAX));
-    Ok(Reply::json(&shown.iter().map(|container| view.listed(container)).collect()))
+    matching.retain(|container| passes_with_image(container, view.image(container), &filters));
+    matching.sort_by_key(|container| std::cmp::Reverse(container.created_ms()));
+    matching.truncate(limit.unwrap_or(usize::MAX));
+    Ok(Reply::json(&matching.iter().map(|container| view.listed(container)).collect()))
 }
 
 /// All containers with their sizes, as in a list.
 pub(crate) async fn all(client: &mut Client) -> Result<Vec<Json>, Failure> {
     let containers =
         Containers::request(client, pb::ListContainersRequest { sizes: true, ..Default::default() }).await?;
-    let shown: Vec<&Container> = containers.all.iter().collect();
-    let images = Containers::images(client, &shown).await;
+    let matching: Vec<&Container> = containers.all.iter().collect();
+    let images = Containers::images(client, &matching).await;
     let view = View { containers: &containers, images: &images };
-    Ok(shown.iter().map(|container| view.listed(container)).collect())
+    Ok(matching.iter().map(|container| view.listed(container)).collect())
 }
 
 fn passes(container: &Container, containers: &Containers, filters: &Filters) -> bool {
@@ -77,7 +77,7 @@ fn passes(container: &Container, containers: &Containers, filters: &Filters) -> 
         && filters.passes("status", |status| status == container.status_word())
         && filters.passes("health", |health| health == health_word(state.health()))
         && filters.passes("exited", |wanted| !container.runs() && wanted == code)
-        && filters.passes("network", |name| networks.iter().any(|(id, shown, _)| id == name || shown == name))
+        && filters.passes("network", |name| networks.iter().any(|(id, matching, _)| id == name || matching == name))
         && filters.passes("volume", |name| {
             let is = |mount: &Mount| matches!(mount, Mount::Volume { source, .. } if source == name);
             mounts.iter().any(|mount| is(mount) || mount.target() == name)

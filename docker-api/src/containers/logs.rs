@@ -9,11 +9,11 @@ use std::io;
 use tokio::sync::mpsc;
 use tonic::Streaming;
 
-/// Lines that may wait for a slow client.
-const AHEAD: usize = 64;
+/// The number of lines buffered for a slow client.
+const CHANNEL_CAPACITY: usize = 64;
 
-/// The lines that a client wants, and their form.
-struct Form {
+/// Which lines a client requested, and how to format them.
+struct LineFormat {
     stdout: bool,
     stderr: bool,
     timestamps: bool,
@@ -40,14 +40,14 @@ pub(crate) async fn logs(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
         until_ms: moment(call.query("until"))?,
     };
     let lines = client.containers.task_logs(request).await?.into_inner();
-    let (sender, receiver) = mpsc::channel(AHEAD);
+    let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
     let details = container.spec().filter(|_| call.flag("details")).map(crate::logs::attributes);
-    tokio::spawn(tell(lines, Form { stdout, stderr, timestamps, tty, details }, sender));
+    tokio::spawn(send_lines(lines, LineFormat { stdout, stderr, timestamps, tty, details }, sender));
     Ok(Reply::stream(streams::kind(tty, call.version), receiver))
 }
 
 /// Sends lines until the log ends, or until the client disconnects.
-async fn tell(mut lines: Streaming<pb::TaskLogLine>, form: Form, sender: mpsc::Sender<io::Result<Bytes>>) {
+async fn send_lines(mut lines: Streaming<pb::TaskLogLine>, form: LineFormat, sender: mpsc::Sender<io::Result<Bytes>>) {
     // Whether the last line of each stream goes on in the next one.
     let mut goes_on = [false; 2];
     loop {
@@ -55,24 +55,24 @@ async fn tell(mut lines: Streaming<pb::TaskLogLine>, form: Form, sender: mpsc::S
             () = sender.closed() => return,
             line = lines.message() => line,
         };
-        let piece = match line {
+        let chunk = match line {
             Ok(Some(line)) => {
                 let continues = std::mem::replace(&mut goes_on[usize::from(line.stderr)], line.partial);
-                form.shown(&line, continues).map(Ok)
+                form.render(&line, continues).map(Ok)
             }
             Ok(None) => return,
             Err(status) => Some(Err(io::Error::other(status.message().to_owned()))),
         };
-        let Some(piece) = piece else { continue };
-        let failed = piece.is_err();
-        if sender.send(piece).await.is_err() || failed {
+        let Some(chunk) = chunk else { continue };
+        let failed = chunk.is_err();
+        if sender.send(chunk).await.is_err() || failed {
             return;
         }
     }
 }
 
-impl Form {
-    fn shown(&self, line: &pb::TaskLogLine, continues: bool) -> Option<Bytes> {
+impl LineFormat {
+    fn render(&self, line: &pb::TaskLogLine, continues: bool) -> Option<Bytes> {
         let is_wanted = if line.stderr { self.stderr } else { self.stdout };
         if !is_wanted {
             return None;
@@ -99,16 +99,16 @@ mod tests {
 
     #[test]
     fn a_long_line_has_one_time_and_one_end() {
-        let form = Form { stdout: true, stderr: false, timestamps: true, tty: true, details: None };
+        let form = LineFormat { stdout: true, stderr: false, timestamps: true, tty: true, details: None };
         let line = |text: &'static str, partial, stderr| pb::TaskLogLine {
             at_ns: 1_795_216_027_500_000_000,
             stderr,
             line: text.into(),
             partial,
         };
-        let shown = |line: pb::TaskLogLine, continues| form.shown(&line, continues);
-        assert_eq!(shown(line("ab", true, false), false), Some("2026-11-20T23:07:07.5Z ab".into()));
-        assert_eq!(shown(line("cd", false, false), true), Some("cd\n".into()));
-        assert_eq!(shown(line("no", false, true), false), None);
+        let render = |line: pb::TaskLogLine, continues| form.render(&line, continues);
+        assert_eq!(render(line("ab", true, false), false), Some("2026-11-20T23:07:07.5Z ab".into()));
+        assert_eq!(render(line("cd", false, false), true), Some("cd\n".into()));
+        assert_eq!(render(line("no", false, true), false), None);
     }
 }

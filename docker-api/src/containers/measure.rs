@@ -15,12 +15,12 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// A measurement of a container, with its time.
 #[derive(Clone, Copy, Default)]
-struct Measured {
+struct Sample {
     at_ms: u64,
     usage: pb::TaskUsage,
 }
 
-struct Subject {
+struct StatsSource {
     client: Client,
     task: String,
     id: String,
@@ -32,38 +32,38 @@ pub(crate) async fn stats(api: &Api, call: &Call, name: &str) -> Result<Reply, F
     let containers = Containers::ask(&mut client).await?;
     let container = containers.find(name)?;
     let (task, id, name) = (container.state.task.clone(), container.id.clone(), container.name());
-    let mut subject = Subject { client, task, id, name };
+    let mut subject = StatsSource { client, task, id, name };
     let first = subject.measure().await?;
-    // Clients compute the share of a processor from two measurements.
+    // Clients compute CPU usage from two samples.
     if call.query("stream").is_empty() || call.flag("stream") {
         let (sender, receiver) = mpsc::channel(1);
         tokio::spawn(subject.follow(first, sender));
         return Ok(Reply::stream("application/json", receiver));
     }
     if call.flag("one-shot") {
-        return Ok(Reply::json(&subject.shown(Measured::default(), first)));
+        return Ok(Reply::json(&subject.render(Sample::default(), first)));
     }
     tokio::time::sleep(INTERVAL).await;
     let second = subject.measure().await?;
-    Ok(Reply::json(&subject.shown(first, second)))
+    Ok(Reply::json(&subject.render(first, second)))
 }
 
-impl Subject {
-    async fn measure(&mut self) -> Result<Measured, Failure> {
+impl StatsSource {
+    async fn measure(&mut self) -> Result<Sample, Failure> {
         let ask = pb::TaskAsk { task: self.task.clone(), what: What::Stats.into(), ..Default::default() };
         let usage = self.client.containers.ask(ask).await?.into_inner().usage.unwrap_or_default();
-        Ok(Measured { at_ms: now_ms(), usage })
+        Ok(Sample { at_ms: now_ms(), usage })
     }
 
     /// Sends measurements until the container ends, or until the client disconnects.
-    async fn follow(mut self, mut before: Measured, sender: mpsc::Sender<io::Result<Bytes>>) {
+    async fn follow(mut self, mut before: Sample, sender: mpsc::Sender<io::Result<Bytes>>) {
         loop {
             tokio::select! {
                 () = sender.closed() => return,
                 () = tokio::time::sleep(INTERVAL) => {}
             }
             let Ok(now) = self.measure().await else { return };
-            let line = format!("{}\n", self.shown(before, now));
+            let line = format!("{}\n", self.render(before, now));
             if sender.send(Ok(line.into())).await.is_err() {
                 return;
             }
@@ -71,9 +71,9 @@ impl Subject {
         }
     }
 
-    fn shown(&self, before: Measured, now: Measured) -> Json {
+    fn render(&self, before: Sample, now: Sample) -> Json {
         let usage = now.usage;
-        let time = |measured: Measured| rfc3339(measured.at_ms.saturating_mul(1_000_000));
+        let time = |measured: Sample| rfc3339(measured.at_ms.saturating_mul(1_000_000));
         let transfer = |op: &str, value: u64| json!({ "major": 0, "minor": 0, "op": op, "value": value });
         json!({
             "id": self.id,
@@ -111,7 +111,7 @@ impl Subject {
     }
 }
 
-/// The use of processors. Clients divide it by the time that all processors of the machine had together.
+/// CPU usage. Clients divide it by the total CPU time of the host.
 fn processors(usage: &pb::TaskUsage) -> Json {
     let count = machine::processors();
     json!({

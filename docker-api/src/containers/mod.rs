@@ -1,4 +1,4 @@
-//! The containers of this node. The node's daemon answers for them by itself, so this works on workers, and without a
+//! This node's containers. The local daemon serves these requests itself, so they work on workers and without a
 //! quorum.
 
 mod inspect;
@@ -35,7 +35,7 @@ use serde_json::{Value as Json, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The time that a container gets to stop, if neither the client nor its service says another.
+/// The stop timeout, unless the client or the service sets one.
 const GRACE: Duration = Duration::from_secs(10);
 
 /// All containers of this node.
@@ -45,7 +45,7 @@ pub(crate) struct Containers {
     /// This node's id; empty outside of a cluster.
     pub(crate) node: String,
     pub(crate) hostname: String,
-    /// The requests that this node's gateway has answered, if they were measured.
+    /// Request counts of this node's gateway, if they were requested.
     pub(crate) http: pb::HttpCounts,
 }
 
@@ -70,19 +70,19 @@ impl Containers {
         Self::request(client, pb::ListContainersRequest::default()).await
     }
 
-    /// Asks with one call for all containers and the resources that they use, without the pressure.
+    /// Lists all containers and their resource usage in one call, without pressure stall information.
     pub(crate) async fn measure(client: &mut Client) -> Result<Self, Failure> {
         let request = pb::ListContainersRequest { usage: true, without_pressure: true, ..Default::default() };
         Self::request(client, request).await
     }
 
     async fn request(client: &mut Client, request: pb::ListContainersRequest) -> Result<Self, Failure> {
-        let answer = client.containers.list_containers(request).await?.into_inner();
-        Self::read(answer)
+        let response = client.containers.list_containers(request).await?.into_inner();
+        Self::read(response)
     }
 
-    pub(crate) fn read(answer: pb::ListContainersResponse) -> Result<Self, Failure> {
-        let pb::ListContainersResponse { containers, networks, node, hostname, http } = answer;
+    pub(crate) fn read(response: pb::ListContainersResponse) -> Result<Self, Failure> {
+        let pb::ListContainersResponse { containers, networks, node, hostname, http } = response;
         let networks: Vec<Network> = checked(networks)?;
         Ok(Self {
             all: containers.into_iter().map(container).collect::<Result<_, _>>()?,
@@ -131,8 +131,8 @@ impl Containers {
         for name in names {
             let request = pb::InspectImagesRequest { names: vec![name.clone()] };
             // An ended container's image may have been removed.
-            let Ok(answer) = client.local.inspect_images(request).await else { continue };
-            let Some(details) = answer.into_inner().images.pop() else { continue };
+            let Ok(response) = client.local.inspect_images(request).await else { continue };
+            let Some(details) = response.into_inner().images.pop() else { continue };
             let config: Json = serde_json::from_slice(&details.config).unwrap_or_default();
             let pb::Image { id, size_bytes, .. } = details.image.unwrap_or_default();
             images.insert(name, Image { id, size_bytes, config: config["config"].clone() });
@@ -160,7 +160,7 @@ impl Container {
         self.task.as_ref()?.spec.containers.first()
     }
 
-    /// The most that the container may use; 0 for no limit.
+    /// The container's resource limits; 0 means unlimited.
     pub(crate) fn limits(&self) -> Resources {
         self.task.as_ref().map(|task| task.spec.resources.limits).unwrap_or_default()
     }
@@ -172,7 +172,7 @@ impl Container {
         }
     }
 
-    /// The labels of the spec, and those by which Docker's tools recognise a service's containers.
+    /// The labels of the spec, plus those by which Docker's tools recognize a service's containers.
     pub(crate) fn labels(&self, node: &str) -> BTreeMap<String, String> {
         let mut labels = self.spec().map(|spec| spec.labels.clone()).unwrap_or_default();
         let service = self.task.as_ref().map(|task| task.service.to_string()).unwrap_or_default();
@@ -184,7 +184,7 @@ impl Container {
     }
 }
 
-/// Pauses a container, or lets it go on.
+/// Pauses or unpauses a container.
 pub(crate) async fn ask(api: &Api, name: &str, what: What) -> Result<Reply, Failure> {
     let mut client = api.client().await?;
     let task = Containers::ask(&mut client).await?.find(name)?.state.task.clone();
@@ -200,8 +200,8 @@ pub(crate) async fn kill(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
     let containers = Containers::ask(&mut client).await?;
     let container = containers.find(name)?;
     if !container.runs() {
-        let words = format!("cannot kill container: {name}: container {} is not running", container.id);
-        return Err(Failure::new(StatusCode::CONFLICT, words));
+        let message = format!("cannot kill container: {name}: container {} is not running", container.id);
+        return Err(Failure::new(StatusCode::CONFLICT, message));
     }
     let task = container.state.task.clone();
     let ask = pb::TaskAsk { task, what: What::Kill.into(), signal, ..Default::default() };
@@ -209,16 +209,16 @@ pub(crate) async fn kill(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
     Ok(Reply::empty(StatusCode::NO_CONTENT))
 }
 
-/// Says that a container runs, or why it cannot be started.
+/// Responds with 304 if the container is running, and otherwise explains why it cannot be started.
 pub(crate) async fn start(api: &Api, name: &str) -> Result<Reply, Failure> {
     let containers = Containers::ask(&mut api.client().await?).await?;
     if containers.find(name)?.runs() {
         return Ok(Reply::empty(StatusCode::NOT_MODIFIED));
     }
-    let words = format!(
-        "container {name} is not started again: its service has a new one in its place, if it needs one"
+    let message = format!(
+        "cannot start container {name}: stopped containers are not restarted; the service replaces them as needed"
     );
-    Err(Failure::new(StatusCode::CONFLICT, words))
+    Err(Failure::new(StatusCode::CONFLICT, message))
 }
 
 /// Stops a container, which its service then replaces.
@@ -243,14 +243,14 @@ pub(crate) async fn stop(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
     if !container.runs() {
         return Ok(Reply::empty(StatusCode::NOT_MODIFIED));
     }
-    let usual = container.spec().map_or(GRACE, |spec| spec.stop_grace);
+    let default = container.spec().map_or(GRACE, |spec| spec.stop_grace);
     let grace = match call.query("t") {
-        "" => usual,
+        "" => default,
         // As in Docker, a negative number waits for as long as it takes.
         text if text.starts_with('-') => Duration::from_secs(u32::MAX.into()),
         text => {
             let seconds =
-                text.parse().map_err(|_| Failure::invalid(format!("invalid time to stop: {text}")))?;
+                text.parse().map_err(|_| Failure::invalid(format!("invalid stop timeout: {text}")))?;
             Duration::from_secs(seconds)
         }
     };
@@ -266,7 +266,7 @@ pub(crate) async fn remove(api: &Api, name: &str) -> Result<Reply, Failure> {
     refuse()
 }
 
-/// Removes nothing: ended containers stay for as long as the managers remember their tasks.
+/// Removes nothing: exited containers are retained as long as their tasks are in the task history.
 pub(crate) fn prune() -> Reply {
     Reply::json(&json!({ "ContainersDeleted": [], "SpaceReclaimed": 0 }))
 }

@@ -72,10 +72,10 @@ impl Ports {
     /// The ports in the details of a container, by names such as `80/tcp`.
     pub(super) fn by_name(&self) -> Json {
         let port = |((target, protocol), published): (&(u32, String), &Vec<Binding>)| {
-            let place =
+            let binding =
                 |(address, port): &Binding| json!({ "HostIp": address, "HostPort": port.to_string() });
-            let places: Vec<Json> = published.iter().map(place).collect();
-            (format!("{target}/{protocol}"), if places.is_empty() { Json::Null } else { places.into() })
+            let bindings: Vec<Json> = published.iter().map(binding).collect();
+            (format!("{target}/{protocol}"), if bindings.is_empty() { Json::Null } else { bindings.into() })
         };
         Json::Object(self.0.iter().map(port).collect())
     }

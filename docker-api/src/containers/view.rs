@@ -63,9 +63,9 @@ impl View<'_> {
 
     /// The container's addresses, by the names of their networks.
     pub(super) fn networks(&self, container: &Container) -> Json {
-        let shown = container.networks(self.containers).into_iter().map(|(id, name, address)| {
+        let rendered = container.networks(self.containers).into_iter().map(|(id, name, address)| {
             let network = self.containers.networks.values().find(|network| network.id.to_string() == id);
-            let place = json!({
+            let endpoint = json!({
                 "IPAMConfig": { "IPv4Address": address },
                 "Links": null,
                 "Aliases": null,
@@ -80,45 +80,45 @@ impl View<'_> {
                 "GlobalIPv6PrefixLen": 0,
                 "MacAddress": "",
             });
-            (name, place)
+            (name, endpoint)
         });
-        let mut shown: Map<String, Json> = shown.collect();
+        let mut rendered: Map<String, Json> = rendered.collect();
         if container.network_mode() == "host" {
-            shown.insert("host".into(), json!({ "NetworkID": "host" }));
+            rendered.insert("host".into(), json!({ "NetworkID": "host" }));
         }
-        Json::Object(shown)
+        Json::Object(rendered)
     }
 
     pub(super) fn mounts(&self, container: &Container) -> Json {
         let Some((task, spec)) = container.task.as_ref().zip(container.spec()) else { return json!([]) };
-        let words = Placeholders::new(task, &self.containers.node, &self.containers.hostname);
-        spec.mounts.iter().map(|mount| mounted(mount, &words)).collect()
+        let placeholders = Placeholders::new(task, &self.containers.node, &self.containers.hostname);
+        spec.mounts.iter().map(|mount| mounted(mount, &placeholders)).collect()
     }
 
     /// The container's variables: those of its image, then those of its spec.
     pub(super) fn env(&self, container: &Container) -> Vec<String> {
         let image = self.image(container).map(|image| texts(&image.config["Env"])).unwrap_or_default();
         let Some((task, spec)) = container.task.as_ref().zip(container.spec()) else { return image };
-        let words = Placeholders::new(task, &self.containers.node, &self.containers.hostname);
+        let placeholders = Placeholders::new(task, &self.containers.node, &self.containers.hostname);
         let is_own = |line: &String| {
             let name = line.split('=').next().unwrap_or_default();
             spec.env.iter().any(|variable| variable.name == name)
         };
         let own =
-            spec.env.iter().map(|variable| format!("{}={}", variable.name, words.fill(&variable.value)));
+            spec.env.iter().map(|variable| format!("{}={}", variable.name, placeholders.fill(&variable.value)));
         image.into_iter().filter(|line| !is_own(line)).chain(own).collect()
     }
 }
 
 /// A program and its arguments as Docker lists them: an argument with spaces is in quotes.
-fn line(words: &[String]) -> String {
+fn line(args: &[String]) -> String {
     let quoted = |(at, word): (usize, &String)| {
         if at > 0 && word.contains(' ') { format!("'{word}'") } else { word.clone() }
     };
-    words.iter().enumerate().map(quoted).collect::<Vec<_>>().join(" ")
+    args.iter().enumerate().map(quoted).collect::<Vec<_>>().join(" ")
 }
 
-fn mounted(mount: &Mount, words: &Placeholders<'_>) -> Json {
+fn mounted(mount: &Mount, placeholders: &Placeholders<'_>) -> Json {
     let (kind, source, read_only, propagation) = match mount {
         Mount::Bind { source, read_only, propagation, .. } => {
             let propagation = match propagation {
@@ -131,19 +131,19 @@ fn mounted(mount: &Mount, words: &Placeholders<'_>) -> Json {
         Mount::Volume { source, read_only, .. } => ("volume", source.as_str(), *read_only, ""),
         Mount::Tmpfs { .. } => ("tmpfs", "", false, ""),
     };
-    let mut shown = json!({
+    let mut rendered = json!({
         "Type": kind,
-        "Source": words.fill(source),
+        "Source": placeholders.fill(source),
         "Destination": mount.target(),
         "Mode": "",
         "RW": !read_only,
         "Propagation": propagation,
     });
     if kind == "volume" {
-        shown["Name"] = json!(words.fill(source));
-        shown["Driver"] = json!("local");
+        rendered["Name"] = json!(placeholders.fill(source));
+        rendered["Driver"] = json!("local");
     }
-    shown
+    rendered
 }
 
 /// The texts of a list; none if it is null.
@@ -155,12 +155,12 @@ impl Container {
     /// The ids and names of the container's networks, with its address in each.
     pub(super) fn networks(&self, containers: &Containers) -> Vec<(String, String, Ipv4Addr)> {
         let addresses = self.task.iter().flat_map(|task| &task.addresses);
-        let place = |(id, address): &(rswarm_control::NetworkId, Ipv4Addr)| {
+        let endpoint = |(id, address): &(rswarm_control::NetworkId, Ipv4Addr)| {
             let name =
                 containers.networks.get(id).map_or_else(|| id.to_string(), |network| network.name.clone());
             (id.to_string(), name, *address)
         };
-        addresses.map(place).collect()
+        addresses.map(endpoint).collect()
     }
 
     pub(super) fn network_mode(&self) -> &'static str {
@@ -277,21 +277,21 @@ mod tests {
     fn a_container_is_listed_with_the_labels_of_its_service() {
         let containers = containers();
         let view = View { containers: &containers, images: &BTreeMap::new() };
-        let shown = view.listed(&containers.all[0]);
-        let labels = &shown["Labels"];
+        let rendered = view.listed(&containers.all[0]);
+        let labels = &rendered["Labels"];
         assert_eq!(labels["com.docker.swarm.service.name"], "web");
         assert_eq!(labels["com.docker.swarm.task.id"], TaskId(9).to_string());
         assert_eq!(labels["com.docker.stack.namespace"], "shop");
-        assert_eq!((&shown["State"], &shown["Command"]), (&json!("running"), &json!("sleep 9")));
-        let place = &shown["NetworkSettings"]["Networks"]["front"];
-        assert_eq!((&place["IPAddress"], &place["IPPrefixLen"]), (&json!("10.0.1.7"), &json!(24)));
+        assert_eq!((&rendered["State"], &rendered["Command"]), (&json!("running"), &json!("sleep 9")));
+        let endpoint = &rendered["NetworkSettings"]["Networks"]["front"];
+        assert_eq!((&endpoint["IPAddress"], &endpoint["IPPrefixLen"]), (&json!("10.0.1.7"), &json!(24)));
         assert_eq!(containers.all[0].status_text(1_795_216_036_000), "Up 9 seconds (healthy)");
     }
 
     #[test]
     fn an_argument_with_spaces_is_listed_in_quotes() {
-        let words = ["/bin/my shell", "-c", "echo hello"].map(str::to_owned);
-        assert_eq!(line(&words), "/bin/my shell -c 'echo hello'");
+        let args = ["/bin/my shell", "-c", "echo hello"].map(str::to_owned);
+        assert_eq!(line(&args), "/bin/my shell -c 'echo hello'");
         assert_eq!(line(&[]), "");
     }
 

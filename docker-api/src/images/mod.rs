@@ -13,19 +13,19 @@ pub(crate) use view::{Image, for_version, layers_bytes};
 
 const FILTERS: [&str; 6] = ["before", "dangling", "label", "reference", "since", "until"];
 
-/// The words with which Docker refuses what has to do with making images.
+/// The error message for requests to build or import images.
 const NO_BUILDS: &str =
-    "rswarm builds no images: build them elsewhere, and push them, or load them with `rswarm image load`";
+    "rswarm does not build images: build them elsewhere, then push them or load them with `rswarm image load`";
 
 /// The images with these names. If one is missing, that is an error.
 async fn details(client: &mut Client, names: Vec<String>) -> Result<Vec<Image>, Failure> {
     let named = names.join(", ");
-    let answer = client.local.inspect_images(pb::InspectImagesRequest { names }).await;
-    let answer = answer.map_err(Failure::from).map_err(|failure| match failure.status {
+    let response = client.local.inspect_images(pb::InspectImagesRequest { names }).await;
+    let response = response.map_err(Failure::from).map_err(|failure| match failure.status {
         StatusCode::BAD_REQUEST => Failure::new(StatusCode::NOT_FOUND, format!("No such image: {named}")),
         _ => failure,
     })?;
-    Ok(answer.into_inner().images.into_iter().map(Image::from).collect())
+    Ok(response.into_inner().images.into_iter().map(Image::from).collect())
 }
 
 async fn one(client: &mut Client, name: &str) -> Result<Image, Failure> {
@@ -101,7 +101,7 @@ pub(crate) async fn remove(api: &Api, call: &Call, name: &str) -> Result<Reply, 
     one(&mut client, name).await?;
     let request = pb::RemoveImageRequest { reference: name.to_owned(), force: call.flag("force") };
     let removed = client.local.remove_image(request).await.map_err(Failure::from);
-    // The image is there, so something else keeps it.
+    // The image exists, so it must be in use.
     let removed = removed.map_err(|failure| match failure.status {
         StatusCode::BAD_REQUEST => Failure::new(StatusCode::CONFLICT, failure.words),
         _ => failure,
@@ -145,18 +145,18 @@ pub(crate) fn prune_builds() -> Reply {
 pub(crate) async fn distribution(api: &Api, name: &str) -> Result<Reply, Failure> {
     let request = pb::LookUpRequest { name: name.to_owned() };
     let mut client = api.client().await?;
-    let answer = match client.insight.look_up_image(request.clone()).await {
-        Ok(answer) => answer.into_inner(),
+    let response = match client.insight.look_up_image(request.clone()).await {
+        Ok(response) => response.into_inner(),
         // Workers, and managers without a leader, ask the registry by themselves.
         Err(_) => client.registries.look_up(request).await?.into_inner(),
     };
-    if !answer.why.is_empty() {
-        return Err(Failure::new(StatusCode::NOT_FOUND, answer.why));
+    if !response.why.is_empty() {
+        return Err(Failure::new(StatusCode::NOT_FOUND, response.why));
     }
     let platform = |platform: &pb::Platform| json!({ "architecture": platform.arch, "os": platform.os });
     Ok(Reply::json(&json!({
-        "Descriptor": { "digest": answer.digest },
-        "Platforms": answer.platforms.iter().map(platform).collect::<Vec<_>>(),
+        "Descriptor": { "digest": response.digest },
+        "Platforms": response.platforms.iter().map(platform).collect::<Vec<_>>(),
     })))
 }
 

@@ -10,11 +10,11 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-/// Pieces that may wait for a slow client.
-const AHEAD: usize = 16;
+/// The number of chunks buffered for a slow client.
+const CHANNEL_CAPACITY: usize = 16;
 
-/// The words for the end of a transfer.
-type Last = fn(&pb::ImageProgress) -> Vec<Json>;
+/// Builds the final progress messages of a transfer.
+type FinalLines = fn(&pb::ImageProgress) -> Vec<Json>;
 
 pub(crate) async fn pull(api: &Api, call: &Call) -> Result<Reply, Failure> {
     if !call.query("fromSrc").is_empty() {
@@ -39,9 +39,9 @@ pub(crate) async fn push(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
     let first = json!({ "status": format!("The push refers to repository [{name}]") });
     Ok(follow(first, steps, |last| {
         let (_, tag) = repository_and_tag(&last.reference);
-        let told = json!({ "status": format!("{tag}: digest: {} size: {}", last.digest, last.total) });
+        let progress_lines = json!({ "status": format!("{tag}: digest: {} size: {}", last.digest, last.total) });
         let aux = json!({ "aux": { "Tag": tag, "Digest": last.digest, "Size": last.total } });
-        vec![told, aux]
+        vec![progress_lines, aux]
     }))
 }
 
@@ -52,8 +52,8 @@ fn credentials(call: &Call) -> Result<Bytes, Failure> {
 }
 
 /// Sends the steps of a transfer as they come, one object a line.
-fn follow(first: Json, mut steps: Streaming<pb::ImageProgress>, last: Last) -> Reply {
-    let (sender, receiver) = mpsc::channel::<io::Result<Bytes>>(AHEAD);
+fn follow(first: Json, mut steps: Streaming<pb::ImageProgress>, last: FinalLines) -> Reply {
+    let (sender, receiver) = mpsc::channel::<io::Result<Bytes>>(CHANNEL_CAPACITY);
     tokio::spawn(async move {
         let mut lines = vec![first];
         let mut ended = false;
@@ -70,14 +70,14 @@ fn follow(first: Json, mut steps: Streaming<pb::ImageProgress>, last: Last) -> R
                 () = sender.closed() => return,
                 step = steps.message() => step,
             };
-            (lines, ended) = told(step, last);
+            (lines, ended) = progress_lines(step, last);
         }
     });
     Reply::stream("application/json", receiver)
 }
 
 /// The lines for a step, and whether it is the last.
-fn told(step: Result<Option<pb::ImageProgress>, Status>, last: Last) -> (Vec<Json>, bool) {
+fn progress_lines(step: Result<Option<pb::ImageProgress>, Status>, last: FinalLines) -> (Vec<Json>, bool) {
     match step {
         Ok(Some(step)) if !step.digest.is_empty() => (last(&step), true),
         Ok(Some(step)) => {
@@ -97,8 +97,8 @@ fn error_line(failure: &Failure) -> Json {
 }
 
 pub(crate) async fn load(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
-    let mut body = call.body().ok_or_else(|| Failure::invalid("there is no archive"))?;
-    let (sender, chunks) = mpsc::channel(AHEAD);
+    let mut body = call.body().ok_or_else(|| Failure::invalid("the request body must be a tar archive"))?;
+    let (sender, chunks) = mpsc::channel(CHANNEL_CAPACITY);
     let feeder = tokio::spawn(async move {
         while let Some(data) = body.next().await? {
             if sender.send(pb::LoadImageChunk { data }).await.is_err() {
@@ -122,7 +122,7 @@ pub(crate) async fn load(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
         Err(failure) => return Err(failure),
     };
     let (sender, receiver) = mpsc::channel(1);
-    // There is room for it, and the receiver is here.
+    // Cannot fail: the channel is empty and the receiver is alive.
     let _ = sender.send(Ok(lines.into())).await;
     Ok(Reply::stream("application/json", receiver))
 }
@@ -133,7 +133,7 @@ pub(crate) async fn save(api: &Api, names: Vec<String>) -> Result<Reply, Failure
     super::details(&mut client, names.clone()).await?;
     let mut chunks = client.local.save_images(pb::SaveImagesRequest { names }).await?.into_inner();
     let first = chunks.message().await?;
-    let (sender, receiver) = mpsc::channel::<io::Result<Bytes>>(AHEAD);
+    let (sender, receiver) = mpsc::channel::<io::Result<Bytes>>(CHANNEL_CAPACITY);
     tokio::spawn(async move {
         let mut chunk: Result<_, Status> = Ok(first);
         loop {
@@ -168,14 +168,14 @@ mod tests {
             total: 9,
             ..Default::default()
         };
-        let last: Last = |last| vec![json!(last.digest)];
-        let told = |step| told(step, last);
+        let last: FinalLines = |last| vec![json!(last.digest)];
+        let progress_lines = |step| progress_lines(step, last);
         let line =
             json!({ "status": "Downloading", "progressDetail": { "current": 3, "total": 9 }, "id": "ab" });
-        assert_eq!(told(Ok(Some(step.clone()))), (vec![line], false));
+        assert_eq!(progress_lines(Ok(Some(step.clone()))), (vec![line], false));
         let end = pb::ImageProgress { digest: "sha256:cd".into(), ..step };
-        assert_eq!(told(Ok(Some(end))), (vec![json!("sha256:cd")], true));
-        let (lines, ended) = told(Err(Status::failed_precondition("no such image")));
+        assert_eq!(progress_lines(Ok(Some(end))), (vec![json!("sha256:cd")], true));
+        let (lines, ended) = progress_lines(Err(Status::failed_precondition("no such image")));
         assert_eq!((lines[0]["errorDetail"]["message"].as_str(), ended), (Some("no such image"), true));
     }
 }

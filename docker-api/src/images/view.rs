@@ -81,7 +81,7 @@ impl Image {
     pub(super) fn history(&self) -> Json {
         let mut sizes = self.details.layers.iter().map(|layer| layer.size_bytes);
         let steps = self.config["history"].as_array().into_iter().flatten();
-        let mut shown: Vec<Json> = steps
+        let mut rendered: Vec<Json> = steps
             .map(|step| {
                 let is_empty = step["empty_layer"] == true;
                 let created = step["created"].as_str().and_then(|text| parse_moment(text, 0).ok());
@@ -95,22 +95,22 @@ impl Image {
                 })
             })
             .collect();
-        shown.reverse();
+        rendered.reverse();
         // Only the result of the last step still has an id and names.
-        if let Some(last) = shown.first_mut() {
+        if let Some(last) = rendered.first_mut() {
             last["Id"] = json!(self.id());
             last["Tags"] = json!(self.references());
         }
-        Json::Array(shown)
+        Json::Array(rendered)
     }
 }
 
 /// An image for a client that speaks this version of the API: older ones read its size from a second field.
-pub(crate) fn for_version(mut shown: Json, version: (u32, u32)) -> Json {
+pub(crate) fn for_version(mut rendered: Json, version: (u32, u32)) -> Json {
     if version < (1, 44) {
-        shown["VirtualSize"] = shown["Size"].clone();
+        rendered["VirtualSize"] = rendered["Size"].clone();
     }
-    shown
+    rendered
 }
 
 /// The space that the layers of these images take together.

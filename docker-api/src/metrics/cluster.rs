@@ -1,4 +1,4 @@
-//! The metrics of the cluster. Only its leader gives those of services, so that sums over all nodes count nothing twice.
+//! Cluster metrics. Only the leader exports those of services, so that sums over all nodes count nothing twice.
 
 use super::text::{Kind, Labels, Text};
 use rswarm_control::lack;
@@ -47,10 +47,10 @@ pub(super) fn add_member(text: &mut Text, status: &pb::StatusResponse, hostname:
     }
     let leads = f64::from(u8::from(leads(status)));
     for (name, help, value) in [
-        ("swarm_manager_leader", "Whether this manager leads.", leads),
-        ("rswarm_raft_leader", "Whether this manager leads.", leads),
-        ("rswarm_raft_term", "The term of the leader.", status.term as f64),
-        ("rswarm_raft_applied_index", "The last applied entry of the log.", status.applied as f64),
+        ("swarm_manager_leader", "Whether this manager is the leader.", leads),
+        ("rswarm_raft_leader", "Whether this manager is the leader.", leads),
+        ("rswarm_raft_term", "Current Raft term.", status.term as f64),
+        ("rswarm_raft_applied_index", "Index of the last applied Raft log entry.", status.applied as f64),
     ] {
         text.add_one(Kind::Gauge, name, help, value);
     }
@@ -112,7 +112,7 @@ impl Cluster {
             }
             (labels, waits_ms as f64 / 1e3)
         });
-        let help = "Age of the oldest task that has no node.";
+        let help = "Age of the oldest unscheduled task.";
         text.add(Kind::Gauge, "rswarm_service_waiting_seconds", help, waits);
         let updates = self.services().map(|(name, service, _)| {
             let state =
@@ -127,7 +127,7 @@ impl Cluster {
             *states.entry(observed_word(task.observed())).or_default() += 1;
         }
         let states = states.into_iter().map(|(state, count)| (Labels::one("state", state), f64::from(count)));
-        text.add(Kind::Untyped, "swarm_manager_tasks_total", "Tasks by state, with ended ones.", states);
+        text.add(Kind::Untyped, "swarm_manager_tasks_total", "Tasks by state, including stopped ones.", states);
     }
 
     fn add_nodes(&self, text: &mut Text) {
@@ -136,8 +136,8 @@ impl Cluster {
             let is_up = node.status() == NodeStatus::Ready;
             (Labels::one("node", &node.hostname).with("node_id", &node.id), f64::from(u8::from(is_up)))
         });
-        text.add(Kind::Gauge, "rswarm_node_up", "Whether the managers hear from each node.", up);
-        // Docker's words.
+        text.add(Kind::Gauge, "rswarm_node_up", "Whether each node is ready.", up);
+        // Docker's state names.
         let states: [(&str, &[NodeStatus]); 4] = [
             ("ready", &[NodeStatus::Ready]),
             ("down", &[NodeStatus::Down, NodeStatus::Left]),

@@ -18,7 +18,7 @@ const LABELS: [&str; 6] = [
     "com.docker.swarm.task.name",
 ];
 
-/// The length of the periods in which a limit of processors is enforced, in microseconds.
+/// The CFS period over which a CPU limit is enforced, in microseconds.
 const PERIOD_US: u64 = 100_000;
 
 /// A metric: its type, its name, its description, and its value.
@@ -26,28 +26,28 @@ type Metric = (Kind, &'static str, &'static str, fn(&pb::TaskUsage) -> f64);
 
 /// The metrics of each container, and of the whole machine, whose `id` is `/`.
 const METRICS: [Metric; 17] = [
-    (Counter, "container_cpu_usage_seconds_total", "Processor time used.", |of| seconds(of.cpu_ns)),
-    (Counter, "container_cpu_user_seconds_total", "Processor time of the programs.", |of| {
+    (Counter, "container_cpu_usage_seconds_total", "CPU time consumed.", |of| seconds(of.cpu_ns)),
+    (Counter, "container_cpu_user_seconds_total", "User CPU time consumed.", |of| {
         seconds(of.user_cpu_ns)
     }),
-    (Counter, "container_cpu_system_seconds_total", "Processor time of the kernel.", |of| {
+    (Counter, "container_cpu_system_seconds_total", "System CPU time consumed.", |of| {
         seconds(of.system_cpu_ns)
     }),
-    (Counter, "container_cpu_cfs_periods_total", "Periods of the processor limit.", |of| of.periods as f64),
+    (Counter, "container_cpu_cfs_periods_total", "Elapsed CFS periods.", |of| of.periods as f64),
     (Counter, "container_cpu_cfs_throttled_periods_total", "Throttled periods.", |of| {
         of.throttled_periods as f64
     }),
     (Counter, "container_cpu_cfs_throttled_seconds_total", "Throttled time.", |of| seconds(of.throttled_ns)),
-    (Gauge, "container_memory_usage_bytes", "Memory with the page cache.", |of| of.charged_bytes as f64),
+    (Gauge, "container_memory_usage_bytes", "Memory usage, including cache.", |of| of.charged_bytes as f64),
     (Gauge, "container_memory_working_set_bytes", "Memory that cannot be reclaimed at once.", |of| {
         of.memory_bytes as f64
     }),
-    (Gauge, "container_memory_rss", "Bytes of memory that belong to no file.", |of| {
+    (Gauge, "container_memory_rss", "Anonymous memory in bytes.", |of| {
         of.anonymous_bytes as f64
     }),
     (Gauge, "container_memory_cache", "Bytes of the page cache.", |of| of.cache_bytes as f64),
-    (Gauge, "container_memory_swap", "Bytes of memory moved to a disk.", |of| of.swap_bytes as f64),
-    (Counter, "container_oom_events_total", "Processes killed for lack of memory.", |of| of.oom_kills as f64),
+    (Gauge, "container_memory_swap", "Swap usage in bytes.", |of| of.swap_bytes as f64),
+    (Counter, "container_oom_events_total", "Processes killed by the OOM killer.", |of| of.oom_kills as f64),
     (Gauge, "container_threads", "Processes and threads.", |of| of.pids as f64),
     (Counter, "container_fs_reads_total", "Reads from disks.", |of| of.reads as f64),
     (Counter, "container_fs_writes_total", "Writes to disks.", |of| of.writes as f64),
@@ -119,13 +119,13 @@ pub(super) fn add(text: &mut Text, containers: &Containers, machine: &Machine, n
     text.add(
         Gauge,
         "container_spec_cpu_quota",
-        "Microseconds of processor time in each period; 0 for no limit.",
+        "CPU quota per period in microseconds; 0 for no limit.",
         each(|container| (container.limits().nano_cpus / (1_000_000_000 / PERIOD_US)) as f64),
     );
     text.add(
         Gauge,
         "container_spec_cpu_period",
-        "Microseconds of a period of the processor limit.",
+        "CFS period in microseconds.",
         each(|_| PERIOD_US as f64),
     );
     let seen = running.iter().map(|(labels, ..)| (labels, (now_ms / 1000) as f64));

@@ -1,4 +1,4 @@
-//! The metrics of HTTP from outside: the requests that this node's gateway has answered.
+//! Metrics of the HTTP requests that this node's gateway has served.
 
 use super::text::{Kind, Labels, Series, Text};
 use rswarm_proto::v1 as pb;
@@ -14,14 +14,14 @@ pub(super) fn add(text: &mut Text, http: &pb::HttpCounts) {
         let classes = CLASSES.iter().zip(&count.classes).filter(|(_, requests)| **requests > 0);
         classes.map(move |(class, requests)| (labels(count).with("class", class), *requests as f64))
     });
-    let help = "Requests by service, version and class of the answer.";
+    let help = "Requests by service, version and status class.";
     text.add(Kind::Counter, "rswarm_http_requests_total", help, requests);
     let aborted = http.counts.iter().filter(|count| count.aborted > 0);
     let aborted = aborted.map(|count| (Labels::one("service", &count.service), count.aborted as f64));
     text.add(
         Kind::Counter,
         "rswarm_http_aborted_requests_total",
-        "Requests that their clients gave up.",
+        "Requests aborted by the client.",
         aborted,
     );
     let latencies = http.counts.iter().map(|count| {
@@ -33,7 +33,7 @@ pub(super) fn add(text: &mut Text, http: &pb::HttpCounts) {
             sum: count.latency_us as f64 / 1e6,
         }
     });
-    let help = "Time until answers began.";
+    let help = "Time until the response started.";
     text.add_histogram("rswarm_http_request_duration_seconds", help, latencies);
 }
 

@@ -6,11 +6,11 @@ use rswarm_proto::v1 as pb;
 use std::collections::BTreeMap;
 use std::fs::read_to_string;
 
-/// The kernel counts the time of processors in hundredths of a second.
+/// The kernel counts CPU time in hundredths of a second.
 const TICKS: f64 = 100.0;
 /// The unit of the kernel's counts of disks, whatever a disk's own.
 const SECTOR_BYTES: u64 = 512;
-/// The modes of a processor, in the kernel's order. The time of guests is a part of the first two.
+/// CPU modes, in the kernel's order. Guest time is included in the first two.
 const MODES: [&str; 8] = ["user", "nice", "system", "idle", "iowait", "irq", "softirq", "steal"];
 /// The kernel's amounts of memory that become metrics.
 const MEMORY: [&str; 9] = [
@@ -27,14 +27,14 @@ const MEMORY: [&str; 9] = [
 /// The counts of a network device, in the kernel's order for both directions.
 const TRAFFIC: [(&str, &str); 4] =
     [("bytes", "Bytes"), ("packets", "Packets"), ("errs", "Errors"), ("drop", "Dropped packets")];
-/// The place of the bytes among these counts.
+/// The index of the byte counter in this list.
 pub(super) const BYTES: usize = 0;
 
 /// The machine at one time.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Machine {
-    /// The names of the processors, and their ticks in each mode.
-    processors: Vec<(String, Vec<u64>)>,
+    /// The name of each CPU, and its ticks in each mode.
+    cpus: Vec<(String, Vec<u64>)>,
     boot_seconds: u64,
     load: Vec<f64>,
     /// Bytes by the kernel's names.
@@ -120,9 +120,9 @@ impl Machine {
     pub(super) fn read(files: Files<'_>) -> Self {
         let mut machine = Self::default();
         for line in files.stat.lines() {
-            let mut words = line.split_whitespace();
-            let name = words.next().unwrap_or_default();
-            let mut first = || words.next().and_then(|word| word.parse::<u64>().ok()).unwrap_or_default();
+            let mut fields = line.split_whitespace();
+            let name = fields.next().unwrap_or_default();
+            let mut first = || fields.next().and_then(|word| word.parse::<u64>().ok()).unwrap_or_default();
             match name {
                 "btime" => machine.boot_seconds = first(),
                 "intr" => machine.interrupts = first(),
@@ -131,7 +131,7 @@ impl Machine {
                 name => {
                     // The first line is the sum of all processors.
                     let number = name.strip_prefix("cpu").filter(|number| !number.is_empty());
-                    machine.processors.extend(number.map(|number| (number.to_owned(), numbers(words))));
+                    machine.cpus.extend(number.map(|number| (number.to_owned(), numbers(fields))));
                 }
             }
         }
@@ -161,7 +161,7 @@ impl Machine {
     /// The use of the whole machine, as if it were a container; 0 if unknown.
     pub(super) fn usage(&self) -> pb::TaskUsage {
         let time_ns = |modes: &[usize]| {
-            let each = self.processors.iter();
+            let each = self.cpus.iter();
             let ticks =
                 each.flat_map(move |(_, ticks)| modes.iter().filter_map(move |mode| ticks.get(*mode)));
             ticks.sum::<u64>().saturating_mul(10_000_000)
@@ -186,28 +186,28 @@ impl Machine {
 
     /// Adds the metrics of the machine, whose host name is `hostname`.
     pub(super) fn add(&self, text: &mut Text, hostname: &str, now_ms: u64) {
-        let (processors, memory) = (self.processors.len() as f64, self.memory("MemTotal") as f64);
+        let (cpus, memory) = (self.cpus.len() as f64, self.memory("MemTotal") as f64);
         for (name, help, value) in [
-            ("machine_cpu_cores", "Processors.", processors),
-            ("engine_daemon_engine_cpus_cpus", "Processors.", processors),
+            ("machine_cpu_cores", "Number of logical CPUs.", cpus),
+            ("engine_daemon_engine_cpus_cpus", "Number of logical CPUs.", cpus),
             ("machine_memory_bytes", "Memory.", memory),
             ("engine_daemon_engine_memory_bytes", "Memory.", memory),
         ] {
             text.add_one(Kind::Gauge, name, help, value);
         }
-        let times = self.processors.iter().flat_map(|(number, ticks)| {
+        let times = self.cpus.iter().flat_map(|(number, ticks)| {
             let labels = Labels::one("cpu", number);
             let times = MODES.into_iter().zip(ticks);
             times.map(move |(mode, ticks)| (labels.clone().with("mode", mode), *ticks as f64 / TICKS))
         });
-        text.add(Kind::Counter, "node_cpu_seconds_total", "Time of each processor by mode.", times);
+        text.add(Kind::Counter, "node_cpu_seconds_total", "Seconds each CPU spent in each mode.", times);
         for (minutes, load) in [1, 5, 15].into_iter().zip(&self.load) {
-            let help = format!("Processes that want to run, as a mean of {minutes} min.");
+            let help = format!("{minutes}m load average.");
             text.add_one(Kind::Gauge, &format!("node_load{minutes}"), &help, *load);
         }
         let [running, blocked] = self.processes.map(|count| count as f64);
-        text.add_one(Kind::Gauge, "node_procs_running", "Processes that run.", running);
-        text.add_one(Kind::Gauge, "node_procs_blocked", "Processes that wait for a disk.", blocked);
+        text.add_one(Kind::Gauge, "node_procs_running", "Runnable processes.", running);
+        text.add_one(Kind::Gauge, "node_procs_blocked", "Processes blocked on I/O.", blocked);
         text.add_one(Kind::Counter, "node_intr_total", "Interrupts.", self.interrupts as f64);
         let boot = self.boot_seconds as f64;
         text.add_one(Kind::Gauge, "node_boot_time_seconds", "Start time since the Unix epoch.", boot);
@@ -233,7 +233,7 @@ impl Machine {
         let amounts: [(&str, &str, Amount); 3] = [
             ("node_filesystem_size_bytes", "Size of each file system.", |system| system.size_bytes),
             ("node_filesystem_free_bytes", "Free space.", |system| system.free_bytes),
-            ("node_filesystem_avail_bytes", "Free space for other users than root.", |system| {
+            ("node_filesystem_avail_bytes", "Space available to non-root users.", |system| {
                 system.available_bytes
             }),
         ];
@@ -275,11 +275,11 @@ impl Machine {
             ("transmit", "outgoing", |device| &device.sent),
         ];
         for (direction, word, counts) in directions {
-            for (place, (count, what)) in TRAFFIC.into_iter().enumerate() {
+            for (index, (count, what)) in TRAFFIC.into_iter().enumerate() {
                 let samples = self
                     .devices
                     .iter()
-                    .map(|device| (Labels::one("device", &device.name), counts(device)[place] as f64));
+                    .map(|device| (Labels::one("device", &device.name), counts(device)[index] as f64));
                 let name = format!("node_network_{direction}_{count}_total");
                 text.add(Kind::Counter, &name, &format!("{what}, {word}."), samples);
             }
@@ -293,17 +293,17 @@ impl Disk {
     }
 }
 
-fn numbers<'a>(words: impl Iterator<Item = &'a str>) -> Vec<u64> {
-    words.map_while(|word| word.parse().ok()).collect()
+fn numbers<'a>(fields: impl Iterator<Item = &'a str>) -> Vec<u64> {
+    fields.map_while(|word| word.parse().ok()).collect()
 }
 
 /// The disks that were used, without partitions and without disks in memory or in files.
 fn disks(diskstats: &str) -> Vec<Disk> {
     let mut disks: Vec<Disk> = Vec::new();
     for line in diskstats.lines() {
-        let mut words = line.split_whitespace().skip(2);
-        let Some(name) = words.next() else { continue };
-        let counts = numbers(words);
+        let mut fields = line.split_whitespace().skip(2);
+        let Some(name) = fields.next() else { continue };
+        let counts = numbers(fields);
         let is_used = counts.iter().any(|count| *count > 0);
         let is_real = !["loop", "ram", "zram"].iter().any(|begin| name.starts_with(begin));
         // The kernel lists a disk before its partitions.
@@ -326,12 +326,12 @@ fn is_partition(name: &str, disk: &str) -> bool {
 fn mounted(mounts: &str) -> Vec<[&str; 3]> {
     let mut found: Vec<[&str; 3]> = Vec::new();
     for line in mounts.lines() {
-        let mut words = line.split(' ');
-        let (Some(device), Some(path), Some(kind)) = (words.next(), words.next(), words.next()) else {
+        let mut fields = line.split(' ');
+        let (Some(device), Some(path), Some(kind)) = (fields.next(), fields.next(), fields.next()) else {
             continue;
         };
         let is_new = found.iter().all(|[known, at, _]| *known != device && *at != path);
-        // Others may be on a network, and would not answer while that is down.
+        // Others may be network file systems, which hang while the network is down.
         if is_new && (path == "/" || device.starts_with("/dev/")) {
             found.push([device, path, kind]);
         }
@@ -376,7 +376,7 @@ mod tests {
     #[test]
     fn this_machine_has_processors_memory_and_a_root() {
         let machine = Machine::now();
-        assert!(!machine.processors.is_empty() && machine.boot_seconds > 0 && machine.load.len() == 3);
+        assert!(!machine.cpus.is_empty() && machine.boot_seconds > 0 && machine.load.len() == 3);
         assert!(machine.usage().cpu_ns > 0 && machine.usage().memory_bytes > 0);
         assert_eq!(machine.filesystems.iter().filter(|system| system.path == "/").count(), 1);
     }

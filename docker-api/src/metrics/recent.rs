@@ -1,4 +1,4 @@
-//! The last answer to a question that many clients ask, so that their number makes no difference to the cluster.
+//! Briefly caches the result of a query, so that the load on the cluster does not grow with the number of clients.
 
 use crate::failure::Failure;
 use std::sync::Arc;
@@ -6,10 +6,10 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-/// How long an answer counts as new. More frequent requests get the same one.
-const NEW_FOR: Duration = Duration::from_secs(1);
+/// How long a cached result stays fresh.
+const TTL: Duration = Duration::from_secs(1);
 
-/// The last answer, with its time.
+/// The cached result and when it was fetched.
 pub(super) struct Recent<T>(Mutex<Option<(Instant, Arc<T>)>>);
 
 impl<T> Default for Recent<T> {
@@ -19,16 +19,16 @@ impl<T> Default for Recent<T> {
 }
 
 impl<T> Recent<T> {
-    /// The last answer, or a new one. Clients that ask meanwhile wait for it.
+    /// Returns the cached result or fetches a new one. Concurrent callers wait for the same fetch.
     pub(super) async fn get(&self, ask: impl Future<Output = Result<T, Failure>>) -> Result<Arc<T>, Failure> {
         let mut last = self.0.lock().await;
-        if let Some((at, answer)) = &*last
-            && at.elapsed() < NEW_FOR
+        if let Some((at, response)) = &*last
+            && at.elapsed() < TTL
         {
-            return Ok(answer.clone());
+            return Ok(response.clone());
         }
-        let answer = Arc::new(ask.await?);
-        *last = Some((Instant::now(), answer.clone()));
-        Ok(answer)
+        let response = Arc::new(ask.await?);
+        *last = Some((Instant::now(), response.clone()));
+        Ok(response)
     }
 }

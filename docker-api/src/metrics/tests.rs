@@ -110,14 +110,14 @@ fn containers() -> Containers {
         state: pb::container::State::Exited.into(),
         ..Default::default()
     };
-    let answer = pb::ListContainersResponse {
+    let response = pb::ListContainersResponse {
         containers: vec![running, ended],
         networks: Vec::new(),
         node: "n1".into(),
         hostname: "one".into(),
         http: Some(requests()),
     };
-    Containers::read(answer).unwrap_or_else(|failure| panic!("{}", failure.words))
+    Containers::read(response).unwrap_or_else(|failure| panic!("{}", failure.words))
 }
 
 fn cluster() -> Cluster {

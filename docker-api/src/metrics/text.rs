@@ -1,6 +1,6 @@
-//! The text from which Prometheus reads metrics.
+//! The Prometheus and OpenMetrics text exposition formats.
 
-use crate::reply::{PIECE_BYTES, ROOM_BYTES};
+use crate::reply::{CHUNK_BYTES, CHUNK_CAPACITY};
 use std::borrow::Borrow;
 use std::fmt::Write as _;
 use std::mem;
@@ -23,7 +23,7 @@ impl Format {
         if accept.split(',').any(is_open) { Self::OpenMetrics } else { Self::Prometheus }
     }
 
-    /// Prometheus refuses an answer without it.
+    /// Prometheus rejects a response without a content type.
     pub(super) fn content_type(self) -> &'static str {
         match self {
             Self::Prometheus => "text/plain; version=0.0.4; charset=utf-8",
@@ -107,15 +107,15 @@ impl Labels {
 /// One series of a histogram.
 pub(super) struct Series {
     pub(super) labels: Labels,
-    /// The number of values in each group, by the group's upper bound.
+    /// The upper bound and the count of each bucket.
     pub(super) groups: Vec<(f64, u64)>,
     /// The number of all values, greater ones included.
     pub(super) count: u64,
     pub(super) sum: f64,
 }
 
-/// A text that grows by one family of metrics after the other. A long one is made in pieces, which are copied neither
-/// to grow nor to be sent.
+/// Exposition text, built one metric family at a time. Long output is split into chunks, so that neither growing nor
+/// sending it needs a copy.
 pub(super) struct Text {
     format: Format,
     part: Part,
@@ -125,7 +125,7 @@ pub(super) struct Text {
 
 impl Text {
     pub(super) fn new(format: Format, part: Part) -> Self {
-        Self { format, part, complete: Vec::new(), text: String::with_capacity(ROOM_BYTES) }
+        Self { format, part, complete: Vec::new(), text: String::with_capacity(CHUNK_CAPACITY) }
     }
 
     /// Adds all samples of a metric. A metric without samples is left out, and so is one that is not asked for.
@@ -151,8 +151,8 @@ impl Text {
         let _ = write!(self.text, "# HELP {family} {help}\n# TYPE {family} {word}\n");
         for (labels, value) in samples {
             let labels: &Labels = labels.borrow();
-            if self.text.len() >= PIECE_BYTES {
-                self.complete.push(mem::replace(&mut self.text, String::with_capacity(ROOM_BYTES)));
+            if self.text.len() >= CHUNK_BYTES {
+                self.complete.push(mem::replace(&mut self.text, String::with_capacity(CHUNK_CAPACITY)));
             }
             self.text.push_str(name);
             if !labels.0.is_empty() {
@@ -189,7 +189,7 @@ impl Text {
         self.add(kind, name, help, [(Labels::default(), value)]);
     }
 
-    /// The text in pieces.
+    /// Returns the text in chunks.
     pub(super) fn finish(mut self) -> Vec<String> {
         if self.format == Format::OpenMetrics {
             self.text.push_str("# EOF\n");
@@ -224,8 +224,8 @@ mod tests {
         let labels = Labels::one("name", &"x".repeat(100));
         text.add(Kind::Gauge, "memory", "Memory.", (0..5000).map(|number| (&labels, f64::from(number))));
         let pieces = text.finish();
-        assert!(pieces.len() > 2 && pieces.iter().all(|piece| piece.ends_with('\n')));
-        assert!(pieces.iter().all(|piece| piece.capacity() < 2 * ROOM_BYTES), "none had to grow");
+        assert!(pieces.len() > 2 && pieces.iter().all(|chunk| chunk.ends_with('\n')));
+        assert!(pieces.iter().all(|chunk| chunk.capacity() < 2 * CHUNK_CAPACITY), "none had to grow");
         assert_eq!(pieces.concat().lines().count(), 5002);
     }
 

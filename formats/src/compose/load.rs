@@ -1,5 +1,5 @@
-//! Compose files as one tree: variables, several files, `extends`, `include` and profiles are resolved. The
-//! meaning of the keys is no matter here, except where they decide how values are merged.
+//! Loads Compose files into one tree, resolving variables, multiple files, `extends`, `include` and profiles. Keys are
+//! not interpreted here, except where they decide how values are merged.
 
 mod budget;
 mod dotenv;
@@ -49,8 +49,8 @@ struct Loader<'a> {
     resolves: bool,
     needs: BTreeSet<String>,
     remarks: Vec<Remark>,
-    /// The texts of the remarks with their places.
-    told: BTreeSet<(Arc<str>, usize, String)>,
+    /// The diagnostics already reported, by location and message.
+    reported: BTreeSet<(Arc<str>, usize, String)>,
     used: Used,
     marks: Marks,
     budget: Budget,
@@ -75,7 +75,7 @@ impl<'a> Loader<'a> {
             resolves: true,
             needs: BTreeSet::new(),
             remarks: Vec::new(),
-            told: BTreeSet::new(),
+            reported: BTreeSet::new(),
             used: Used::default(),
             marks: Marks::default(),
             budget: Budget::default(),
@@ -98,7 +98,7 @@ impl<'a> Loader<'a> {
             _ if is_refused => Loading::Refused(self.remarks),
             _ if !self.needs.is_empty() => Loading::Needs(self.needs),
             None => {
-                self.refuse(&start(""), &[], "no file is named".to_owned());
+                self.refuse(&start(""), &[], "no Compose file specified".to_owned());
                 Loading::Refused(self.remarks)
             }
             Some(root) => Loading::Done(Box::new(Project {
@@ -170,13 +170,13 @@ impl<'a> Loader<'a> {
         documents.iter().all(|tree| self.is_project(tree)).then_some(documents)
     }
 
-    /// Whether the tree has the form that all Compose files have; if not, the user is told.
+    /// Whether the tree has the basic shape of a Compose file. Records an error if it does not.
     fn is_project(&mut self, tree: &Node) -> bool {
         let text = match &tree.value {
             Value::Map(_) => return self.has_services(tree.get("services")),
-            Value::Null => "the file is empty; it needs `services:` at least",
+            Value::Null => "the file is empty; it must contain at least `services:`",
             Value::Text { .. } | Value::List(_) => {
-                "this is no Compose file; such a file begins with a key such as `services:`"
+                "not a Compose file; expected a top-level key such as `services:`"
             }
         };
         self.refuse(&tree.at, &[], text.to_owned());
@@ -187,17 +187,17 @@ impl<'a> Loader<'a> {
         let Some(services) = services else { return true };
         if matches!(services.value, Value::Text { .. } | Value::List(_)) {
             let text =
-                "the services are a mapping; the name of each stands in a line of its own, with a colon";
+                "`services` must be a mapping; put each service name on its own line, followed by a colon";
             self.refuse(&services.at, &["services"], text.to_owned());
             return false;
         }
         let mut are_mappings = true;
         for (name, service) in services.entries() {
             if let Value::Text { text, .. } = &service.value {
-                let cure = hints::missing_space(text);
-                let cure =
-                    cure.unwrap_or_else(|| "its keys stand below it, indented by two spaces".to_owned());
-                let text = format!("a service is a mapping; {cure}");
+                let fix = hints::missing_space(text);
+                let fix =
+                    fix.unwrap_or_else(|| "put its keys below it, indented by two spaces".to_owned());
+                let text = format!("a service must be a mapping; {fix}");
                 self.refuse(&service.at, &["services", &name.name], text);
                 are_mappings = false;
             }
@@ -205,7 +205,7 @@ impl<'a> Loader<'a> {
                 if let Some(command) = service.get(key)
                     && command.text().is_some_and(hints::has_odd_space)
                 {
-                    let text = "a character such as a no-break space only looks like a space, and separates no words";
+                    let text = "contains a character such as a no-break space, which looks like a space but does not separate arguments";
                     self.remark(&command.at, &["services", &name.name, key], Outcome::Noted, text.to_owned());
                 }
             }
@@ -270,7 +270,7 @@ impl<'a> Loader<'a> {
         }
     }
 
-    /// A copy of a value, if there is room for it.
+    /// Copies a value, if the size budget allows it.
     fn copy(&mut self, node: &Node, from: &At) -> Option<Node> {
         match self.budget.take(Size::of(node)) {
             Ok(()) => Some(node.clone()),
@@ -292,7 +292,7 @@ impl<'a> Loader<'a> {
 
     fn remark_at(&mut self, at: &At, place: Place, outcome: Outcome, text: String) {
         // An anchor brings the same text to many places.
-        if self.told.insert((at.file.clone(), at.line, text.clone())) {
+        if self.reported.insert((at.file.clone(), at.line, text.clone())) {
             self.remarks.push(Remark { file: at.file.to_string(), line: at.line, place, outcome, text });
         }
     }

@@ -41,10 +41,10 @@ pub struct Project {
 /// The result of merging files.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Loading {
-    /// The whole.
+    /// The merged project.
     Done(Box<Project>),
     /// These files are also needed.
     Needs(BTreeSet<String>),
-    /// Why the files cannot be read, with at least one refusal.
+    /// The diagnostics, including at least one error.
     Refused(Vec<Remark>),
 }

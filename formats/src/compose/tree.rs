@@ -1,18 +1,18 @@
-//! A Compose file as a tree whose values know their places.
+//! A Compose file as a tree whose values carry their source locations.
 
 use std::fmt;
 use std::sync::Arc;
 
-/// A value with its place in a file.
+/// A value with its location in a file.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Node {
-    /// The place of the value's first character.
+    /// The location of the value's first character.
     pub at: At,
     /// The value.
     pub value: Value,
 }
 
-/// A place in a file.
+/// A location in a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct At {
     /// The file's name.
@@ -41,12 +41,12 @@ pub enum Value {
     Map(Vec<(Key, Node)>),
 }
 
-/// A key with its place.
+/// A key with its location.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Key {
     /// The key.
     pub name: String,
-    /// Its place.
+    /// Its location.
     pub at: At,
 }
 

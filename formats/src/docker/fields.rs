@@ -11,8 +11,8 @@ use std::time::Duration;
 
 /// The keys of an object that are still to be read.
 ///
-/// A value that cannot be is refused where it stands, and then counts as absent, so that one reading finds all
-/// mistakes. As in Docker, null and an absent key mean the same; only [`Fields::kept`] tells them apart.
+/// An invalid value is reported at its field path and then treated as absent, so that one pass finds all errors.
+/// As in Docker, null and an absent key mean the same; only [`Fields::kept`] distinguishes them.
 pub(super) struct Fields<'a> {
     place: Place,
     /// The keys as they were written, and their values, by the keys in lower case.
@@ -22,7 +22,7 @@ pub(super) struct Fields<'a> {
     remarks: &'a Remarks,
 }
 
-/// Further remarks of a kind are dropped, so that a bad text does not cause a much longer answer.
+/// Further diagnostics of a kind are dropped, so that a bad request cannot cause a much longer response.
 const NOTES_MAX: usize = 100;
 
 /// The remarks of one reading.
@@ -79,7 +79,7 @@ fn within<'a, T>(
     }
     let value = read(&mut fields);
     for (key, _) in fields.values.values().filter(|(_, value)| !is_empty(value)) {
-        fields.refuse(key, "rswarm has no such setting");
+        fields.refuse(key, "not supported by rswarm");
     }
     (value, if json.is_some_and(Json::is_object) { Json::Object(fields.taken) } else { Json::Null })
 }
@@ -91,7 +91,7 @@ impl<'a> Fields<'a> {
             Some(_) if value.is_null() => {}
             // Docker would take the last one, but the order of keys is not known here.
             Some((other, known)) if !known.is_null() && *known != value => {
-                self.refuse(key, format!("it is given twice, also as `{other}`"));
+                self.refuse(key, format!("specified twice, also as `{other}`"));
             }
             _ => drop(self.values.insert(lower, (key, value))),
         }
@@ -125,7 +125,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Remarks something harmless about a key.
+    /// Records a warning about a key.
     pub(super) fn note(&self, key: &str, text: impl Into<String>) {
         let mut noted = self.remarks.noted.borrow_mut();
         if noted.len() < NOTES_MAX {
@@ -174,7 +174,7 @@ impl<'a> Fields<'a> {
 
     /// A text; nothing if it is empty.
     pub(super) fn text(&mut self, key: &str) -> Option<String> {
-        self.take(key, "a text", Json::as_str).filter(|text| !text.is_empty()).map(ToOwned::to_owned)
+        self.take(key, "a string", Json::as_str).filter(|text| !text.is_empty()).map(ToOwned::to_owned)
     }
 
     /// A text that a function reads; nothing if it is empty.
@@ -195,19 +195,19 @@ impl<'a> Fields<'a> {
         })
     }
 
-    /// Takes a text that may only be one of these, which all mean what happens anyway.
+    /// Accepts only one of these strings, which all match the default behavior.
     pub(super) fn only(&mut self, key: &str, all: &[&str]) {
         self.parsed(key, |text| if all.contains(&text) { Ok(()) } else { Err(unknown(text, all)) });
     }
 
-    /// Whether something is so; by default not.
+    /// A boolean, false by default.
     pub(super) fn flag(&mut self, key: &str) -> bool {
         self.take(key, "true or false", Json::as_bool).unwrap_or_default()
     }
 
     /// A whole number in the range of its type.
     pub(super) fn number<T: TryFrom<i128>>(&mut self, key: &str) -> Option<T> {
-        self.take(key, "a whole number in the possible range", |json| {
+        self.take(key, "an integer in the allowed range", |json| {
             let number = json.as_i64().map(i128::from).or_else(|| json.as_u64().map(i128::from))?;
             T::try_from(number).ok()
         })
@@ -239,7 +239,7 @@ impl<'a> Fields<'a> {
         let one = |(index, json): (usize, &Json)| {
             let value = match json.as_str() {
                 Some(text) => read(text).map_err(|error| error.to_string()),
-                None => Err(format!("{} is not a text", shown(json))),
+                None => Err(format!("{} is not a string", shown(json))),
             };
             value.map_err(|why| self.refuse_at(self.place.key(key).item(index), why)).ok()
         };
@@ -266,7 +266,7 @@ impl<'a> Fields<'a> {
         let object = self.take(key, "an object", Json::as_object);
         let one = |(name, json): (&String, &Json)| {
             if json.as_str().is_none() {
-                self.refuse_at(self.place.key(key).key(name), format!("{} is not a text", shown(json)));
+                self.refuse_at(self.place.key(key).key(name), format!("{} is not a string", shown(json)));
             }
             Some((name.clone(), json.as_str()?.to_owned()))
         };
@@ -301,7 +301,7 @@ impl<'a> Fields<'a> {
 }
 
 fn unknown(text: &str, all: &[&str]) -> String {
-    format!("`{text}` is not possible here; possible is {}", all.join(" or "))
+    format!("invalid value `{text}`; expected {}", all.join(" or "))
 }
 
 /// The beginning of a value, for a message.

@@ -37,7 +37,7 @@ pub fn parse_test(words: &[String]) -> Result<HealthTest, String> {
         ["CMD-SHELL", line] => Probe::Shell(line.to_owned()),
         ["HTTP", request] => Probe::Http(request.parse()?),
         ["TCP", port] => Probe::Tcp(port.parse().map_err(|_| format!("`{port}` is not a port"))?),
-        _ => return Err("it is neither CMD with a program, CMD-SHELL with a line, nor NONE".into()),
+        _ => return Err("expected CMD with a command, CMD-SHELL with a shell command, or NONE".into()),
     };
     Ok(HealthTest::Probe(probe))
 }

@@ -1,4 +1,4 @@
-//! Finds places in a JSON text that has already been read, to tell their lines.
+//! Finds the line numbers of field paths in JSON text that has already been parsed.
 
 use crate::note::{Place, Step};
 

@@ -68,10 +68,10 @@ impl Source<'_> {
         } else if is_service(&object) {
             self.service(object, Absent::Default, &Place::default(), declared);
         } else if object.get("IPAM").is_none() {
-            let why = "it is neither a service nor a network".to_owned();
+            let why = "expected a service or a network".to_owned();
             declared.remarks.push(self.found(&Place::default(), Outcome::Refused, why));
         } else if text("Scope") == "local" || object.get("Ingress") == Some(&Json::Bool(true)) {
-            let why = format!("the network {} is Docker's own; rswarm needs none like it", text("Name"));
+            let why = format!("skipping Docker's built-in network {}, which rswarm does not need", text("Name"));
             declared.remarks.push(self.found(&Place::default(), Outcome::Noted, why));
             if text("Name") == HOST_NETWORK {
                 names.insert(text("Id").to_owned(), HOST_NETWORK.to_owned());
@@ -191,9 +191,9 @@ mod tests {
             remarks.collect::<Vec<_>>(),
             [
                 "Applied a.json:2: [0]: service web",
-                "Noted a.json:11: [0].Spec.EndpointSpec.Ports[0].Name: ports have no names here",
-                "Refused a.json:20: [1].Spec.TaskTemplate.ContainerSpec.Runtime: rswarm has no such setting",
-                "Noted b.json:2: the network bridge is Docker's own; rswarm needs none like it",
+                "Noted a.json:11: [0].Spec.EndpointSpec.Ports[0].Name: port names are ignored",
+                "Refused a.json:20: [1].Spec.TaskTemplate.ContainerSpec.Runtime: not supported by rswarm",
+                "Noted b.json:2: skipping Docker's built-in network bridge, which rswarm does not need",
                 "Applied b.json:3: network front",
                 "Refused b.json:4: the network front is declared twice",
                 "Refused b.json:4: EOF while parsing an object at line 4 column 33",

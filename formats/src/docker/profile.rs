@@ -73,7 +73,7 @@ pub(super) fn config_files(all: &[ContentFile]) -> Vec<Struct> {
 /// The files of one kind: Docker's keys, and the version and the effect of a new one.
 fn files([id, name]: [&'static str; 2], files: &[ContentFile]) -> Vec<Struct> {
     let file = |file: &ContentFile| {
-        let place = Struct::new("ReferenceFileTarget")
+        let target = Struct::new("ReferenceFileTarget")
             .with("Name", file.shown_target())
             .with("UID", file.uid.to_string())
             .with("GID", file.gid.to_string())
@@ -84,7 +84,7 @@ fn files([id, name]: [&'static str; 2], files: &[ContentFile]) -> Vec<Struct> {
             OnChange::Nothing => "none".into(),
         };
         Struct::new("Reference")
-            .with("File", place)
+            .with("File", target)
             .with(id, file.content.to_string())
             .with(name, &file.name)
             .with("Version", file.version)

@@ -169,13 +169,13 @@ impl Value {
 
     /// Adds the value to a text, as [`Value::to_json`] writes it.
     pub fn write_json(&self, out: &mut String) {
-        self.json(out, None).expect("a string takes everything");
+        self.json(out, None).expect("writing to a String cannot fail");
     }
 
     /// The value as JSON over several lines, indented by four spaces for each level.
     pub fn to_json_pretty(&self) -> String {
         let mut text = String::new();
-        self.json(&mut text, Some(0)).expect("a string takes everything");
+        self.json(&mut text, Some(0)).expect("writing to a String cannot fail");
         text
     }
 

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 pub fn label(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').unwrap_or((text, ""));
     if key.is_empty() {
-        return Err("a label is written KEY=VALUE, for example tier=front".into());
+        return Err("a label must be KEY=VALUE, for example tier=front".into());
     }
     Ok((key.into(), value.into()))
 }

@@ -18,7 +18,7 @@ pub fn content_file(text: &str) -> Result<ContentFile, String> {
             None if part == text => file.name = part,
             _ => {
                 return Err(format!(
-                    "`{part}` means nothing here; there are source=, target=, uid=, gid=, mode= and on-change="
+                    "unknown option `{part}`; expected source=, target=, uid=, gid=, mode= or on-change="
                 ));
             }
         }
@@ -39,20 +39,20 @@ pub fn on_change(text: &str) -> Result<OnChange, String> {
         None if text == "restart" => Ok(OnChange::Restart),
         None if text == "none" => Ok(OnChange::Nothing),
         Some(("signal", name)) if signal_number(name).is_some() => Ok(OnChange::Signal(name.to_owned())),
-        Some(("signal", name)) => Err(format!("`{name}` is no signal; write signal=HUP")),
-        _ => Err(format!("`{text}` is neither restart, signal=HUP nor none")),
+        Some(("signal", name)) => Err(format!("unknown signal `{name}`; use for example signal=HUP")),
+        _ => Err(format!("invalid value `{text}`; expected restart, signal=HUP or none")),
     }
 }
 
 fn owner(text: &str) -> Result<u32, String> {
-    text.parse().map_err(|_| format!("`{text}` is not the number of a user or group"))
+    text.parse().map_err(|_| format!("`{text}` is not a numeric user or group ID"))
 }
 
 /// Permission bits in octal: `0440`, `0o440` or `440`.
 pub fn permission_bits(text: &str) -> Result<u32, String> {
     let bits = u32::from_str_radix(text.strip_prefix("0o").unwrap_or(text), 8);
     let bits = bits.ok().filter(|bits| *bits <= 0o7777);
-    bits.ok_or_else(|| format!("`{text}` are not permission bits; write them in octal, such as 0440"))
+    bits.ok_or_else(|| format!("`{text}` is not a file mode; use octal, such as 0440"))
 }
 
 #[cfg(test)]
@@ -84,12 +84,12 @@ mod tests {
         for (text, why) in [
             ("", "source= is missing"),
             ("target=/x", "source= is missing"),
-            ("a,b", "`a` means nothing here"),
-            ("source=a,colour=red", "`colour=red` means nothing here"),
-            ("source=a,mode=0888", "`0888` are not permission bits"),
-            ("source=a,uid=root", "`root` is not the number of a user"),
-            ("source=a,on-change=signal=NOPE", "`NOPE` is no signal"),
-            ("source=a,on-change=reload", "neither restart, signal=HUP nor none"),
+            ("a,b", "unknown option `a`"),
+            ("source=a,colour=red", "unknown option `colour=red`"),
+            ("source=a,mode=0888", "`0888` is not a file mode"),
+            ("source=a,uid=root", "`root` is not a numeric user"),
+            ("source=a,on-change=signal=NOPE", "unknown signal `NOPE`"),
+            ("source=a,on-change=reload", "expected restart, signal=HUP or none"),
         ] {
             let error = content_file(text).expect_err(text);
             assert!(error.contains(why), "{text}: {error}");

@@ -40,7 +40,7 @@ pub fn storage(text: &str) -> Result<u64, String> {
 
 /// A share from 0 to 1, in thousandths.
 pub fn permille(text: &str) -> Result<u16, String> {
-    let wrong = || format!("`{text}` is not a share; write a number from 0 to 1, for example 0.25");
+    let wrong = || format!("`{text}` is not a ratio; use a number from 0 to 1, for example 0.25");
     let share: f64 = text.parse().map_err(|_| wrong())?;
     if !(0.0..=1.0).contains(&share) {
         return Err(wrong());

@@ -23,7 +23,7 @@ pub fn parse_moment(text: &str, now_ms: u64) -> Result<u64, String> {
 /// the local zone is ahead of UTC at that time.
 pub fn parse_moment_in(text: &str, now_ms: u64, offset: impl Fn(u64) -> i32) -> Result<u64, String> {
     let error =
-        || format!("`{text}` is not a time; write for example 10m, 2026-11-20T23:07:07+01:00 or 1795215600");
+        || format!("`{text}` is not a time; use for example 10m, 2026-11-20T23:07:07+01:00 or 1795215600");
     if let Ok(duration) = parse_duration(text) {
         let back = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         return Ok(now_ms.saturating_sub(back));

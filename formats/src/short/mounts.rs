@@ -28,7 +28,7 @@ pub fn mount(text: &str) -> Result<Mount, String> {
             ("scope", Some(value)) => scope = self::scope(value)?,
             ("volume-driver", Some("local")) => {}
             ("volume-driver", Some(other)) => {
-                return Err(format!("there are no volumes of the driver `{other}`; there is local"));
+                return Err(format!("volume driver `{other}` is not supported; use local"));
             }
             ("volume-opt", Some(option)) => {
                 let (key, value) = super::label(option)?;
@@ -40,7 +40,7 @@ pub fn mount(text: &str) -> Result<Mount, String> {
             }
             ("bind-propagation", Some(value)) => {
                 let mode = Propagation::named(value);
-                propagation = Some(mode.ok_or("bind-propagation= is rprivate, rslave or rshared")?);
+                propagation = Some(mode.ok_or("bind-propagation= must be rprivate, rslave or rshared")?);
             }
             // The first is for machines that are not Linux, and the second is always so.
             ("consistency", Some(_)) | ("bind-recursive", Some("enabled")) => {}
@@ -48,11 +48,11 @@ pub fn mount(text: &str) -> Result<Mount, String> {
             ("tmpfs-mode", Some(value)) => mode = Some(permission_bits(value)?),
             ("tmpfs-exec", None | Some("true" | "1")) => exec = true,
             ("tmpfs-exec", Some("false" | "0")) => exec = false,
-            _ => return Err(format!("`{part}` means nothing in a mount; there are {KEYS}")),
+            _ => return Err(format!("unknown mount option `{part}`; expected one of {KEYS}")),
         }
     }
     if let Some(kind) = kind.filter(|kind| !["bind", "tmpfs", "volume"].contains(kind)) {
-        return Err(format!("there are no mounts of type={kind}; there are volume, bind and tmpfs"));
+        return Err(format!("mount type={kind} is not supported; expected volume, bind or tmpfs"));
     }
     let target = target.ok_or("target= is missing: the path in the container")?;
     absolute(&target)?;
@@ -71,7 +71,7 @@ pub fn mount(text: &str) -> Result<Mount, String> {
             // As in Docker, a volume without a name belongs to one task.
             let source = source.unwrap_or_default();
             if source.contains('/') {
-                return Err(format!("`{source}` is no name of a volume; a path needs type=bind"));
+                return Err(format!("`{source}` is not a valid volume name; a path needs type=bind"));
             }
             spec.file_system()?;
             Mount::Volume { source, target, read_only, no_copy, spec, scope, upload: None }
@@ -82,7 +82,7 @@ pub fn mount(text: &str) -> Result<Mount, String> {
             Mount::Bind { source, target, read_only, propagation: propagation.unwrap_or_default(), scope }
         }
         Some("tmpfs") if source.is_some() || read_only || scope != VolumeScope::Auto => {
-            return Err("a mount of type=tmpfs has no source and is writable".into());
+            return Err("a tmpfs mount cannot have a source or be read-only".into());
         }
         Some(_) => Mount::Tmpfs { target, size_bytes, mode, exec, gid: 0, uid: 0 },
     };
@@ -93,7 +93,7 @@ pub fn mount(text: &str) -> Result<Mount, String> {
 pub(crate) fn scope(text: &str) -> Result<VolumeScope, String> {
     let declared =
         VolumeScope::of(text).filter(|scope| matches!(scope, VolumeScope::Node | VolumeScope::Shared));
-    declared.ok_or_else(|| format!("`{}` is not a scope; there are node and shared", shown(text)))
+    declared.ok_or_else(|| format!("`{}` is not a scope; expected node or shared", shown(text)))
 }
 
 fn absolute(path: &str) -> Result<(), String> {
@@ -134,7 +134,7 @@ impl ShortMount {
                 other => {
                     let mode = Propagation::named(other);
                     let wrong = || {
-                        format!("`{}` is no option of a mount; there are ro, nocopy and rslave", shown(other))
+                        format!("unknown mount option `{}`; expected ro, nocopy or rslave", shown(other))
                     };
                     mount.propagation = mode.ok_or_else(wrong)?;
                 }
@@ -176,7 +176,7 @@ pub fn tmpfs(text: &str) -> Result<Mount, String> {
     absolute(target)?;
     let (mut size_bytes, mut mode, mut exec, mut uid, mut gid) = (None, None, false, 0, 0);
     let id = |text: &str| {
-        text.parse().map_err(|_| format!("`{}` is not the number of a user or group", shown(text)))
+        text.parse().map_err(|_| format!("`{}` is not a numeric user or group ID", shown(text)))
     };
     for option in options.split(',') {
         match option.split_once('=').unwrap_or((option, "")) {
@@ -189,7 +189,7 @@ pub fn tmpfs(text: &str) -> Result<Mount, String> {
             ("" | "rw" | "suid" | "nosuid" | "dev" | "nodev" | "noatime", "") => {}
             _ => {
                 return Err(format!(
-                    "`{}` is not possible; possible are size=, mode=, uid=, gid= and exec",
+                    "unknown tmpfs option `{}`; expected size=, mode=, uid=, gid= or exec",
                     shown(option)
                 ));
             }
@@ -267,22 +267,22 @@ mod tests {
                     volume-opt=device=:/www,\"volume-opt=o=addr=192.0.2.1,ro\"";
         assert_eq!(mount(text), Ok(shared));
         for (text, why) in [
-            ("src=db,dst=/data,volume-driver=rexray", "there is local"),
+            ("src=db,dst=/data,volume-driver=rexray", "use local"),
             ("src=db,dst=/data,volume-opt=type=nfs", "needs its type and its device"),
             ("type=bind,src=/srv,dst=/data,volume-label=a=b", "are for type=volume"),
             ("src=db,\"dst=/data", "a quote is not closed"),
             ("source=/srv,target=/data", "a path needs type=bind"),
-            ("type=npipe,source=v,target=v", "there are volume, bind and tmpfs"),
-            ("type=bind,src=/srv,dst=/data,bind-recursive=disabled", "there are type, source, target"),
+            ("type=npipe,source=v,target=v", "expected volume, bind or tmpfs"),
+            ("type=bind,src=/srv,dst=/data,bind-recursive=disabled", "one of type, source, target"),
             ("type=bind,src=/srv,dst=/data,volume-nocopy", "are for type=volume"),
             ("type=bind,target=/data", "source= is missing"),
             ("type=bind,source=/srv", "target= is missing"),
             ("type=bind,source=srv,target=/data", "not an absolute path"),
-            ("type=tmpfs,target=/t,tmpfs-mode=9", "permission bits"),
-            ("type=tmpfs,target=/t,source=/s", "has no source"),
+            ("type=tmpfs,target=/t,tmpfs-mode=9", "not a file mode"),
+            ("type=tmpfs,target=/t,source=/s", "cannot have a source"),
             ("type=bind,source=/s,target=/t,tmpfs-size=1m", "are for type=tmpfs"),
-            ("type=tmpfs,target=/t,what", "means nothing"),
-            ("type=bind,src=/s,dst=/t,bind-propagation=all", "is rprivate, rslave or rshared"),
+            ("type=tmpfs,target=/t,what", "unknown mount option"),
+            ("type=bind,src=/s,dst=/t,bind-propagation=all", "must be rprivate, rslave or rshared"),
             ("src=db,dst=/t,bind-propagation=rslave", "is for type=bind"),
         ] {
             let error = mount(text).expect_err(text);
@@ -304,7 +304,7 @@ mod tests {
             assert_eq!(volume(short), mount(long), "{short}");
         }
         for (text, why) in [
-            ("data:/data:no", "there are ro, nocopy and rslave"),
+            ("data:/data:no", "expected ro, nocopy or rslave"),
             ("a:b:c:d", "is not SOURCE:TARGET"),
             ("data:relative", "`relative` is not an absolute path"),
             ("./page:/page", "`./page` is not an absolute path of the node"),

@@ -41,7 +41,7 @@ pub(crate) fn port_pairs(published: &str, targets: &str) -> Result<Vec<(Option<u
     match (published.len(), targets.len()) {
         (_, 1) => Ok(published.map(|published| (Some(published), *targets.start())).collect()),
         (these, those) if these == those => Ok(published.map(Some).zip(targets).collect()),
-        (these, those) => Err(format!("{these} ports cannot be published for {those} ports of a container")),
+        (these, those) => Err(format!("cannot map {these} published ports to {those} container ports")),
     }
 }
 
@@ -80,7 +80,7 @@ pub fn port(text: &str) -> Result<PortSpec, String> {
         spec.protocol = protocol(named)?;
         let (published, target) = match ports.split_once(':') {
             Some((_, rest)) if rest.contains(':') => {
-                return Err("write PUBLISHED:TARGET, without an address".into());
+                return Err("expected PUBLISHED:TARGET, without an address".into());
             }
             Some((published, target)) => (Some(number(published)?), target),
             None => (None, ports),
@@ -96,15 +96,15 @@ pub fn port(text: &str) -> Result<PortSpec, String> {
             Some(("mode", "ingress")) => spec.mode = PortMode::Ingress,
             Some(("mode", "host")) => spec.mode = PortMode::Host,
             Some(("mode", value)) => {
-                return Err(format!("`{value}` is not a mode; there are ingress and host"));
+                return Err(format!("`{value}` is not a mode; expected ingress or host"));
             }
             Some(("proxy-protocol", "v2")) => spec.proxy_protocol = true,
             Some(("proxy-protocol", value)) => {
-                return Err(format!("`{value}` is no version of the PROXY protocol here; there is v2"));
+                return Err(format!("PROXY protocol version `{value}` is not supported; use v2"));
             }
             _ => {
                 return Err(format!(
-                    "`{part}` is none of published=, target=, protocol=, mode= and proxy-protocol="
+                    "unknown port option `{part}`; expected published=, target=, protocol=, mode= or proxy-protocol="
                 ));
             }
         }
@@ -117,7 +117,7 @@ pub(crate) fn protocol(text: &str) -> Result<Protocol, String> {
     match text.to_ascii_lowercase().as_str() {
         "tcp" => Ok(Protocol::Tcp),
         "udp" => Ok(Protocol::Udp),
-        _ => Err(format!("`{}` is not a protocol; there are tcp and udp", shown(text))),
+        _ => Err(format!("`{}` is not a protocol; expected tcp or udp", shown(text))),
     }
 }
 
@@ -150,10 +150,10 @@ mod tests {
         }
         assert!(port_range("80-81/udp").is_ok_and(|ports| ports[1].protocol == Protocol::Udp));
         for (text, why) in [
-            ("1-3:1-2", "3 ports cannot be published for 2"),
+            ("1-3:1-2", "cannot map 3 published ports to 2"),
             ("3-1:80", "ends before it begins"),
             ("80-x", "is not a port"),
-            ("80-81/sctp", "there are tcp and udp"),
+            ("80-81/sctp", "expected tcp or udp"),
             ("localhost:80:80", "`localhost` is not an IP address"),
         ] {
             let error = port_range(text).expect_err(text);
@@ -188,12 +188,12 @@ mod tests {
         for (text, why) in [
             ("", "is not a port"),
             ("0:80", "is not a port"),
-            ("80/sctp", "there are tcp and udp"),
+            ("80/sctp", "expected tcp or udp"),
             ("127.0.0.1:80:80", "without an address"),
             ("published=80", "target= is missing"),
-            ("target=80,mode=dns", "there are ingress and host"),
-            ("target=80,x=1", "is none of"),
-            ("target=80,proxy-protocol=v1", "there is v2"),
+            ("target=80,mode=dns", "expected ingress or host"),
+            ("target=80,x=1", "unknown port option"),
+            ("target=80,proxy-protocol=v1", "use v2"),
             ("99999", "is not a port"),
         ] {
             let error = port(text).expect_err(text);

@@ -1,4 +1,4 @@
-// Lets the browser in, follows the cluster, and draws the screen that the address names.
+// Signs the browser in, follows the cluster, and draws the screen that the URL selects.
 import { board, follow } from './board.js';
 import { deploy } from './deploy.js';
 import { draw, h } from './draw.js';
@@ -33,7 +33,7 @@ function show() {
   last = { address, screen };
   document.body.className = screen === logs && rest[0] ? 'log' : '';
   if (!board.cluster && screen !== logs) {
-    draw(main, [h('p', {}, 'Reading the cluster …')]);
+    draw(main, [h('p', {}, 'Loading…')]);
     return;
   }
   const { title, content, after } = screen(rest.join('/'), later);
@@ -60,11 +60,11 @@ function later() {
 
 function head() {
   const { trouble, behind_s: behind, leader, leaderless_since_ms: since, node, version } = board.cluster || {};
-  const [kind, words] = !connected ? ['lost', 'The connection to `rswarm ui` is lost: this is the last known state.']
-    : trouble ? ['silent', `The cluster does not answer: ${trouble}.`]
-      : since ? ['leaderless', `No leader for ${lasting(clock() - since)}: nothing can be changed, and all tasks go on.`]
-        : behind ? ['old', `This is ${behind} s old.`]
-          : ['good', `${node}, led by ${leader || 'nobody'} · rswarm ${version}`];
+  const [kind, words] = !connected ? ['lost', 'Lost connection to `rswarm ui`. Showing the last known state.']
+    : trouble ? ['silent', `Cluster unavailable: ${trouble}.`]
+      : since ? ['leaderless', `No leader for ${lasting(clock() - since)}: the cluster is read-only, and tasks keep running.`]
+        : behind ? ['old', `Data is ${behind} s old.`]
+          : ['good', `${node} · leader: ${leader || 'none'} · rswarm ${version}`];
   draw(state, [words]);
   // Another state and new problems are read out, but not those that were there when the page was opened.
   if (announced && kind !== shown) draw(news, [words]);
@@ -79,7 +79,7 @@ async function enter() {
   const word = location.hash.match(/^#enter=(\w+)/)?.[1];
   if (word) {
     history.replaceState(null, '', '/');
-    // If the word was used before, this browser may have the cookie still.
+    // If the token was already used, this browser may still have the cookie.
     await fetch('/enter', { method: 'POST', body: word });
   }
   const answer = await fetch('/session');
@@ -88,7 +88,7 @@ async function enter() {
 }
 
 function refused(error) {
-  draw(main, [h('h1', {}, 'This page is closed'), h('p', {}, error.message)]);
+  draw(main, [h('h1', {}, 'Session unavailable'), h('p', {}, error.message)]);
 }
 
 try {
@@ -106,7 +106,7 @@ try {
     if (isRefused) enter().then(again, refused);
   });
   show();
-  // Ages grow without news from the server.
+  // Ages change even without updates from the server.
   setInterval(() => document.hidden || later(), 10_000);
 } catch (error) {
   refused(error);

@@ -1,4 +1,4 @@
-// The use of processors and memory in the last hour or day: a line for each task, or one for a node.
+// CPU and memory usage over the last hour or day: a line for each task, or one for a node.
 import { board } from './board.js';
 import { h } from './draw.js';
 import { bytes, clock } from './words.js';
@@ -42,7 +42,7 @@ function chart(title, name, write, count) {
   const most = all.reduce((most, one) => Math.max(most, ...one[name]), 1);
   const now = all.reduce((sum, one) => sum + (one[name].at(-1) || 0), 0);
   const some = count > TASKS_MAX ? ` of ${TASKS_MAX} of ${count} tasks` : '';
-  const words = `${title}${some}: ${write(now)} now; at most ${write(most)}${last.series.length > 1 ? ' for one task' : ''} in the last ${isDay ? 'day' : 'hour'}`;
+  const words = `${title}${some}: ${write(now)} now; peak ${write(most)}${last.series.length > 1 ? ' for one task' : ''} in the last ${isDay ? 'day' : 'hour'}`;
   return h('figure', {},
     h('figcaption', {}, words),
     h('svg', { xmlns: SVG, viewBox: `0 0 ${WIDTH} ${HEIGHT}`, role: 'img', 'aria-label': words }, all.map((one, index) =>
@@ -61,6 +61,6 @@ export function charts(id, tasks, later) {
   };
   return h('div', { class: 'charts' },
     h('p', { class: 'buttons' }, h('button', { type: 'button', 'aria-pressed': String(isDay), onclick: turn }, 'Last day')),
-    chart('Processors', 'milli_cpus', (value) => `${+(value / 1000).toFixed(2)}`, tasks.length),
+    chart('CPU', 'milli_cpus', (value) => `${+(value / 1000).toFixed(2)}`, tasks.length),
     chart('Memory', 'memory_kib', (value) => bytes(value * 1024), tasks.length));
 }

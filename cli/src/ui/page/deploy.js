@@ -5,7 +5,7 @@ import { board } from './board.js';
 import { part } from './part.js';
 
 const draft = { name: '', text: '', prune: false };
-// The answer to the last request: a plan, a result, or an error.
+// The response to the last request: a plan, a result, or an error.
 let told = {};
 
 async function ask(path, content, later) {
@@ -29,25 +29,25 @@ function show(line) {
 }
 
 const remark = ({ line, text, is_refused: isRefused }) => h('li', {},
-  h('button', { type: 'button', onclick: () => show(line) }, `Line ${line}`), ` ${isRefused ? 'refused: ' : ''}${text}`);
+  h('button', { type: 'button', onclick: () => show(line) }, `Line ${line}`), ` ${isRefused ? 'error: ' : ''}${text}`);
 
 function plan({ plan: one, diff, warnings, is_settled: isSettled }, later) {
   const { items: moves, more } = part('tasks', one.tasks.filter(({ what }) => what !== 'stays'), later);
   return [
     h('h2', {}, 'Plan'),
     warnings.map((warning) => h('p', { class: 'note' }, warning)),
-    diff.length ? h('pre', {}, diff.join('\n')) : h('p', {}, 'Nothing changes in what is asked for.'),
+    diff.length ? h('pre', {}, diff.join('\n')) : h('p', {}, 'No changes to the desired state.'),
     moves.length > 0 && table(['Task', 'Now', 'Then', 'Effect'], moves.map((task) => h('tr', {},
       h('td', {}, task.name), h('td', {}, task.now || '–'), h('td', {}, task.then || '–'), h('td', {}, task.what)))),
     more,
-    !isSettled && h('p', { class: 'note' }, 'With this plan, the cluster does NOT come to what is asked for.'),
-    h('p', {}, h('button', { type: 'button', onclick: () => ask('/apply', { plan: one.plan }, later) }, 'Apply this plan')),
+    !isSettled && h('p', { class: 'note' }, 'With this plan, the cluster will NOT reach the desired state.'),
+    h('p', {}, h('button', { type: 'button', onclick: () => ask('/apply', { plan: one.plan }, later) }, 'Apply plan')),
   ];
 }
 
 function outcome(later) {
-  if (told.isOpen) return h('p', {}, 'The managers are asked …');
-  if (told.failed) return [h('h2', {}, 'Refused'), h('p', { class: 'note' }, told.failed)];
+  if (told.isOpen) return h('p', {}, 'Working…');
+  if (told.failed) return [h('h2', {}, 'Failed'), h('p', { class: 'note' }, told.failed)];
   if (told.objects) {
     const services = [...board.service].filter(([, one]) => one.stack === draft.name).sort(([, a], [, b]) => byName(a.name, b.name));
     return [
@@ -57,7 +57,7 @@ function outcome(later) {
     ];
   }
   return [
-    told.remarks?.length > 0 && [h('h2', {}, 'About the file'), h('ul', {}, told.remarks.map(remark))],
+    told.remarks?.length > 0 && [h('h2', {}, 'Errors and warnings'), h('ul', {}, told.remarks.map(remark))],
     told.plan && plan(told, later),
   ];
 }
@@ -81,10 +81,10 @@ export function deploy(_, later) {
         h('label', { for: 'name' }, 'Stack'),
         h('input', { id: 'name', required: true, value: draft.name, oninput: ({ target }) => change('name', target.value) }),
         h('label', {}, h('input', { type: 'checkbox', checked: draft.prune, onchange: ({ target }) => change('prune', target.checked) }),
-          ' Remove what the file no longer names'),
+          ' Remove objects that are no longer in the file'),
         h('label', { for: 'text', class: 'whole-line' }, 'Compose file'),
         h('textarea', { id: 'text', required: true, rows: 16, spellcheck: 'false', oninput: ({ target }) => change('text', target.value) }, draft.text),
-        h('button', { disabled: told.isOpen }, 'Show the plan')),
+        h('button', { disabled: told.isOpen }, 'Show plan')),
       h('div', { role: 'status' }, outcome(later)),
     ],
   };

@@ -14,12 +14,12 @@ function subject({ kind, id, name, service }) {
 
 // The output around an event: half a minute before and after it.
 const around = (event) => event.service && board.service.has(event.service)
-  && link(`logs/${event.service}/${event.at_ms - 30_000}/${event.at_ms + 30_000}`, 'Logs around it');
+  && link(`logs/${event.service}/${event.at_ms - 30_000}/${event.at_ms + 30_000}`, 'Logs at this time');
 
 // Events, in this order.
 export function eventRows(events) {
-  if (!events.length) return h('p', {}, 'None is remembered.');
-  return table(['Time', 'Event', 'Object', 'Node', 'Details', 'Output'], events.map((event) => h('tr', {},
+  if (!events.length) return h('p', {}, 'No recent events.');
+  return table(['Time', 'Event', 'Object', 'Node', 'Details', 'Logs'], events.map((event) => h('tr', {},
     h('td', {}, h('time', { title: exact(event.at_ms) }, clock(event.at_ms))),
     h('td', {}, `${event.kind} ${event.action}`),
     h('td', {}, subject(event)),
@@ -44,7 +44,7 @@ export function events(_, later) {
     content: [
       h('h1', {}, 'Events'),
       h('form', { onsubmit: (event) => event.preventDefault() },
-        h('label', { for: 'wanted' }, 'Show only those with'), h('input', { id: 'wanted', type: 'search', value: wanted, oninput })),
+        h('label', { for: 'wanted' }, 'Filter'), h('input', { id: 'wanted', type: 'search', value: wanted, oninput })),
       eventRows(items),
       more,
     ],

@@ -173,7 +173,7 @@ function pick(line) {
 }
 
 // The view is the same description each time, so what is drawn into it stays.
-const VIEW = h('div', { class: 'lines', tabindex: 0, role: 'region', 'aria-label': 'Output', onscroll: scrolled, onkeydown: key });
+const VIEW = h('div', { class: 'lines', tabindex: 0, role: 'region', 'aria-label': 'Logs', onscroll: scrolled, onkeydown: key });
 
 function paint() {
   const view = document.querySelector('.lines');
@@ -214,7 +214,7 @@ function whole([at, name, , , text]) {
   try {
     shown = JSON.stringify(JSON.parse(text), null, 2);
   } catch {
-    // Most lines are no JSON.
+    // Most lines are not JSON.
   }
   return `${exact(at)} ${name}\n${shown}`;
 }
@@ -235,7 +235,7 @@ function choice(later) {
     title: 'Logs',
     content: [
       h('h1', {}, 'Logs'),
-      h('p', {}, all.length ? link(`logs/${all.slice(0, 64).map(([id]) => id).join(',')}`, 'All services together') : 'There are no services yet.'),
+      h('p', {}, all.length ? link(`logs/${all.slice(0, 64).map(([id]) => id).join(',')}`, 'All services') : 'There are no services yet.'),
       find, h('ul', {}, items.map(([id, one]) => h('li', {}, mood(one.mood, link(`logs/${id}`, one.name))))), more,
     ],
   };
@@ -271,8 +271,8 @@ export function logs(address, later) {
           if (run?.isSearch) logs.leave();
           later();
         } }),
-        h('button', { disabled: !filter || run.isSearch }, 'Search all output'),
-        h('label', { for: 'amount' }, 'Begin with'),
+        h('button', { disabled: !filter || run.isSearch }, 'Search all logs'),
+        h('label', { for: 'amount' }, 'Range'),
         h('select', { id: 'amount', onchange: ({ target }) => {
           amount = target.value;
           localStorage.setItem('amount', amount);
@@ -284,7 +284,7 @@ export function logs(address, later) {
           later();
         } }, 'Follow'),
         h('button', { type: 'button', onclick: save }, 'Save'),
-        h('span', { class: 'soft' }, filter && `${found} of `, `${all} lines`, run.dropped > 0 && [`; ${dropped} earlier ones are not shown: `,
+        h('span', { class: 'soft' }, filter && `${found} of `, `${all} lines`, run.dropped > 0 && [`; ${dropped} earlier lines are not shown: `,
           h('a', { href: `/logs?${run.ids}&tail=-1&file=1`, download: 'output.txt' }, 'Download everything')])),
       VIEW,
       // Screen readers say the line that the arrow keys select.

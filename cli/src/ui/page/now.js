@@ -5,15 +5,15 @@ import { eventRows } from './events.js';
 import { part } from './part.js';
 import { ago, byName, bytes, count, cpus, link, mood, table } from './words.js';
 
-// The most tasks that the map shows one by one.
+// The maximum number of tasks that the map shows one by one.
 const CELLS_MAX = 4000;
 // The worst first, each with its word for tasks.
-const MOODS = { bad: 'failing', waiting: 'waiting', busy: 'changing', good: 'running', ended: 'ended' };
+const MOODS = { bad: 'failing', waiting: 'waiting', busy: 'changing', good: 'running', ended: 'stopped' };
 const RANKS = Object.keys(MOODS);
 const cards = new Map();
 // Nodes with failing tasks.
 const failing = new Set();
-// The most tasks of a node that its card shows one by one.
+// The maximum number of tasks of a node that its card shows one by one.
 let cells = 0;
 
 const rank = (object) => RANKS.indexOf(object.mood);
@@ -23,15 +23,15 @@ function problem(one) {
   return h('li', { class: one.severity },
     h('b', {}, `${one.severity}:`), subject, one.words, one.since_ms ? [' (for ', ago(one.since_ms), ')'] : '',
     h('div', { class: 'links soft' },
-      one.of === 'service' && [link(`service/${one.id}`, `Why, and what to do about ${one.name}`), link(`logs/${one.id}`, 'Logs')],
-      one.of === 'node' && link(`node/${one.id}`, `Why, and the tasks of ${one.name}`),
+      one.of === 'service' && [link(`service/${one.id}`, `Troubleshoot ${one.name}`), link(`logs/${one.id}`, 'Logs')],
+      one.of === 'node' && link(`node/${one.id}`, `Troubleshoot ${one.name}`),
       one.command && h('code', {}, one.command)));
 }
 
 function problems() {
   const { problems: all, cures, trouble } = board.cluster;
-  if (trouble) return [h('h1', {}, mood('bad', 'The cluster does not answer')), h('p', {}, `${trouble}.`), board.problems.length > 0 && h('ul', { class: 'problems' }, board.problems.map(problem))];
-  if (!all) return [h('h1', {}, mood('good', 'All is well'))];
+  if (trouble) return [h('h1', {}, mood('bad', 'Cluster unavailable')), h('p', {}, `${trouble}.`), board.problems.length > 0 && h('ul', { class: 'problems' }, board.problems.map(problem))];
+  if (!all) return [h('h1', {}, mood('good', 'No problems'))];
   return [
     h('h1', {}, mood('bad', count(all, 'problem'))),
     h('ul', { class: 'problems' }, board.problems.map(problem)),
@@ -45,7 +45,7 @@ function services(later) {
   if (!all.length) return h('p', {}, 'There are no services yet. ', h('code', {}, 'rswarm service create --name web -p 8080:80 nginx'));
   const { items, find, more } = part('services', all, later, ([, one]) => `${one.name} ${one.image} ${one.stack}`,
     ([, a], [, b]) => rank(a) - rank(b) || byName(a.name, b.name));
-  return [find, table(['Service', 'Tasks', 'Image', 'Ports', 'Update', 'Output'], items.map(([id, one]) => h('tr', { key: id },
+  return [find, table(['Service', 'Tasks', 'Image', 'Ports', 'Update', 'Logs'], items.map(([id, one]) => h('tr', { key: id },
     h('td', {}, mood(one.mood, link(`service/${id}`, one.name))),
     h('td', {}, one.total ? `${one.completed} of ${one.total} completed` : `${one.running} of ${one.desired}`),
     h('td', {}, one.image),
@@ -62,7 +62,7 @@ function card(id) {
   const words = sums.map(([mood, sum]) => `${sum} ${MOODS[mood]}`).join(', ');
   tasks.sort(([, a], [, b]) => rank(a) - rank(b) || byName(a.name, b.name));
   return h('li', { key: id },
-    node ? mood(node.mood, link(`node/${id}`, node.name)) : mood('waiting', 'Without a node'),
+    node ? mood(node.mood, link(`node/${id}`, node.name)) : mood('waiting', 'Unscheduled'),
     node && h('div', { class: 'load' },
       [node.is_leader ? 'leader' : node.role, node.status !== 'ready' && node.status, node.availability !== 'active' && node.availability].filter(Boolean).join(', '),
       h('br'), `${cpus(node.reserved_nano_cpus)} of ${count(cpus(node.nano_cpus), 'CPU')}, ${bytes(node.reserved_memory_bytes)} of ${bytes(node.memory_bytes)} reserved`),
@@ -109,12 +109,12 @@ export function now(_, later) {
   isOpen = true;
   if (!isComplete) later();
   return {
-    title: board.cluster.problems ? count(board.cluster.problems, 'problem') : 'All is well',
+    title: board.cluster.problems ? count(board.cluster.problems, 'problem') : 'No problems',
     content: [
       problems(),
       h('h2', {}, 'Services'), services(later),
       h('h2', {}, 'Nodes and their tasks'), isComplete && map(later),
-      h('h2', {}, 'Last events'), eventRows([...board.event.values()].slice(-10).toReversed()),
+      h('h2', {}, 'Recent events'), eventRows([...board.event.values()].slice(-10).toReversed()),
     ],
   };
 }

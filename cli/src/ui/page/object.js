@@ -11,7 +11,7 @@ let reason = { id: null, told: null };
 const REASON_MS = 3000;
 // The facts of an explanation that the page does not show elsewhere.
 const ADVICE = ['Trouble', 'Problem', 'What to do', 'Replaced'];
-// The most slots that an update shows one by one.
+// The maximum number of slots that an update shows one by one.
 const SLOTS_MAX = 1000;
 
 async function explain(kind, id, later) {
@@ -23,15 +23,15 @@ async function explain(kind, id, later) {
     const answer = await fetch(`/why?type=${kind}&of=${id}`);
     mine.told = answer.ok ? await answer.json() : { failed: await answer.text() };
   } catch {
-    mine.told = { failed: 'the connection is lost' };
+    mine.told = { failed: 'connection lost' };
   }
   Object.assign(mine, { isAsked: false, at: Date.now() });
   if (mine === reason) later();
 }
 
 function why({ id, told }, wanted) {
-  if (id !== wanted || !told) return h('p', { class: 'soft' }, 'Asking for the reason …');
-  if (told.failed) return h('p', { class: 'soft' }, `There is no explanation: ${told.failed}`);
+  if (id !== wanted || !told) return h('p', { class: 'soft' }, 'Loading…');
+  if (told.failed) return h('p', { class: 'soft' }, `Cannot load the explanation: ${told.failed}`);
   const waits = told.Waits.map(({ Who, What, Since }) => h('li', {}, `${Who} waits for ${What}`, Since && [' (for ', ago(Date.parse(Since)), ')']));
   const refusals = told.Refusals.map(({ Reason }) => h('li', {}, Reason));
   const facts = Object.entries(told.Facts).filter(([name]) => ADVICE.includes(name));
@@ -39,7 +39,7 @@ function why({ id, told }, wanted) {
     h('p', {}, `${told.Name} ${told.Summary}.`),
     facts.map(([name, text]) => h('p', {}, h('strong', {}, `${name}: `), text)),
     waits.length > 0 && h('ul', {}, waits),
-    refusals.length > 0 && [h('p', {}, told.Type === 'node' ? 'It takes no new tasks:' : 'No node can take it:'), h('ul', {}, refusals)],
+    refusals.length > 0 && [h('p', {}, told.Type === 'node' ? 'It accepts no new tasks:' : 'No node can run it:'), h('ul', {}, refusals)],
     told.Nearest && h('p', {}, `Nearest: ${told.Nearest}.`),
     told.History.length > 0 && h('details', {}, h('summary', {}, 'History'), table(['Time', 'Object', 'Event', 'By', 'Why'],
       told.History.toReversed().map((past) => h('tr', {},
@@ -57,9 +57,9 @@ function tasks(ids, later) {
   const order = ([, a], [, b]) => isWrong(b) - isWrong(a) || byName(a.name, b.name) || b.since_ms - a.since_ms;
   const place = ({ node }) => node && (board.node.get(node)?.name || node);
   const { items, find, more } = part('tasks', all, later, ([, one]) => `${one.name} ${one.state} ${one.words} ${place(one)}`, order);
-  return [find, table(['Task', 'State', 'Node', 'Since', 'Failures', 'Reason', 'Output'], items.map(([id, task]) => h('tr', { key: id },
+  return [find, table(['Task', 'State', 'Node', 'Since', 'Failures', 'Reason', 'Logs'], items.map(([id, task]) => h('tr', { key: id },
     h('td', {}, link(`service/${task.service}`, task.name)),
-    h('td', {}, mood(task.mood, task.state, task.is_past && ', replaced', task.is_outdated && ', earlier spec')),
+    h('td', {}, mood(task.mood, task.state, task.is_past && ', replaced', task.is_outdated && ', outdated')),
     h('td', {}, task.node && link(`node/${task.node}`, place(task))),
     h('td', {}, ago(task.since_ms)),
     h('td', {}, task.failures || ''),
@@ -76,10 +76,10 @@ function update({ update: one }, ids) {
     h('h2', {}, 'Update'),
     h('p', {}, `${one.state.replaceAll('_', ' ')} `, ago(one.since_ms), ' ago', one.words && `: ${one.words}`),
     one.is_open && [
-      h('p', {}, `${current.length} of ${count(slots.length, 'task')} have the newest spec, and ${count(current.filter((task) => task.mood === 'good').length, 'runs', 'run')}.`),
+      h('p', {}, `${current.length} of ${count(slots.length, 'task')} up to date, ${count(current.filter((task) => task.mood === 'good').length, 'running', 'running')}.`),
       h('div', { class: 'cells', 'aria-hidden': 'true' }, first(slots, SLOTS_MAX, (a, b) => byName(a.name, b.name)).map((task) => h('i', { class: task.is_outdated ? 'ended' : task.mood, title: task.name }))),
     ],
-    board.task.has(one.failed_task) && h('p', {}, link(`logs/${one.failed_task}`, `Output of ${board.task.get(one.failed_task).name}, which failed`)),
+    board.task.has(one.failed_task) && h('p', {}, link(`logs/${one.failed_task}`, `Logs of failed task ${board.task.get(one.failed_task).name}`)),
   ];
 }
 
@@ -88,7 +88,7 @@ let pressed = {};
 
 function buttons(id, { update: one, revision }, later) {
   const press = (button) => async () => {
-    pressed = { id, words: 'The managers are asked …', isOpen: true };
+    pressed = { id, words: 'Working…', isOpen: true };
     later();
     try {
       await send('/update', { service: id, revision, button });
@@ -100,18 +100,18 @@ function buttons(id, { update: one, revision }, later) {
   };
   const button = (name, words) => h('button', { type: 'button', disabled: pressed.isOpen, onclick: press(name) }, words);
   return h('p', { class: 'buttons' },
-    one?.is_open && (one.is_paused ? button('resume', 'Resume the update') : button('pause', 'Pause the update')),
-    revision > 1 && button('rollback', 'Return to the earlier spec'),
+    one?.is_open && (one.is_paused ? button('resume', 'Resume update') : button('pause', 'Pause update')),
+    revision > 1 && button('rollback', 'Roll back'),
     h('span', { role: 'status' }, pressed.id === id && pressed.words));
 }
 
-const gone = (kind) => ({ title: `No ${kind}`, content: [h('h1', {}, `There is no such ${kind} any more`), h('p', {}, link('', 'Back'))] });
+const gone = (kind) => ({ title: `No ${kind}`, content: [h('h1', {}, `This ${kind} no longer exists`), h('p', {}, link('', 'Back'))] });
 
 export function service(id, later) {
   const one = board.service.get(id);
   if (!one) return gone('service');
   explain('service', id, later);
-  const runs = one.total ? `${one.completed} of ${one.total} completed` : `${one.running} of ${count(one.desired, 'task')} run`;
+  const runs = one.total ? `${one.completed} of ${one.total} completed` : `${one.running} of ${count(one.desired, 'task')} running`;
   return {
     title: one.name,
     content: [

@@ -41,7 +41,7 @@ export function part(things, all, later, text, order) {
   const rest = found.length - list.most;
   return {
     items: order ? first(found, list.most, order) : found.slice(0, list.most),
-    find: text && h('p', {}, h('label', {}, `Show only ${things} with `,
+    find: text && h('p', {}, h('label', {}, `Filter ${things} `,
       h('input', { type: 'search', value: list.wanted, oninput: ({ target }) => set({ wanted: target.value }) }))),
     more: rest > 0 && h('p', {}, h('button', { type: 'button', onclick: () => set({ most: list.most + STEP }) },
       `Show ${Math.min(STEP, rest)} more of ${found.length.toLocaleString()} ${things}`)),

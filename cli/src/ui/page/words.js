@@ -1,4 +1,4 @@
-// Times, sizes and states in words.
+// Formats times, sizes and states.
 import { h } from './draw.js';
 
 const UNITS = [['day', 86400], ['hour', 3600], ['minute', 60], ['second', 1]];
@@ -39,12 +39,12 @@ export function bytes(count) {
 
 export const cpus = (nanos) => +(nanos / 1e9).toFixed(1);
 
-// A state with a sign and a colour. The word says the same to those who see neither.
+// A status with a symbol and a color. The text conveys the same to screen readers.
 export const mood = (mood, ...words) => h('span', { class: `mood ${mood}` }, ...words);
 
 export const count = (number, one, more = `${one}s`) => `${number} ${number === 1 ? one : more}`;
 
-// Sends a change. Returns the answer, or throws the server's words.
+// Sends a change. Returns the response, or throws the server's error message.
 export async function send(path, content) {
   const answer = await fetch(path, { method: 'POST', body: JSON.stringify(content) });
   if (!answer.ok) throw new Error(await answer.text());

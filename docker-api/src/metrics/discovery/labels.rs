@@ -34,7 +34,7 @@ impl Labels {
         })
     }
 
-    /// Adds those of a service, and the path of its metrics.
+    /// Adds the labels of a service, and its metrics path.
     pub(super) fn service(self, service: &Service) -> Self {
         let (spec, port) = (&service.spec, scrape::port(service));
         // Prometheus has no name for jobs.
@@ -97,7 +97,7 @@ impl Labels {
             .with_all("node", &node.labels)
     }
 
-    /// Adds those of a node that is a target itself.
+    /// Adds the discovery labels for a scrape target that is a node.
     pub(super) fn machine(self, node: &Node, manager: Option<Manager>) -> Self {
         let labels = self.node(node).with("node_engine_version", &node.description.engine_version);
         let Some(Manager { leader, reachable }) = manager else { return labels };

@@ -1,4 +1,4 @@
-//! Service discovery for Prometheus, by HTTP: the tasks that give metrics, and the nodes.
+//! Prometheus HTTP service discovery for nodes, and for tasks that expose metrics.
 //!
 //! The labels are those that Prometheus makes of Docker's API, so that `relabel_configs` for it have the same result.
 //! [`scrape`] decides which tasks are targets, and at which address.
@@ -23,12 +23,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// The usual port for the metrics of nodes.
+/// The default port for node metrics.
 pub(crate) const NODE_PORT: u16 = 9323;
-/// The time for the managers to answer. Without an answer, Prometheus keeps the targets that it has, and asks again.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
+/// The time limit for the managers to respond. After a failure, Prometheus keeps its targets and retries.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The services that give metrics, with their tasks.
+/// The services that expose metrics, with their tasks.
 #[derive(Default)]
 pub(super) struct Scraped {
     services: BTreeMap<ServiceId, Service>,
@@ -43,27 +43,27 @@ pub(super) struct Nodes {
     rest: pb::ListNodesResponse,
 }
 
-/// Answers with the tasks that give metrics, at addresses that the client reaches.
+/// Responds with the tasks that expose metrics, at addresses that the client can reach.
 pub(crate) async fn tasks(api: &Api, client: Option<IpAddr>) -> Result<Reply, Failure> {
-    let scraped = api.latest.scraped.get(in_time(Scraped::ask(api))).await?;
-    let places = 0..scraped.tasks.len();
-    Ok(Reply::list(places.filter_map(move |at| scraped.group(&scraped.tasks[at], client))))
+    let scraped = api.latest.scraped.get(with_timeout(Scraped::fetch(api))).await?;
+    let indexes = 0..scraped.tasks.len();
+    Ok(Reply::list(indexes.filter_map(move |at| scraped.group(&scraped.tasks[at], client))))
 }
 
-/// Answers with all nodes. Their metrics are expected at this port.
+/// Responds with all nodes. Their metrics are expected on `port`.
 pub(crate) async fn nodes(api: &Api, port: u16) -> Result<Reply, Failure> {
-    let nodes = api.latest.nodes.get(in_time(Nodes::ask(api))).await?;
-    let places = 0..nodes.all.len();
-    Ok(Reply::list(places.filter_map(move |at| nodes.group(&nodes.all[at], port))))
+    let nodes = api.latest.nodes.get(with_timeout(Nodes::fetch(api))).await?;
+    let indexes = 0..nodes.all.len();
+    Ok(Reply::list(indexes.filter_map(move |at| nodes.group(&nodes.all[at], port))))
 }
 
-async fn in_time<T>(asked: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    let late = || Failure::new(StatusCode::SERVICE_UNAVAILABLE, "the managers do not answer in time");
-    timeout(ANSWERED_WITHIN, asked).await.map_err(|_| late())?
+async fn with_timeout<T>(query: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    let late = || Failure::new(StatusCode::SERVICE_UNAVAILABLE, "timed out waiting for the managers");
+    timeout(QUERY_TIMEOUT, query).await.map_err(|_| late())?
 }
 
 impl Scraped {
-    async fn ask(api: &Api) -> Result<Self, Failure> {
+    async fn fetch(api: &Api) -> Result<Self, Failure> {
         let mut client = api.client().await?;
         let mut services = listed::owners(client.clone(), &[], false).await?;
         services.retain(|_, service| scrape::port(service).is_some());
@@ -81,7 +81,7 @@ impl Scraped {
         Ok(Self { services, tasks: tasks?, nodes: nodes?, networks: networks? })
     }
 
-    /// A task, if it gives metrics now.
+    /// The target group of a task, if it currently exposes metrics.
     fn group(&self, task: &Task, client: Option<IpAddr>) -> Option<Value> {
         let service = self.services.get(&task.service)?;
         let node = task.node.and_then(|node| self.nodes.get(&node));
@@ -98,7 +98,7 @@ impl Scraped {
 }
 
 impl Nodes {
-    async fn ask(api: &Api) -> Result<Self, Failure> {
+    async fn fetch(api: &Api) -> Result<Self, Failure> {
         let mut client = api.client().await?;
         let mut rest = client.control.list_nodes(pb::ListNodesRequest {}).await?.into_inner();
         Ok(Self { all: checked(std::mem::take(&mut rest.nodes))?, rest })

@@ -7,7 +7,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, Uri};
 use rswarm_https::Https;
 use std::collections::BTreeMap;
 
-/// An address that takes OpenTelemetry's protocol.
+/// An OTLP/HTTP endpoint.
 #[derive(Clone, Debug)]
 pub struct OtlpEndpoint {
     https: Https,
@@ -21,7 +21,7 @@ impl OtlpEndpoint {
     /// # Errors
     /// If the address or a header is malformed.
     pub fn new(url: &str, headers: &BTreeMap<String, String>) -> Result<Self> {
-        let uri: Uri = url.parse().with_context(|| format!("`{url}` is not an address"))?;
+        let uri: Uri = url.parse().with_context(|| format!("`{url}` is not a valid URL"))?;
         ensure!(
             matches!(uri.scheme_str(), Some("http" | "https")),
             "`{url}` does not begin with http:// or https://"
@@ -29,7 +29,7 @@ impl OtlpEndpoint {
         let mut known = HeaderMap::new();
         for (name, value) in headers {
             let header: HeaderName =
-                name.parse().with_context(|| format!("`{name}` is not the name of a header"))?;
+                name.parse().with_context(|| format!("`{name}` is not a valid header name"))?;
             let mut value: HeaderValue =
                 value.parse().with_context(|| format!("the value of the header {name} is malformed"))?;
             value.set_sensitive(true);
@@ -41,7 +41,7 @@ impl OtlpEndpoint {
     /// Sends a message. `kind` is `metrics`, `logs` or `traces`.
     pub(super) async fn send(&self, kind: &str, message: Vec<u8>) -> Result<()> {
         let server = self.url.host().unwrap_or_default();
-        self.exchange(kind, message).await.with_context(|| format!("{server} does not take the {kind}"))
+        self.exchange(kind, message).await.with_context(|| format!("cannot export {kind} to {server}"))
     }
 
     async fn exchange(&self, kind: &str, message: Vec<u8>) -> Result<()> {
@@ -52,7 +52,7 @@ impl OtlpEndpoint {
         *request.headers_mut() = self.headers.clone();
         request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/x-protobuf"));
         let status = self.https.ask(request).await?.status();
-        ensure!(status.is_success(), "the answer is {status}");
+        ensure!(status.is_success(), "the server responded with {status}");
         Ok(())
     }
 }
@@ -94,8 +94,8 @@ mod tests {
                 while !request.ends_with(b"\r\n\r\nabc") {
                     assert!(stream.read_buf(&mut request).await.expect("a request") > 0);
                 }
-                let answer = format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\n\r\n");
-                stream.write_all(answer.as_bytes()).await.expect("it reads");
+                let response = format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\n\r\n");
+                stream.write_all(response.as_bytes()).await.expect("it reads");
                 requests.push(String::from_utf8(request).expect("text").to_lowercase());
             }
             requests

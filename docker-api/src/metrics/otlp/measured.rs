@@ -81,7 +81,7 @@ fn of_usage(of: &str, usage: &pb::TaskUsage, start_ns: u64, at_ns: u64) -> Vec<M
             value: Some(value(usage)),
             attributes: attributes([(key, word)]),
         };
-        let sum = Sum { points: values.iter().map(point).collect(), temporality: 2, only_grows: true };
+        let sum = Sum { points: values.iter().map(point).collect(), temporality: 2, is_monotonic: true };
         Metric { name: format!("{of}.{name}"), unit: (*unit).to_owned(), gauge: None, sum: Some(sum) }
     });
     let memory = [(Vec::new(), usage.memory_bytes as f64)];

@@ -109,7 +109,7 @@ pub(super) struct Sum {
     #[prost(int32, tag = "2")]
     pub(super) temporality: i32,
     #[prost(bool, tag = "3")]
-    pub(super) only_grows: bool,
+    pub(super) is_monotonic: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

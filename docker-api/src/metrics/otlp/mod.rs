@@ -25,7 +25,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
-const EVERY: Duration = Duration::from_secs(60);
+const EXPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// Events and rollouts are complete after this time: some entries of the log may still be on their way.
 const SETTLED_MS: u64 = 5_000;
 
@@ -37,17 +37,17 @@ pub fn export_otlp(endpoint: OtlpEndpoint, daemon: PathBuf) -> LocalBoxFuture<'s
 
 async fn export(endpoint: OtlpEndpoint, daemon: PathBuf) {
     let api = Api::new(daemon);
-    let mut rounds = interval_at(Instant::now() + EVERY, EVERY);
+    let mut rounds = interval_at(Instant::now() + EXPORT_INTERVAL, EXPORT_INTERVAL);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut progress = Progress { since_ms: now_ms(), is_failing: false };
     loop {
         rounds.tick().await;
         let result = round(&api, &endpoint, progress.since_ms).await;
         match progress.after(result) {
-            Some(News::Fails(error)) => {
-                tracing::warn!(error, "cannot send data for OpenTelemetry; it is tried again every minute");
+            Some(Update::Fails(error)) => {
+                tracing::warn!(error, "OTLP export failed; retrying every minute");
             }
-            Some(News::Works) => tracing::info!("OpenTelemetry's endpoint takes data again"),
+            Some(Update::Works) => tracing::info!("OTLP export recovered"),
             None => {}
         }
     }
@@ -61,21 +61,21 @@ struct Progress {
 
 /// A change that is worth a line in the log.
 #[derive(Debug, PartialEq, Eq)]
-enum News {
+enum Update {
     Fails(String),
     Works,
 }
 
 impl Progress {
     /// Takes the result of a round: the time at which the next one begins. After a failure, that is the old one.
-    fn after(&mut self, round: Result<u64>) -> Option<News> {
+    fn after(&mut self, round: Result<u64>) -> Option<Update> {
         let was_failing = std::mem::replace(&mut self.is_failing, round.is_err());
         match round {
             Ok(next_ms) => {
                 self.since_ms = next_ms;
-                was_failing.then_some(News::Works)
+                was_failing.then_some(Update::Works)
             }
-            Err(error) => (!was_failing).then(|| News::Fails(format!("{error:#}"))),
+            Err(error) => (!was_failing).then(|| Update::Fails(format!("{error:#}"))),
         }
     }
 }
@@ -88,7 +88,7 @@ async fn round(api: &Api, endpoint: &OtlpEndpoint, since_ms: u64) -> Result<u64>
     if !leads(&facts.status) {
         // The last leader may have sent nothing since its last round. If this node becomes the leader, some events are
         // sent twice, and none is left out.
-        return Ok(facts.now_ms.saturating_sub(EVERY.as_millis() as u64 + SETTLED_MS));
+        return Ok(facts.now_ms.saturating_sub(EXPORT_INTERVAL.as_millis() as u64 + SETTLED_MS));
     }
     let Some(cluster) = &facts.cluster else { return Ok(since_ms) };
     let until_ms = facts.now_ms.saturating_sub(SETTLED_MS).max(since_ms);

@@ -1,7 +1,7 @@
 //! Requests for OpenTelemetry about the small cluster of the other metrics.
 
 use super::messages::{Attribute, Metric, Point, Resource};
-use super::{News, Progress, events, measured, rollouts};
+use super::{Update, Progress, events, measured, rollouts};
 use crate::metrics::tests::facts;
 use expect_test::expect;
 use rswarm_control::{ServiceId, TaskId};
@@ -11,11 +11,11 @@ use std::fmt::Write as _;
 
 /// Attributes as text: `a=1 b=2`.
 fn words(attributes: &[Attribute]) -> String {
-    let words = attributes.iter().map(|one| {
+    let message = attributes.iter().map(|one| {
         let value = one.value.as_ref().map_or("", |value| value.text.as_str());
         format!("{}={value}", one.key)
     });
-    words.collect::<Vec<_>>().join(" ")
+    message.collect::<Vec<_>>().join(" ")
 }
 
 fn points(metric: &Metric) -> &[Point] {
@@ -133,12 +133,12 @@ fn a_silent_endpoint_is_reported_once_and_gets_everything_later() {
     let mut progress = Progress { since_ms: 5, is_failing: false };
     assert_eq!(progress.after(Ok(10)), None);
     let failure = || Err(anyhow::anyhow!("no answer"));
-    assert_eq!(progress.after(failure()), Some(News::Fails("no answer".into())));
+    assert_eq!(progress.after(failure()), Some(Update::Fails("no answer".into())));
     for _ in 0..60 {
         assert_eq!(progress.after(failure()), None);
     }
     assert_eq!(progress.since_ms, 10);
-    assert_eq!(progress.after(Ok(70)), Some(News::Works));
+    assert_eq!(progress.after(Ok(70)), Some(Update::Works));
     assert_eq!((progress.after(Ok(80)), progress.since_ms), (None, 80));
 }
 

@@ -3,7 +3,7 @@
 use super::{Cursor, Draft};
 use rswarm_control::model::{API_LABEL, ApiSocket, Mount, Propagation};
 
-/// The usual place of the socket.
+/// The default path of the socket.
 const SOCKET: &str = "/var/run/docker.sock";
 
 /// `use_api_socket: true`
@@ -27,6 +27,6 @@ pub(super) fn role(from: &Cursor<'_>, into: &mut Draft) {
     let Some(role) = given.named(&ApiSocket::ALL.map(|role| (role.name(), role))) else { return };
     let label = into.labels.insert(API_LABEL.to_owned(), role.name().to_owned());
     if label.is_some_and(|label| label != role.name()) {
-        given.refuse(format!("the label `{API_LABEL}` gives another role; leave one of the two out"));
+        given.refuse(format!("conflicts with the role in the label `{API_LABEL}`; remove one of them"));
     }
 }

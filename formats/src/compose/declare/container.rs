@@ -1,4 +1,4 @@
-//! The program of a container and its surroundings.
+//! A container's command and runtime settings.
 
 use super::{Applied, Cursor, Draft, Key, object, shown};
 use crate::docker::health::parse_test;
@@ -12,9 +12,9 @@ pub(super) const KEYS: &[Key<Draft>] = &[
     (
         "build",
         Applied(build),
-        "noted beside an `image`, which has to be built and pushed before; else refused",
+        "ignored with a warning if `image` is set (build and push it first); otherwise an error",
     ),
-    ("command", Applied(|from, into| into.container.args = words(from)), ""),
+    ("command", Applied(|from, into| into.container.args = command_args(from)), ""),
     ("dns", Applied(|from, into| into.container.profile.dns.servers = from.each(address)), ""),
     ("dns_opt", Applied(|from, into| into.container.profile.dns.options = from.texts()), ""),
     ("dns_search", Applied(|from, into| into.container.profile.dns.search = from.texts()), ""),
@@ -27,7 +27,7 @@ pub(super) const KEYS: &[Key<Draft>] = &[
     ("image", Applied(|from, into| into.container.image = text(from)), ""),
     ("init", Applied(|from, into| into.container.init = from.flag()), ""),
     ("labels", Applied(|from, into| into.container.labels.extend(from.labels())), "of the containers"),
-    ("logging", Applied(logging), "`local`, `json-file`, `journald` or `none`; others are noted"),
+    ("logging", Applied(logging), "`local`, `json-file`, `journald` or `none`; others cause a warning"),
     ("read_only", Applied(|from, into| into.container.read_only = from.flag()), ""),
     ("stdin_open", Applied(|from, into| into.container.profile.stdin = from.flag()), ""),
     ("stop_grace_period", Applied(stop_grace), ""),
@@ -48,16 +48,16 @@ fn given(from: &Cursor<'_>) -> Option<String> {
 
 fn build(from: &Cursor<'_>, into: &mut Draft) {
     if into.has_image {
-        from.note("nodes pull the `image` and build nothing; build and push it before");
+        from.note("ignored: nodes pull `image` and do not build it; build and push it first");
     } else {
         from.refuse(
-            "nodes build no images: build it, push it to a registry that all nodes reach, and name it with `image`",
+            "building images is not supported; build the image, push it to a registry that all nodes can reach, and set `image`",
         );
     }
 }
 
 /// A command: a list of words, or a line that is split like in a shell.
-fn words(from: &Cursor<'_>) -> Vec<String> {
+fn command_args(from: &Cursor<'_>) -> Vec<String> {
     match from.node.text() {
         Some(_) => from.parsed(short::split).unwrap_or_default(),
         None => from.texts(),
@@ -66,7 +66,7 @@ fn words(from: &Cursor<'_>) -> Vec<String> {
 
 /// An empty entrypoint removes that of the image, so that the command is the whole program.
 fn entrypoint(from: &Cursor<'_>, into: &mut Draft) {
-    into.container.command = words(from);
+    into.container.command = command_args(from);
     into.drops_entrypoint = into.container.command.iter().all(String::is_empty);
 }
 
@@ -104,14 +104,14 @@ pub(super) const LOGGING: &[Key<LogDriver>] = &[
     ("options", Applied(|from, into| into.options = from.labels()), ""),
 ];
 
-/// A driver or an option that nodes lack is left out with a warning: the service runs as well without it.
+/// An unsupported driver or option is dropped with a warning, because the service runs fine without it.
 fn logging(from: &Cursor<'_>, into: &mut Draft) {
     let log = &mut into.container.profile.log;
     object(from, &[LOGGING], log);
     if let Some(driver) = log.name.take_if(|name| !LOG_DRIVERS.contains(&name.as_str())) {
         log.options.clear();
         return from.note(format!(
-            "there is no log driver `{}`, so nothing is sent there; the output stays on the nodes, for `rswarm logs`",
+            "log driver `{}` is not supported and is ignored; logs stay on the nodes, where `rswarm logs` reads them",
             shown(&driver)
         ));
     }
@@ -159,7 +159,7 @@ fn test(from: &Cursor<'_>, into: &mut HealthSpec) {
     }
 }
 
-/// Settles what several keys say together.
+/// Resolves settings that depend on several keys.
 pub(super) fn complete(container: &mut ContainerSpec, drops_entrypoint: bool) {
     if container.health.test == HealthTest::None {
         container.health = HealthSpec { test: HealthTest::None, ..HealthSpec::default() };

@@ -3,7 +3,7 @@
 use super::container;
 use super::names::{check_content, shown};
 use super::objects::{find, labels};
-use super::{Applied, Cursor, Draft, Key, Noted, Refused, object, read_before};
+use super::{Applied, Cursor, Draft, Key, Noted, Refused, object, handled_elsewhere};
 use crate::draft::ContentDraft;
 use crate::short;
 use rswarm_control::model::{ContentFile, ContentKind, Labels, Opaque};
@@ -30,13 +30,13 @@ pub(super) struct Source {
 
 pub(super) const CONTENT: &[Key<Source>] = &[
     ("content", Applied(text), "the text itself"),
-    ("driver", Refused, "there are no other stores of secrets; use `file` or `environment`"),
-    ("driver_opts", Noted, "it belongs to `driver`"),
-    ("environment", Applied(variable), "a variable of the machine that deploys"),
-    ("external", Applied(read_before), "it exists already"),
-    ("file", Applied(file), "a file of the machine that deploys"),
+    ("driver", Refused, "external secret stores are not supported; use `file` or `environment`"),
+    ("driver_opts", Noted, "only applies to `driver`"),
+    ("environment", Applied(variable), "an environment variable on the deploying machine"),
+    ("external", Applied(handled_elsewhere), "it exists already"),
+    ("file", Applied(file), "a file on the deploying machine"),
     ("labels", Applied(|from, into| into.labels.extend(from.labels())), ""),
-    ("name", Applied(read_before), "instead of `STACK_KEY`"),
+    ("name", Applied(handled_elsewhere), "instead of `STACK_KEY`"),
     ("template_driver", Applied(template), "`golang`"),
 ];
 
@@ -68,7 +68,7 @@ pub(super) fn draft(from: &Cursor<'_>, kind: ContentKind, name: &str) -> Option<
     let mut source = Source { labels: labels(from), ..Source::default() };
     object(from, &[CONTENT], &mut source);
     if source.sources != 1 {
-        from.refuse(format!("a {kind} has one of `file`, `environment`, `content` and `external: true`"));
+        from.refuse(format!("a {kind} needs exactly one of `file`, `environment`, `content` or `external: true`"));
     }
     let Source { labels, template, bytes, .. } = source;
     let draft = ContentDraft { kind, name: name.to_owned(), labels, template, bytes: opaque(&bytes?) };
@@ -82,14 +82,14 @@ pub(super) fn opaque(bytes: &[u8]) -> Opaque {
 }
 
 pub(super) fn check(draft: &ContentDraft) -> Result<(), String> {
-    let (kind, size, most) = (draft.kind, draft.bytes.0.len(), draft.kind.bytes_max());
+    let (kind, size, max_bytes) = (draft.kind, draft.bytes.0.len(), draft.kind.bytes_max());
     check_content(kind.word(), &draft.name)?;
     if size == 0 {
-        return Err(format!("a {kind} has at least one byte, and this is empty"));
+        return Err(format!("a {kind} must not be empty"));
     }
-    if size > most {
+    if size > max_bytes {
         return Err(format!(
-            "a {kind} has at most {most} bytes, and this has {size}; larger files belong into a volume"
+            "the {kind} is {size} bytes, but the maximum is {max_bytes}; use a volume for larger files"
         ));
     }
     Ok(())
@@ -99,7 +99,7 @@ pub(super) fn check(draft: &ContentDraft) -> Result<(), String> {
 pub(super) const FILE: &[Key<ContentFile>] = &[
     ("gid", Applied(|from, into| into.gid = from.number().unwrap_or_default()), ""),
     ("mode", Applied(mode), "in octal, with or without quotes"),
-    ("source", Applied(read_before), ""),
+    ("source", Applied(handled_elsewhere), ""),
     ("target", Applied(|from, into| into.target = container::text(from)), ""),
     ("uid", Applied(|from, into| into.uid = from.number().unwrap_or_default()), ""),
 ];
@@ -108,7 +108,7 @@ fn mode(from: &Cursor<'_>, into: &mut ContentFile) {
     let Some(bits) = from.parsed(short::permission_bits) else { return };
     into.mode = bits;
     if from.text().is_some_and(|text| !text.starts_with('0')) {
-        from.note(format!("it is read in octal, as 0{:o}", into.mode));
+        from.note(format!("interpreted as octal 0{:o}", into.mode));
     }
 }
 
@@ -136,7 +136,7 @@ fn mounted(from: &Cursor<'_>, kind: ContentKind, into: &mut Draft) -> Option<Con
             file.on_change = on_change.parsed(short::on_change).unwrap_or_default();
         }
         let Some(source) = from.get("source") else {
-            from.refuse(format!("`source` is missing: the {kind}"));
+            from.refuse(format!("`source` is missing; set it to the name of the {kind}"));
             return None;
         };
         source

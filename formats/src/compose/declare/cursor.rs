@@ -1,4 +1,4 @@
-//! A walk through the tree of a project: values that know their places, and the remarks about them.
+//! Walks a project's tree, tracking the field path of each value and collecting diagnostics.
 
 use super::names::as_label;
 use super::numbers::as_docker_reads;
@@ -38,7 +38,7 @@ pub(super) enum Found<'a> {
     Bytes(&'a [u8]),
     /// The reason why it cannot be read.
     Missing(&'a str),
-    /// The caller is asked for it, and reads the project again.
+    /// Not loaded yet: the caller must supply it and read the project again.
     Wanted,
 }
 
@@ -113,12 +113,12 @@ impl<'a> Scope<'a> {
     }
 }
 
-/// A value with its place.
+/// A value with its location and field path.
 #[derive(Clone)]
 pub(super) struct Cursor<'a> {
     pub(super) scope: &'a Scope<'a>,
     pub(super) node: &'a Node,
-    /// The place of the key, if the value has one.
+    /// The location of the key, if the value has one.
     at: &'a At,
     place: Place,
 }
@@ -129,17 +129,17 @@ impl<'a> Cursor<'a> {
         self.scope.remarks.borrow_mut().push(Remark { file, line, place, outcome, text });
     }
 
-    /// Remarks that the value declares an object.
+    /// Records that the value declares an object.
     pub(super) fn applied(&self, text: impl Into<String>) {
         self.remark(Outcome::Applied, text.into());
     }
 
-    /// Remarks something harmless.
+    /// Records a warning.
     pub(super) fn note(&self, text: impl Into<String>) {
         self.remark(Outcome::Noted, text.into());
     }
 
-    /// Refuses the value.
+    /// Records an error.
     pub(super) fn refuse(&self, text: impl Into<String>) {
         self.scope.refusals.update(|count| count + 1);
         self.remark(Outcome::Refused, text.into());
@@ -153,7 +153,7 @@ impl<'a> Cursor<'a> {
         matches!(self.node.value, Value::Map(_))
     }
 
-    /// Whether the value asks for nothing: it is empty, or says no.
+    /// Whether the value is empty or false.
     pub(super) fn is_off(&self) -> bool {
         match &self.node.value {
             Value::Null => true,
@@ -173,7 +173,7 @@ impl<'a> Cursor<'a> {
     /// The entries of a mapping.
     pub(super) fn entries(&self) -> Vec<(&'a str, Self)> {
         if !self.is_map() && !self.is_null() {
-            self.refuse("it has keys and values, written KEY: VALUE");
+            self.refuse("expected a mapping (KEY: VALUE)");
         }
         let entries = self.node.entries().iter();
         let entry = |(key, node): &'a (Key, Node)| {
@@ -186,7 +186,7 @@ impl<'a> Cursor<'a> {
     /// The items of a list.
     pub(super) fn items(&self) -> Vec<Self> {
         if !matches!(self.node.value, Value::List(_) | Value::Null) {
-            self.refuse("it is a list, with `- ` before each item");
+            self.refuse("expected a list, with `- ` before each item");
         }
         let items = self.node.items().iter().enumerate();
         let item = |(index, node): (usize, &'a Node)| Self {
@@ -208,9 +208,9 @@ impl<'a> Cursor<'a> {
         let text = self.node.text();
         if text.is_none() {
             self.refuse(if self.is_null() {
-                "it is empty"
+                "must not be empty"
             } else {
-                "it is a single value, not a list or a mapping"
+                "expected a single value, not a list or a mapping"
             });
         }
         text
@@ -248,12 +248,12 @@ impl<'a> Cursor<'a> {
             let found = all.iter().find(|(name, _)| *name == text).map(|(_, value)| *value);
             found.ok_or_else(|| {
                 let names: Vec<&str> = all.iter().map(|(name, _)| *name).collect();
-                format!("`{}` is not possible; possible is {}", shown(text), names.join(" or "))
+                format!("invalid value `{}`; expected {}", shown(text), names.join(" or "))
             })
         })
     }
 
-    /// Whether something is so.
+    /// A boolean.
     pub(super) fn flag(&self) -> bool {
         let flag = self.parsed(|text| match text.to_ascii_lowercase().as_str() {
             "true" | "yes" | "on" => Ok(true),
@@ -267,7 +267,7 @@ impl<'a> Cursor<'a> {
     pub(super) fn number<T: FromStr>(&self) -> Option<T> {
         self.parsed(|text| {
             let number = text.replace('_', "").parse::<T>();
-            number.map_err(|_| format!("`{}` is not a whole number in the possible range", shown(text)))
+            number.map_err(|_| format!("`{}` is not an integer in the allowed range", shown(text)))
         })
     }
 
@@ -298,13 +298,13 @@ impl<'a> Cursor<'a> {
         self.pairs().into_iter().map(|(name, value)| (name, value.unwrap_or_default())).collect()
     }
 
-    /// Notes a text that Docker takes for a number and writes anew.
+    /// Warns about a string that Docker parses as a number and reformats.
     fn compare_with_docker(&self) {
         if let Value::Text { text, quoted: false } = &self.node.value
             && let Some(other) = as_docker_reads(text)
         {
             self.note(format!(
-                "this is the text `{text}`, while Docker Swarm makes `{other}` of it; quotes avoid that"
+                "read as the string `{text}`, but Docker Swarm converts it to `{other}`; quote it to avoid the difference"
             ));
         }
     }

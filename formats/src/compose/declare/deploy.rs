@@ -10,7 +10,7 @@ use std::time::Duration;
 /// Keys of a service with the same meaning, which are older.
 pub(super) const KEYS: &[Key<Draft>] = &[
     ("deploy", Applied(|from, into| object(from, &[DEPLOY], into)), ""),
-    ("restart", Applied(|from, into| into.older_restart = from.parsed(restart)), ""),
+    ("restart", Applied(|from, into| into.legacy_restart = from.parsed(restart)), ""),
     ("scale", Applied(|from, into| into.scale = from.number()), "as `deploy.replicas`"),
 ];
 
@@ -22,7 +22,7 @@ pub(super) const DEPLOY: &[Key<Draft>] = &[
     (
         "replicas",
         Applied(|from, into| into.replicas = from.number()),
-        "without it, the number stays as set by hand",
+        "if omitted, the current replica count is kept",
     ),
     ("resources", Applied(|from, into| object(from, &[RESOURCES], into)), ""),
     ("restart_policy", Applied(restart_policy), ""),
@@ -59,7 +59,7 @@ impl Kind {
     /// The mode with a number of tasks, if the file gives one.
     pub(super) fn mode(self, from: &Cursor<'_>, replicas: Option<u32>) -> Mode {
         if replicas.is_some() && matches!(self, Self::Global | Self::GlobalJob) {
-            from.refuse("a global service has one task on each node; leave the number of replicas out");
+            from.refuse("a global service runs one task per node; remove the replica count");
         }
         let (count, deadline) = (replicas.unwrap_or(1), Duration::ZERO);
         match self {
@@ -119,7 +119,7 @@ fn generic_resources(from: &Cursor<'_>, into: &mut Draft) {
                 into.resources.generic.insert(kind.to_owned(), count);
             }
             _ => item
-                .refuse("it has a `discrete_resource_spec` with a `kind` and a `value`, which is a number"),
+                .refuse("expected a `discrete_resource_spec` with a `kind` and a numeric `value`"),
         }
     }
 }
@@ -128,7 +128,7 @@ fn generic_resources(from: &Cursor<'_>, into: &mut Draft) {
 fn restart(text: &str) -> Result<RestartPolicy, String> {
     let policy = |condition| RestartPolicy { condition, ..RestartPolicy::default() };
     let wrong =
-        || format!("`{}` is none of no, always, unless-stopped and on-failure[:ATTEMPTS]", shown(text));
+        || format!("invalid restart policy `{}`; expected no, always, unless-stopped or on-failure[:ATTEMPTS]", shown(text));
     match text.split_once(':').unwrap_or((text, "")) {
         ("always" | "unless-stopped", "") => Ok(policy(RestartCondition::Any)),
         ("no" | "false", "") => Ok(policy(RestartCondition::None)),

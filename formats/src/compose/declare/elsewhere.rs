@@ -1,31 +1,31 @@
 //! Keys of a service that mean something only on a single machine, or that are read before the others.
 
 use super::api_socket;
-use super::{Applied, Cursor, Draft, Key, Noted, Only, Refused, needs_nothing, read_before};
+use super::{Applied, Cursor, Draft, Key, Noted, Only, Refused, no_op, handled_elsewhere};
 
 pub(super) const KEYS: &[Key<Draft>] = &[
-    ("annotations", Noted, "nothing reads annotations here; programs look at `labels`"),
-    ("attach", Applied(needs_nothing), "it is about the output of Docker Compose"),
-    ("cgroup", Only(&["private"]), "a container has its own cgroup namespace; leave it out"),
-    ("cgroup_parent", Noted, "nodes have their own control groups; `deploy.resources` limits the service"),
-    ("cgroupns_mode", Only(&["private"]), "a container has its own cgroup namespace; leave it out"),
-    ("credential_spec", Applied(needs_nothing), "it is for Windows"),
-    ("develop", Applied(needs_nothing), "it is about development on a single machine"),
-    ("extends", Applied(read_before), ""),
-    ("isolation", Only(&["default"]), "it is for Windows; leave it out"),
-    ("models", Refused, "the cluster runs no language models by itself; run one as a service"),
-    ("post_start", Refused, "let the image's entrypoint start the command"),
-    ("pre_start", Refused, "make a service of it, and wait with `condition: service_completed_successfully`"),
-    ("pre_stop", Refused, "let the program do it when it gets its `stop_signal`"),
-    ("profiles", Applied(read_before), ""),
-    ("provider", Refused, "the cluster runs containers only; run the program in one"),
+    ("annotations", Noted, "annotations are ignored; use `labels`"),
+    ("attach", Applied(no_op), "only affects the output of Docker Compose"),
+    ("cgroup", Only(&["private"]), "each container has its own cgroup namespace; remove this key"),
+    ("cgroup_parent", Noted, "nodes manage their own cgroups; use `deploy.resources` to set limits"),
+    ("cgroupns_mode", Only(&["private"]), "each container has its own cgroup namespace; remove this key"),
+    ("credential_spec", Applied(no_op), "Windows only"),
+    ("develop", Applied(no_op), "only affects local development"),
+    ("extends", Applied(handled_elsewhere), ""),
+    ("isolation", Only(&["default"]), "Windows only; remove this key"),
+    ("models", Refused, "AI models are not supported; run the model as a service"),
+    ("post_start", Refused, "run the command from the image's entrypoint"),
+    ("pre_start", Refused, "run it as a service and wait with `condition: service_completed_successfully`"),
+    ("pre_stop", Refused, "handle `stop_signal` in the application instead"),
+    ("profiles", Applied(handled_elsewhere), ""),
+    ("provider", Refused, "providers are not supported; run the application in a container"),
     (
         "pull_policy",
         Applied(pull_policy),
-        "each deployment looks the image up, unless `--resolve-image` says otherwise",
+        "each deployment resolves the image, unless `--resolve-image` says otherwise",
     ),
-    ("pull_refresh_after", Applied(needs_nothing), "each deployment looks the image up"),
-    ("runtime", Only(&["runc"]), "each node's configuration names its runtime; leave it out"),
+    ("pull_refresh_after", Applied(no_op), "each deployment resolves the image"),
+    ("runtime", Only(&["runc"]), "the runtime is set in each node's configuration; remove this key"),
     (
         "use_api_socket",
         Applied(api_socket::mount),
@@ -36,6 +36,6 @@ pub(super) const KEYS: &[Key<Draft>] = &[
 
 fn pull_policy(from: &Cursor<'_>, _: &mut Draft) {
     if from.text() == Some("never") {
-        from.note("an image of this name in a registry wins over a loaded one; `--resolve-image never` asks no registry");
+        from.note("a registry image takes precedence over a loaded one of the same name; use `--resolve-image never` to skip the registry");
     }
 }

@@ -2,13 +2,13 @@
 
 use super::container::text;
 use super::cursor::{Cursor, Found};
-use super::{Applied, Draft, Key, object, read_before, shown};
+use super::{Applied, Draft, Key, object, handled_elsewhere, shown};
 use crate::compose::load::add_variables;
 use std::collections::BTreeMap;
 
 pub(super) const KEYS: &[Key<Draft>] = &[
-    ("env_file", Applied(read_before), "with `required` and `format: raw`"),
-    ("environment", Applied(read_before), "values are the texts that stand there"),
+    ("env_file", Applied(handled_elsewhere), "with `required` and `format: raw`"),
+    ("environment", Applied(handled_elsewhere), "values are used exactly as written"),
     ("label_file", Applied(label_file), ""),
 ];
 
@@ -32,7 +32,7 @@ pub(super) fn complete(from: &Cursor<'_>, into: &mut Draft) {
 fn environment(from: &Cursor<'_>) -> BTreeMap<String, Option<String>> {
     let pairs = from.pairs();
     if pairs.iter().any(|(name, _)| name.is_empty()) {
-        from.refuse("a variable is written NAME=VALUE");
+        from.refuse("expected NAME=VALUE");
     }
     let resolve = |(name, value): (String, Option<String>)| {
         let value = value.or_else(|| from.scope.variable(&name).map(str::to_owned));
@@ -85,8 +85,8 @@ fn read(
     };
     for line in unset {
         from.note(format!(
-            "{}: line {line}: a `$` begins a variable that is not set, and so becomes nothing; a value with a dollar sign \
-             needs single quotes",
+            "{}: line {line}: `$` refers to an unset variable, which expands to an empty string; use single quotes \
+            for a literal dollar sign",
             shown(&file.path)
         ));
     }

@@ -2,7 +2,7 @@
 
 use super::names::{check_label, shown};
 use super::objects::{DEFAULT_NETWORK, NO_IPV6, find};
-use super::{Applied, Cursor, Draft, Key, Noted, Refused, needs_nothing, object};
+use super::{Applied, Cursor, Draft, Key, Noted, Refused, no_op, object};
 use rswarm_control::admission::Joined;
 use rswarm_control::model::{HOST_NETWORK, PortMode};
 use std::collections::BTreeSet;
@@ -10,13 +10,13 @@ use std::net::Ipv4Addr;
 use std::rc::Rc;
 
 pub(super) const KEYS: &[Key<Draft>] = &[
-    ("container_name", Applied(container_name), "a further name of the service on its networks"),
-    ("mac_address", Refused, "the cluster gives the addresses; leave it out"),
+    ("container_name", Applied(container_name), "an alias of the service on its networks"),
+    ("mac_address", Refused, "the cluster assigns addresses; remove this key"),
     ("network_mode", Applied(network_mode), "`host` or `bridge`"),
     ("networks", Applied(networks), "with `aliases` and `ipv4_address`"),
 ];
 
-/// The longest list of further names on a network.
+/// The maximum number of aliases on a network.
 const ALIASES_MAX: usize = 32;
 
 /// The settings of a service on one network.
@@ -28,14 +28,14 @@ pub(super) struct Attachment {
 
 pub(super) const NETWORK: &[Key<Attachment>] = &[
     ("aliases", Applied(|from, into| into.aliases.extend(from.texts())), ""),
-    ("driver_opts", Refused, "a connection to a network has no options; leave it out"),
-    ("gw_priority", Noted, "the way out of the cluster does not depend on it"),
-    ("interface_name", Refused, "the cluster names the interfaces; leave it out"),
+    ("driver_opts", Refused, "network attachment options are not supported; remove this key"),
+    ("gw_priority", Noted, "has no effect on outbound traffic"),
+    ("interface_name", Refused, "the cluster assigns interface names; remove this key"),
     ("ipv4_address", Applied(ipv4_address), "for a service with one task, on a network with a `subnet`"),
     ("ipv6_address", Noted, NO_IPV6),
-    ("link_local_ips", Refused, "the cluster gives the addresses; leave it out"),
-    ("mac_address", Refused, "the cluster gives the addresses; leave it out"),
-    ("priority", Applied(needs_nothing), "a service joins all its networks at once"),
+    ("link_local_ips", Refused, "the cluster assigns addresses; remove this key"),
+    ("mac_address", Refused, "the cluster assigns addresses; remove this key"),
+    ("priority", Applied(no_op), "a service joins all its networks at once"),
 ];
 
 fn ipv4_address(from: &Cursor<'_>, into: &mut Attachment) {
@@ -56,9 +56,9 @@ fn network_mode(from: &Cursor<'_>, into: &mut Draft) {
     match from.text() {
         None | Some("" | "bridge" | "default") => {}
         Some(HOST_NETWORK) => into.is_on_host = true,
-        Some("none") => from.refuse("each container joins a network; one with `internal: true` has no way out"),
+        Some("none") => from.refuse("every container must join a network; use one with `internal: true` to block outbound traffic"),
         Some(other) => from.refuse(format!(
-            "`{}` is not possible, since a container shares its network with no other; let both join one network",
+            "`{}` is not supported: containers cannot share a network namespace; attach both to the same network",
             shown(other)
         )),
     }
@@ -98,7 +98,7 @@ fn join(from: &Cursor<'_>, key: &str, attachment: Attachment, into: &mut Draft) 
     into.networks.insert(key.to_owned(), attachment);
 }
 
-/// Adds the usual network, and settles what the node's own network excludes.
+/// Adds the default network, and checks for conflicts with the host network.
 pub(super) fn complete(from: &Cursor<'_>, into: &mut Draft) {
     if !into.is_on_host && into.networks.is_empty() {
         join(from, DEFAULT_NETWORK, Attachment::default(), into);
@@ -107,10 +107,10 @@ pub(super) fn complete(from: &Cursor<'_>, into: &mut Draft) {
         return;
     }
     if !into.networks.is_empty() {
-        from.refuse("a container on its node's own network joins no other; leave out one of them");
+        from.refuse("the host network cannot be combined with other networks; remove one of them");
     }
     if into.endpoint.ports.iter().any(|port| port.mode == PortMode::Ingress) {
-        from.note("on its node's own network, the program opens its ports itself, so `ports` has no effect");
+        from.note("`ports` has no effect on the host network, where the application binds its ports directly");
         into.endpoint.ports.retain(|port| port.mode == PortMode::Host);
     }
 }
@@ -129,7 +129,7 @@ pub(super) fn joined(from: &Cursor<'_>, draft: &Draft, key: &str) -> Vec<Joined>
         );
         aliases.remove(&from.scope.service_name(key));
         if aliases.len() > ALIASES_MAX {
-            from.refuse(format!("a service has at most {ALIASES_MAX} further names on a network"));
+            from.refuse(format!("a service can have at most {ALIASES_MAX} aliases on a network"));
         }
         Some(Joined { network, aliases, address: own.address })
     };

@@ -1,4 +1,4 @@
-//! Limits and needs of a task, by the keys that are older than `deploy`. Those in `deploy` win.
+//! Resource limits and reservations set by keys that predate `deploy`. Those in `deploy` take precedence.
 
 use super::container::text;
 use super::{Applied, Cursor, Draft, Key, Noted, Refused, object, shown};
@@ -7,24 +7,24 @@ use rswarm_control::model::{Bounds, Constraint, Device, IoBound, Resources, Swap
 
 pub(super) const KEYS: &[Key<Draft>] = &[
     ("blkio_config", Applied(|from, into| object(from, &[BLKIO], &mut into.resources.bounds)), ""),
-    ("cpu_count", Refused, "it is for Windows; write `cpus`"),
-    ("cpu_percent", Refused, "it is for Windows; write `cpus`"),
+    ("cpu_count", Refused, "Windows only; use `cpus`"),
+    ("cpu_percent", Refused, "Windows only; use `cpus`"),
     ("cpu_period", Applied(|from, into| into.older.period = micros(from)), "for `cpu_quota`"),
     ("cpu_quota", Applied(|from, into| into.older.quota = micros(from)), "as `cpus`"),
-    ("cpu_rt_period", Refused, "there is no real-time scheduling; leave it out"),
-    ("cpu_rt_runtime", Refused, "there is no real-time scheduling; leave it out"),
-    ("cpu_shares", Noted, "`deploy.resources.reservations.cpus` keeps processors free"),
+    ("cpu_rt_period", Refused, "real-time scheduling is not supported; remove this key"),
+    ("cpu_rt_runtime", Refused, "real-time scheduling is not supported; remove this key"),
+    ("cpu_shares", Noted, "use `deploy.resources.reservations.cpus` to reserve CPU"),
     ("cpus", Applied(|from, into| into.older.limits.nano_cpus = cpus(from)), ""),
-    ("cpuset", Refused, "tasks are not bound to single processors; limit them with `cpus`"),
+    ("cpuset", Refused, "CPU pinning is not supported; use `cpus` to set a limit"),
     ("gpus", Applied(gpus), "devices in NVIDIA's CDI files"),
     ("mem_limit", Applied(|from, into| into.older.limits.memory_bytes = bytes(from)), ""),
     ("mem_reservation", Applied(|from, into| into.older.reserved_bytes = bytes(from)), ""),
     ("mem_swappiness", Refused, "the kernel decides when to swap; limit the space with `memswap_limit`"),
     ("memswap_limit", Applied(|from, into| into.older.memory_and_swap = from.parsed(short::swap)), ""),
-    ("oom_kill_disable", Refused, "write `oom_score_adj: -1000`, which makes the kernel end others first"),
+    ("oom_kill_disable", Refused, "use `oom_score_adj: -1000`, so that the kernel kills others first"),
     ("oom_score_adj", Applied(oom_score_adj), ""),
     ("pids_limit", Applied(|from, into| into.older.pids = pids(from)), ""),
-    ("platform", Applied(platform), "a constraint for the node's processor"),
+    ("platform", Applied(platform), "a constraint on the node's CPU architecture"),
     ("shm_size", Applied(shm_size), ""),
     ("storage_opt", Applied(storage_opt), "`size`"),
     ("ulimits", Applied(ulimits), ""),
@@ -32,41 +32,41 @@ pub(super) const KEYS: &[Key<Draft>] = &[
 
 /// Amounts by older keys.
 #[derive(Default)]
-pub(super) struct Older {
+pub(super) struct LegacyLimits {
     limits: Resources,
     reserved_bytes: u64,
     /// The limit of memory and swap space together.
     memory_and_swap: Option<Swap>,
     pids: Option<u64>,
-    /// The time of processors that the task may use in each period, in microseconds.
+    /// The CPU time that the task may use in each period, in microseconds.
     quota: Option<u64>,
     period: Option<u64>,
 }
 
-impl Older {
+impl LegacyLimits {
     /// Adds the amounts for which `deploy` has none.
     pub(super) fn complete(&self, from: &Cursor<'_>, into: &mut TaskResources) {
         let period = self.period.filter(|period| *period > 0).unwrap_or(100_000);
         let by_quota = self.quota.map_or(0, |quota| quota.saturating_mul(1_000_000_000) / period);
-        let usual = |value: &mut u64, older: u64| {
+        let set_default = |value: &mut u64, older: u64| {
             if *value == 0 {
                 *value = older;
             }
         };
-        usual(&mut into.limits.nano_cpus, self.limits.nano_cpus);
-        usual(&mut into.limits.nano_cpus, by_quota);
-        usual(&mut into.limits.memory_bytes, self.limits.memory_bytes);
-        usual(&mut into.reservations.memory_bytes, self.reserved_bytes);
+        set_default(&mut into.limits.nano_cpus, self.limits.nano_cpus);
+        set_default(&mut into.limits.nano_cpus, by_quota);
+        set_default(&mut into.limits.memory_bytes, self.limits.memory_bytes);
+        set_default(&mut into.reservations.memory_bytes, self.reserved_bytes);
         into.bounds.pids = into.bounds.pids.or(self.pids);
         let memory = into.limits.memory_bytes;
         match self.memory_and_swap {
             None | Some(Swap::None) => {}
             Some(Swap::Unlimited) => into.bounds.swap = Swap::Unlimited,
             Some(Swap::Bytes(_)) if memory == 0 => {
-                from.refuse("`memswap_limit` needs `mem_limit`, which it contains")
+                from.refuse("`memswap_limit` requires `mem_limit`")
             }
             Some(Swap::Bytes(both)) if both < memory => {
-                from.refuse("`memswap_limit` contains `mem_limit`, so it cannot be less");
+                from.refuse("`memswap_limit` includes `mem_limit`, so it cannot be smaller");
             }
             Some(Swap::Bytes(both)) if both == memory => into.bounds.swap = Swap::None,
             Some(Swap::Bytes(both)) => into.bounds.swap = Swap::Bytes(both - memory),
@@ -138,7 +138,7 @@ fn ulimits(from: &Cursor<'_>, into: &mut Draft) {
             if value.is_map() { format!("{}:{}", limit("soft"), limit("hard")) } else { text(&value) };
         match short::ulimit(&format!("{name}={limits}")) {
             Ok((name, _)) if !Ulimit::NAMES.contains(&name.as_str()) => {
-                value.refuse(format!("there is no such limit; there are {}", Ulimit::NAMES.join(", ")));
+                value.refuse(format!("unknown ulimit; expected one of {}", Ulimit::NAMES.join(", ")));
             }
             Ok((name, ulimit)) => {
                 into.container.profile.ulimits.insert(name, ulimit);
@@ -155,13 +155,13 @@ pub(super) const BLKIO: &[Key<Bounds>] = &[
     ("device_write_bps", Applied(|from, into| rates(from, into, |bound, rate| bound.write_bps = rate)), ""),
     ("device_write_iops", Refused, "limit the bytes instead, with `device_write_bps`"),
     ("weight", Applied(|from, into| into.io_weight = from.number().unwrap_or_default()), ""),
-    ("weight_device", Refused, "there is one weight for all devices, `weight`"),
+    ("weight_device", Refused, "per-device weights are not supported; use `weight`"),
 ];
 
 fn rates(from: &Cursor<'_>, into: &mut Bounds, set: fn(&mut IoBound, u64)) {
     for item in from.items() {
         let (Some(path), Some(rate)) = (item.get("path"), item.get("rate")) else {
-            item.refuse("it has a `path` and a `rate`");
+            item.refuse("`path` and `rate` are required");
             continue;
         };
         let (device, rate) = (text(&path), bytes(&rate));
@@ -191,7 +191,7 @@ pub(super) const GPUS: &[Key<Gpus>] = &[
     ),
     ("device_ids", Applied(|from, into| into.ids = from.texts()), ""),
     ("driver", Applied(|from, into| into.driver = text(from)), "`nvidia`"),
-    ("options", Refused, "devices have no options; leave them out"),
+    ("options", Refused, "device options are not supported; remove this key"),
 ];
 
 /// `all`, or requests.
@@ -207,7 +207,7 @@ pub(super) fn gpus(from: &Cursor<'_>, into: &mut Draft) {
         let is_gpu = capabilities.is_empty() || capabilities.iter().any(|capability| capability == "gpu");
         if !is_gpu || !["", "nvidia", "cdi"].contains(&driver.as_str()) {
             item.refuse(
-                "only NVIDIA's processors are known here; name others under `devices`: VENDOR/CLASS=NAME",
+                "only NVIDIA GPUs are supported here; list other devices under `devices` as VENDOR/CLASS=NAME",
             );
             continue;
         }

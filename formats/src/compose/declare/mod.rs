@@ -38,22 +38,22 @@ use rswarm_control::model::{Condition, ContentKind, circle_through, dependency_o
 use service::Draft;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use table::{Key, Meaning, needs_nothing, object, read_before};
+use table::{Key, Meaning, no_op, object, handled_elsewhere};
 
 use Meaning::{Applied, Noted, Only, Refused};
 
 /// The keys of a whole file.
 const TOP: &[Key<()>] = &[
-    ("configs", Applied(read_before), ""),
-    ("include", Applied(read_before), ""),
+    ("configs", Applied(handled_elsewhere), ""),
+    ("include", Applied(handled_elsewhere), ""),
     ("jobs", Refused, "make it a service with `deploy.mode: replicated-job`"),
-    ("models", Refused, "the cluster runs no language models by itself; run one as a service"),
-    ("name", Applied(read_before), "the stack's name, unless the command gives one"),
-    ("networks", Applied(read_before), ""),
-    ("secrets", Applied(read_before), ""),
-    ("services", Applied(read_before), ""),
-    ("version", Applied(read_before), "any, or none"),
-    ("volumes", Applied(read_before), ""),
+    ("models", Refused, "AI models are not supported; run the model as a service"),
+    ("name", Applied(handled_elsewhere), "the stack's name, unless the command gives one"),
+    ("networks", Applied(handled_elsewhere), ""),
+    ("secrets", Applied(handled_elsewhere), ""),
+    ("services", Applied(handled_elsewhere), ""),
+    ("version", Applied(handled_elsewhere), "any, or none"),
+    ("volumes", Applied(handled_elsewhere), ""),
 ];
 
 /// Reads Compose files.
@@ -80,7 +80,7 @@ pub fn read(files: &Files, options: &Options) -> Reading {
     Reading::Done(Declared { remarks, ..declared })
 }
 
-/// The objects of a project. Those of which something was refused are missing.
+/// The objects of a project, omitting those that have errors.
 fn declare(scope: &Scope<'_>) -> Declared {
     let top = scope.root();
     object(&top, &[TOP], &mut ());
@@ -100,8 +100,8 @@ fn declare(scope: &Scope<'_>) -> Declared {
     let (_, stuck) = dependency_order(&drafts.iter().map(|(key, draft)| (*key, &draft.waits)).collect());
     let mut stuck = services.iter().filter(|(key, _)| stuck.binary_search(key).is_ok());
     let waiting = stuck.find_map(|(key, from)| Some((from, circle_through(key, waits)?)));
-    if let Some((from, circle)) = waiting {
-        from.refuse(format!("the service waits for itself: {circle}"));
+    if let Some((from, cycle)) = waiting {
+        from.refuse(format!("dependency cycle: {cycle}"));
     }
     let mut declared = Declared {
         name: scope.stack().map(str::to_owned),
@@ -122,7 +122,7 @@ fn declare(scope: &Scope<'_>) -> Declared {
         let service = draft.finish(from, key);
         if let Some(other) = names.insert(service.spec.name.clone(), key) {
             from.refuse(format!(
-                "in the cluster, it would have the name of the service `{}`; rename one",
+                "its name in the cluster conflicts with the service `{}`; rename one",
                 shown(other)
             ));
         }
@@ -141,7 +141,7 @@ fn declare(scope: &Scope<'_>) -> Declared {
             keys.insert(&network.name, key).filter(|other| is_renamed(other) || is_renamed(key))
         {
             from.refuse(format!(
-                "in the cluster, it would have the name of the network `{}`; rename one",
+                "its name in the cluster conflicts with the network `{}`; rename one",
                 shown(other)
             ));
         }
@@ -151,7 +151,7 @@ fn declare(scope: &Scope<'_>) -> Declared {
     declared
 }
 
-/// The place of an object, also if it has no keys.
+/// The cursor of an object, even if it has no keys.
 fn place<'a>(top: &Cursor<'a>, section: &str, key: &str) -> Option<Cursor<'a>> {
     let objects = top.get(section)?.entries();
     objects.into_iter().find(|(name, _)| *name == key).map(|(_, from)| from)
@@ -251,7 +251,7 @@ fn known<T>(parent: &str, tables: &[&[Key<T>]]) -> Vec<KnownKey> {
         path: format!("{parent}{name}"),
         outcome: meaning.outcome(),
         remark: match meaning {
-            Only(usual) => format!("except `{}`; {remark}", usual.join("`, `")),
+            Only(defaults) => format!("except `{}`; {remark}", defaults.join("`, `")),
             Applied(_) | Noted | Refused => (*remark).to_owned(),
         },
     };

@@ -1,11 +1,11 @@
-//! Volumes, paths of the nodes, and file systems in memory.
+//! Volumes, bind mounts and tmpfs mounts.
 
 use super::container::text;
 use super::cursor::Cursor;
 use super::names::shown;
 use super::objects::find;
 use super::path_mounts::Relative;
-use super::{Applied, Draft, Key, Noted, Only, Refused, needs_nothing, object};
+use super::{Applied, Draft, Key, Noted, Only, Refused, no_op, object};
 use crate::short::{self, ShortMount};
 use rswarm_control::model::{Labels, Mount, Propagation, VolumeScope, VolumeSpec};
 use std::rc::Rc;
@@ -38,8 +38,8 @@ pub(super) struct Entry {
 
 pub(super) const ENTRY: &[Key<Entry>] = &[
     ("bind", Applied(|from, into| object(from, &[BIND], into)), ""),
-    ("consistency", Applied(needs_nothing), "it is for machines that are not Linux"),
-    ("image", Noted, "it belongs to `type: image`"),
+    ("consistency", Applied(no_op), "has no effect on Linux"),
+    ("image", Noted, "only applies to `type: image`"),
     ("read_only", Applied(|from, into| into.read_only = from.flag()), ""),
     ("source", Applied(|from, into| into.source = text(from)), ""),
     ("target", Applied(|from, into| into.target = text(from)), ""),
@@ -59,8 +59,8 @@ pub(super) const BIND: &[Key<Entry>] = &[
         Applied(|from, into| into.propagation = from.parsed(propagation).unwrap_or_default()),
         "",
     ),
-    ("recursive", Only(&["enabled"]), "mounts below the path are always included; leave it out"),
-    ("selinux", Applied(needs_nothing), "containers are not confined by SELinux labels"),
+    ("recursive", Only(&["enabled"]), "submounts are always included; remove this key"),
+    ("selinux", Applied(no_op), "containers are not confined by SELinux labels"),
 ];
 
 pub(super) const TMPFS: &[Key<Entry>] = &[
@@ -101,7 +101,7 @@ fn volumes(from: &Cursor<'_>, into: &mut Draft) {
             let target = shown(&entry.target);
             let is_volume = entry.source.is_empty() && into.objects.volumes.contains_key(&entry.target);
             item.refuse(match is_volume {
-                true => format!("the volume lacks its path in the container; write `{target}:/PATH`"),
+                true => format!("the volume has no container path; use `{target}:/PATH`"),
                 false => format!("`{target}` is not an absolute path in the container"),
             });
             continue;
@@ -121,7 +121,7 @@ fn volumes(from: &Cursor<'_>, into: &mut Draft) {
                 });
             }
             other => item.refuse(format!(
-                "there are no mounts of type `{}`; there are volume, bind and tmpfs",
+                "mount type `{}` is not supported; expected volume, bind or tmpfs",
                 shown(other)
             )),
         }
@@ -177,7 +177,7 @@ fn bind(from: &Cursor<'_>, index: usize, entry: Entry, into: &mut Draft) {
         return;
     }
     if source.is_empty() {
-        return from.refuse("`source` is missing: the path to mount");
+        return from.refuse("`source` is missing; set it to the path to mount");
     }
     if propagation != Propagation::default() {
         from.note("the path is copied into the cluster, so no mounts propagate");

@@ -33,8 +33,8 @@ pub(super) fn check_label(kind: &str, name: &str) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "in the cluster, the {kind} would be called `{}`, and such names have 1 to {LABEL_MAX} letters, digits, `-` and \
-         `_`, a letter or digit first and last; choose a shorter or simpler one",
+        "invalid {kind} name `{}`: names in the cluster must be 1 to {LABEL_MAX} letters, digits, `-` or \
+        `_`, and start and end with a letter or digit; choose a shorter or simpler one",
         shown(name)
     ))
 }
@@ -44,8 +44,8 @@ pub(super) fn check_content(kind: &str, name: &str) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "in the cluster, the {kind} would be called `{}`, and such names have 1 to {CONTENT_MAX} letters, digits, `-`, \
-         `_` and `.`, a letter or digit first and last; choose another with `name:`",
+        "invalid {kind} name `{}`: names in the cluster must be 1 to {CONTENT_MAX} letters, digits, `-`, \
+        `_` or `.`, and start and end with a letter or digit; choose another with `name:`",
         shown(name)
     ))
 }

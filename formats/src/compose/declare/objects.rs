@@ -2,7 +2,7 @@
 
 use super::contents;
 use super::names::{as_label, check_label, shown};
-use super::{Applied, Cursor, Key, Noted, Only, Refused, object, read_before};
+use super::{Applied, Cursor, Key, Noted, Only, Refused, object, handled_elsewhere};
 use crate::draft::ContentDraft;
 use rswarm_control::admission::NetworkSpec;
 use rswarm_control::model::{ContentKind, HOST_NETWORK, Labels, STACK_LABEL, VolumeScope, VolumeSpec};
@@ -89,12 +89,12 @@ fn identity(from: &Cursor<'_>, key: &str) -> (String, bool) {
     let is_external =
         older.is_some() || external.as_ref().is_some_and(|external| !external.is_map() && external.flag());
     let name = named(from).or_else(|| named(older?));
-    let usual = || if is_external { key.to_owned() } else { from.scope.scoped(key) };
-    let name = name.unwrap_or_else(usual);
+    let default = || if is_external { key.to_owned() } else { from.scope.scoped(key) };
+    let name = name.unwrap_or_else(default);
     if is_external {
         for (other, value) in from.entries() {
             if !["name", "external"].contains(&other) && !other.starts_with("x-") && !value.is_off() {
-                value.note("it has no effect, because the object exists outside of this file");
+                value.note("has no effect on an external object");
             }
         }
     }
@@ -107,7 +107,7 @@ pub(super) const NETWORK: &[Key<NetworkSpec>] = &[
     ("driver_opts", Applied(driver_opts), "the MTU; all networks are encrypted"),
     ("enable_ipv4", Applied(enable_ipv4), "`true`"),
     ("enable_ipv6", Noted, NO_IPV6),
-    ("external", Applied(read_before), "the network exists already"),
+    ("external", Applied(handled_elsewhere), "the network exists already"),
     ("internal", Applied(|from, into| into.internal = from.flag()), ""),
     (
         "ipam",
@@ -115,17 +115,17 @@ pub(super) const NETWORK: &[Key<NetworkSpec>] = &[
         "one `subnet`, with its `gateway` and `ip_range`",
     ),
     ("labels", Applied(|from, into| into.labels.extend(from.labels())), ""),
-    ("name", Applied(read_before), "instead of `STACK_KEY`"),
+    ("name", Applied(handled_elsewhere), "instead of `STACK_KEY`"),
 ];
 
 pub(super) const IPAM: &[Key<NetworkSpec>] = &[
     ("config", Applied(ipam_config), ""),
-    ("driver", Only(&["default"]), "the cluster chooses the addresses itself; leave it out"),
-    ("options", Refused, "the cluster chooses the addresses itself; leave it out"),
+    ("driver", Only(&["default"]), "the cluster assigns addresses; remove this key"),
+    ("options", Refused, "the cluster assigns addresses; remove this key"),
 ];
 
 pub(super) const BLOCK: &[Key<NetworkSpec>] = &[
-    ("aux_addresses", Refused, "addresses cannot be kept free; leave it out"),
+    ("aux_addresses", Refused, "reserving addresses is not supported; remove this key"),
     ("gateway", Applied(|from, into| into.gateway = from.parsed(str::parse)), ""),
     ("ip_range", Applied(|from, into| into.ip_range = from.parsed(str::parse)), ""),
     ("subnet", Applied(|from, into| into.subnet = from.parsed(str::parse)), ""),
@@ -142,7 +142,7 @@ fn network(from: &Cursor<'_>, key: &str) -> Object<NetworkSpec> {
         }
         // The network of the nodes has no driver of its own here.
         if name == HOST_NETWORK {
-            from.refuse("this name stands for the network of each node; add `external: true` to use that");
+            from.refuse("this name is reserved for the host network; add `external: true` to use it");
         }
     }
     value.prefix = Some(PREFIX).filter(|_| value.subnet.is_none());
@@ -153,13 +153,13 @@ fn driver(from: &Cursor<'_>, _: &mut NetworkSpec) {
     match from.text() {
         None | Some("overlay" | "bridge" | "default" | "") => {}
         Some(HOST_NETWORK) => from.refuse("write `network_mode: host` for the service instead"),
-        Some(other) => from.refuse(format!("there is no driver `{}`; there is overlay", shown(other))),
+        Some(other) => from.refuse(format!("network driver `{}` is not supported; use overlay", shown(other))),
     }
 }
 
 fn enable_ipv4(from: &Cursor<'_>, _: &mut NetworkSpec) {
     if !from.flag() {
-        from.refuse("all networks have IPv4 addresses; leave it out");
+        from.refuse("IPv4 cannot be disabled; remove this key");
     }
 }
 
@@ -171,13 +171,13 @@ fn driver_opts(from: &Cursor<'_>, into: &mut NetworkSpec) {
             "com.docker.network.enable_ipv6" if value.is_off() => {}
             "com.docker.network.enable_ipv6" => value.note(NO_IPV6),
             "com.docker.network.bridge.host_binding_ipv4" => {
-                value.note("ports listen on all addresses nevertheless; write the address before each: `127.0.0.1:80:80`")
+                value.note("ignored: ports listen on all addresses; set the address on each port, as in `127.0.0.1:80:80`")
             }
-            "com.docker.network.driver.overlay.vxlanid_list" => value.note("the cluster chooses the id"),
+            "com.docker.network.driver.overlay.vxlanid_list" => value.note("the cluster assigns the ID"),
             _ if name.starts_with("com.docker.network.bridge.") => {
-                value.note("it is for networks of a single machine")
+                value.note("only applies to bridge networks")
             }
-            _ => value.refuse("networks have no such option; there is com.docker.network.driver.mtu"),
+            _ => value.refuse("unknown network option; only com.docker.network.driver.mtu is supported"),
         }
     }
 }
@@ -191,7 +191,7 @@ fn ipam_config(from: &Cursor<'_>, into: &mut NetworkSpec) {
     for (index, block) in ipv4.iter().enumerate() {
         match index {
             0 => object(block, &[BLOCK], into),
-            _ => block.refuse("a network has one subnet"),
+            _ => block.refuse("a network can have only one subnet"),
         }
     }
 }
@@ -200,16 +200,16 @@ pub(super) const VOLUME: &[Key<VolumeSpec>] = &[
     (
         "driver",
         Only(&["local", "default"]),
-        "there are no volumes of other drivers than `local`; NFS is `driver_opts`",
+        "only the `local` volume driver is supported; use `driver_opts` for NFS",
     ),
     (
         "driver_opts",
         Applied(|from, into| into.options = from.labels()),
         "`type`, `device` and `o`, as for `local`",
     ),
-    ("external", Applied(read_before), "the volume is not the stack's own"),
+    ("external", Applied(handled_elsewhere), "the stack does not manage the volume"),
     ("labels", Applied(|from, into| into.labels.extend(from.labels())), ""),
-    ("name", Applied(read_before), "instead of `STACK_KEY`"),
+    ("name", Applied(handled_elsewhere), "instead of `STACK_KEY`"),
 ];
 
 fn volume(from: &Cursor<'_>, key: &str) -> Object<(VolumeSpec, VolumeScope)> {

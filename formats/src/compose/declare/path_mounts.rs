@@ -127,7 +127,7 @@ fn volume(path: &[String], storage: &Storage, mount: Relative) -> Option<Mount> 
     })
 }
 
-/// A small file travels as a config, or as a secret if only its owner can read it.
+/// A small file is stored as a config, or as a secret if only its owner can read it.
 fn content(from: &Cursor<'_>, mount: &Relative, bytes: &[u8], into: &mut Draft) {
     let (files, name) = (from.scope.files, path_names::content(&from.scope.scoped(""), &mount.source));
     let local = files.local.get(&mount.source);
@@ -145,7 +145,7 @@ fn content(from: &Cursor<'_>, mount: &Relative, bytes: &[u8], into: &mut Draft) 
     }
     if !mount.read_only {
         from.note(format!(
-            "the file is copied into the cluster as {kind} {name}, and is read-only; add `:ro` to say so"
+            "the file is copied into the cluster as {kind} {name} and is read-only; add `:ro` to silence this warning"
         ));
     }
     let mut file =

@@ -24,8 +24,8 @@ pub(super) fn directory(prefix: &str, name: &str) -> Option<Components> {
 pub(super) fn content(prefix: &str, path: &str) -> String {
     let plain = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '-' };
     let path: String = path.chars().map(plain).collect();
-    let room = CONTENT_MAX.saturating_sub(prefix.len());
-    let end = path.get(path.len().saturating_sub(room)..).unwrap_or_default();
+    let available = CONTENT_MAX.saturating_sub(prefix.len());
+    let end = path.get(path.len().saturating_sub(available)..).unwrap_or_default();
     format!("{prefix}{}", end.trim_matches(|c: char| !c.is_ascii_alphanumeric()))
 }
 

@@ -1,7 +1,7 @@
 //! Published ports.
 
 use super::container::text;
-use super::{Applied, Cursor, Draft, Key, needs_nothing, object};
+use super::{Applied, Cursor, Draft, Key, no_op, object};
 use crate::short::{host_ip, port_pairs, protocol};
 use rswarm_control::model::{PortMode, PortSpec, Protocol};
 use std::collections::BTreeSet;
@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 pub(super) const KEYS: &[Key<Draft>] = &[
     (
         "expose",
-        Applied(needs_nothing),
-        "the default port of Traefik's labels; services on one network reach all ports of each other",
+        Applied(no_op),
+        "the default port for Traefik labels; services on the same network can reach all of each other's ports",
     ),
     ("ports", Applied(ports), "with ranges and addresses"),
 ];
@@ -24,10 +24,10 @@ pub(super) struct Port {
 }
 
 pub(super) const PORT: &[Key<Port>] = &[
-    ("app_protocol", Applied(needs_nothing), "the cluster forwards connections whatever their protocol"),
+    ("app_protocol", Applied(no_op), "connections are forwarded regardless of protocol"),
     ("host_ip", Applied(|from, into| into.address = text(from)), "nodes listen on this address only"),
     ("mode", Applied(|from, into| into.mode = from.choice().unwrap_or(PortMode::Ingress)), ""),
-    ("name", Applied(needs_nothing), "ports have no names here"),
+    ("name", Applied(no_op), "port names are ignored"),
     ("protocol", Applied(|from, into| into.protocol = from.parsed(protocol).unwrap_or(Protocol::Tcp)), ""),
     ("published", Applied(|from, into| into.published = text(from)), ""),
     ("target", Applied(|from, into| into.target = text(from)), ""),

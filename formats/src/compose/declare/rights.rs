@@ -1,4 +1,4 @@
-//! The rights of a container: capabilities, devices, kernel settings and the filter of its system calls.
+//! A container's privileges: capabilities, devices, sysctls and the seccomp profile.
 
 use super::container::text;
 use super::{Applied, Cursor, Draft, Key, Refused, object, shown};
@@ -15,7 +15,7 @@ pub(super) const KEYS: &[Key<Draft>] = &[
     (
         "privileged",
         Applied(|from, into| into.container.profile.privileged = from.flag()),
-        "the container has root's rights on its node",
+        "the container has root privileges on its node",
     ),
     ("security_opt", Applied(security_opt), "`seccomp`, `apparmor` and `no-new-privileges`"),
     ("sysctls", Applied(|from, into| into.container.profile.sysctls = from.labels()), ""),
@@ -31,7 +31,7 @@ fn ipc(from: &Cursor<'_>, into: &mut Draft) {
         None | Some("" | "private" | "shareable" | "none") => {}
         Some("host") => into.container.profile.host_ipc = true,
         Some(_) => from
-            .refuse("containers share no memory with each other; write `host` for both, or share a volume"),
+            .refuse("containers cannot share an IPC namespace; use `host` for both, or share a volume"),
     }
 }
 
@@ -40,7 +40,7 @@ fn pid(from: &Cursor<'_>, into: &mut Draft) {
         None | Some("") => {}
         Some("host") => into.container.profile.host_pid = true,
         Some(_) => {
-            from.refuse("a container cannot join another one's processes; `host` shows all of its node")
+            from.refuse("containers cannot share a PID namespace; use `host` to see all processes on the node")
         }
     }
 }
@@ -90,30 +90,30 @@ fn security_opt(from: &Cursor<'_>, into: &mut Draft) {
             ("apparmor", "builtin" | "default" | "docker-default") => profile.apparmor.clear(),
             ("apparmor", name) if !name.is_empty() => profile.apparmor = name.into(),
             ("label", "disable") => {}
-            ("label", _) => item.refuse("SELinux labels are not supported; leave it out"),
+            ("label", _) => item.refuse("SELinux labels are not supported; remove this option"),
             _ => item.refuse(format!(
-                "`{}` is not possible; possible are seccomp=unconfined, seccomp=FILE, apparmor=PROFILE and no-new-privileges",
+                "`{}` is not supported; expected seccomp=unconfined, seccomp=FILE, apparmor=PROFILE or no-new-privileges",
                 shown(option)
             )),
         }
     }
 }
 
-/// The user's own filter, without its white space, since each version of the service keeps it.
+/// A custom seccomp profile, minified because every revision of the service stores it.
 fn seccomp(from: &Cursor<'_>, path: &str) -> Option<Seccomp> {
     let json = serde_json::from_slice::<serde_json::Value>(from.file(&from.path(path))?);
     match json.map(|json| json.to_string()) {
         Ok(text) if text.len() <= Seccomp::TEXT_MAX => Some(Seccomp::Custom(text)),
         Ok(text) => {
             from.refuse(format!(
-                "the filter has {} bytes; at most {} are possible",
+                "the seccomp profile is {} bytes, but the maximum is {}",
                 text.len(),
                 Seccomp::TEXT_MAX
             ));
             None
         }
         Err(why) => {
-            from.refuse(format!("{} is no JSON: {why}", shown(path)));
+            from.refuse(format!("{} is not valid JSON: {why}", shown(path)));
             None
         }
     }

@@ -1,7 +1,7 @@
-//! Services: what their keys say together.
+//! Combines the keys of a service into its spec.
 
 use super::deploy::Kind;
-use super::limits::Older;
+use super::limits::LegacyLimits;
 use super::names::check_label;
 use super::objects::{Objects, labels};
 use super::path_mounts;
@@ -45,9 +45,9 @@ pub(super) struct Draft {
     pub(super) drops_entrypoint: bool,
     pub(super) env: BTreeMap<String, String>,
     pub(super) resources: TaskResources,
-    pub(super) older: Older,
+    pub(super) older: LegacyLimits,
     pub(super) restart: Option<RestartPolicy>,
-    pub(super) older_restart: Option<RestartPolicy>,
+    pub(super) legacy_restart: Option<RestartPolicy>,
     pub(super) placement: Placement,
     pub(super) labels: Labels,
     pub(super) mode: Kind,
@@ -65,9 +65,9 @@ pub(super) struct Draft {
     pub(super) is_on_host: bool,
     /// The networks by their keys in the file.
     pub(super) networks: BTreeMap<String, joined::Attachment>,
-    /// Further names on all networks.
+    /// Aliases on all networks.
     pub(super) aliases: BTreeSet<String>,
-    /// Whether others wait for the end of this service.
+    /// Whether other services wait for this one to complete.
     pub(super) is_awaited: bool,
     /// Files that became configs.
     pub(super) contents: Vec<ContentDraft>,
@@ -155,9 +155,9 @@ pub(super) fn read(from: &Cursor<'_>, objects: &Rc<Objects>) -> Draft {
         drops_entrypoint: false,
         env: BTreeMap::new(),
         resources: TaskResources::default(),
-        older: Older::default(),
+        older: LegacyLimits::default(),
         restart: None,
-        older_restart: None,
+        legacy_restart: None,
         placement: Placement::default(),
         labels: labels(from),
         mode: Kind::default(),
@@ -185,7 +185,7 @@ pub(super) fn read(from: &Cursor<'_>, objects: &Rc<Objects>) -> Draft {
         from.get("x-on-unhealthy").and_then(|it| it.named(&[("keep", true), ("replace", false)]));
     draft.container.keeps_unhealthy = on_unhealthy.unwrap_or_default();
     if !["image", "build", "provider"].iter().any(|key| has(from, key)) {
-        from.refuse("`image` is missing: the image to run");
+        from.refuse("`image` is missing; set it to the image to run");
     }
     env::complete(from, &mut draft);
     joined::complete(from, &mut draft);
@@ -203,7 +203,7 @@ impl Draft {
             from.refuse(why);
         }
         if self.scale.is_some_and(|scale| self.replicas.is_some_and(|replicas| replicas != scale)) {
-            from.refuse("`scale` and `deploy.replicas` contradict each other; leave `scale` out");
+            from.refuse("`scale` conflicts with `deploy.replicas`; remove `scale`");
         }
         let mode = self.mode.mode(from, self.replicas.or(self.scale));
         self.older.complete(from, &mut self.resources);
@@ -239,15 +239,15 @@ impl Draft {
         ServiceDraft { spec, networks, fields: self.fields.into_iter().map(str::to_owned).collect() }
     }
 
-    /// The restart policy. A task for whose good end somebody waits is not run again after it.
+    /// The restart policy. A task that must complete is not restarted after it succeeds.
     fn restart_policy(&mut self, from: &Cursor<'_>) -> RestartPolicy {
-        let mut policy = self.restart.take().or(self.older_restart.take()).unwrap_or_default();
+        let mut policy = self.restart.take().or(self.legacy_restart.take()).unwrap_or_default();
         let must_end = self.is_awaited || self.mode.is_job();
         if must_end && policy.condition == RestartCondition::Any {
             if has(from, "restart") || has(from, "deploy.restart_policy.condition") {
                 from.refuse(
-                    "the restart policy never lets the service end, but it is a job, or another service waits for its \
-                     end; write `restart: on-failure`",
+                    "the restart policy prevents the service from completing, but it is a job or another service waits \
+                    for it to complete; use `restart: on-failure`",
                 );
             }
             policy.condition = RestartCondition::OnFailure;

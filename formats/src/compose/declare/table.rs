@@ -1,5 +1,5 @@
-//! Tables of keys. Each key of an object has its meaning in a table, so that none is dropped in silence, and the
-//! manual's list follows from the program.
+//! Tables of keys. Every key of an object has an entry, so that none is silently dropped, and the list in the manual
+//! is generated from the same tables.
 
 use super::Cursor;
 use crate::files::Outcome;
@@ -14,9 +14,9 @@ pub(super) enum Meaning<T> {
     Applied(fn(&Cursor<'_>, &mut T)),
     /// The value has no effect, and does no harm.
     Noted,
-    /// These values ask for what happens anyway. Any other is refused.
+    /// These values match the default behavior. Any other is rejected.
     Only(&'static [&'static str]),
-    /// Any value is refused that asks for something.
+    /// Any value that is not empty or false is rejected.
     Refused,
 }
 
@@ -32,10 +32,10 @@ impl<T> Meaning<T> {
 }
 
 /// For keys that are read before the others of their object.
-pub(super) fn read_before<T>(_: &Cursor<'_>, _: &mut T) {}
+pub(super) fn handled_elsewhere<T>(_: &Cursor<'_>, _: &mut T) {}
 
-/// For keys whose purpose the cluster serves without them.
-pub(super) fn needs_nothing<T>(_: &Cursor<'_>, _: &mut T) {}
+/// For keys that are accepted but need no action.
+pub(super) fn no_op<T>(_: &Cursor<'_>, _: &mut T) {}
 
 /// Reads a mapping by the tables of its keys. Keys that begin with `x-` belong to other programs.
 pub(super) fn object<T>(from: &Cursor<'_>, tables: &[&[Key<T>]], into: &mut T) {
@@ -45,7 +45,7 @@ pub(super) fn object<T>(from: &Cursor<'_>, tables: &[&[Key<T>]], into: &mut T) {
         }
         let keys = || tables.iter().copied().flatten();
         let Some((_, meaning, remark)) = keys().find(|(known, ..)| *known == name) else {
-            value.refuse(format!("there is no such key{}", hint(name, keys().map(|(known, ..)| *known))));
+            value.refuse(format!("unknown key{}", hint(name, keys().map(|(known, ..)| *known))));
             continue;
         };
         if value.is_off() && !matches!(meaning, Meaning::Applied(_)) || value.is_null() {
@@ -54,7 +54,7 @@ pub(super) fn object<T>(from: &Cursor<'_>, tables: &[&[Key<T>]], into: &mut T) {
         match meaning {
             Meaning::Applied(apply) => apply(&value, into),
             Meaning::Noted => value.note(*remark),
-            Meaning::Only(usual) if value.node.text().is_some_and(|text| usual.contains(&text)) => {}
+            Meaning::Only(defaults) if value.node.text().is_some_and(|text| defaults.contains(&text)) => {}
             Meaning::Only(_) | Meaning::Refused => value.refuse(*remark),
         }
     }

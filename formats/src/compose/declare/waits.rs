@@ -5,13 +5,13 @@ use rswarm_control::model::Condition;
 use rswarm_control::spelling::hint;
 
 pub(super) const KEYS: &[Key<Draft>] = &[
-    ("depends_on", Applied(depends_on), "holds back a new service, and the updates that a deployment makes"),
+    ("depends_on", Applied(depends_on), "delays a new service, and the updates that a deployment makes"),
     (
         "external_links",
         Refused,
         "join the other service's network, as an external one, and use the service's name",
     ),
-    ("links", Applied(links), "as `depends_on`; an alias is a further name of the other service"),
+    ("links", Applied(links), "as `depends_on`; an alias becomes a network alias of the other service"),
 ];
 
 /// A service for which another one waits.
@@ -25,7 +25,7 @@ pub(super) const WAIT: &[Key<Wait>] = &[
     (
         "required",
         Applied(|from, into| into.is_required = from.flag()),
-        "with `false`, the service starts although the other has failed or is left out",
+        "with `false`, the service starts even if the other has failed or is disabled",
     ),
     (
         "restart",
@@ -74,7 +74,7 @@ fn links(from: &Cursor<'_>, into: &mut Draft) {
     }
 }
 
-/// Whether the file has a service. Another one is refused.
+/// Whether the file defines a service. Records an error if it does not.
 fn is_service(from: &Cursor<'_>, key: &str, draft: &Draft) -> bool {
     let services = &draft.objects.services;
     let is_known = services.contains(key);

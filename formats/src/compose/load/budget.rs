@@ -2,11 +2,11 @@
 
 use crate::compose::tree::{Node, Value};
 
-/// Most values in a project. The largest that is known, with 57 services and 142 aliases, has some 10,000.
+/// The maximum number of values in a project. The largest known one (57 services, 142 aliases) has about 10,000.
 const NODES_MAX: usize = 500_000;
-/// Most bytes of text in a project.
+/// The maximum bytes of text in a project.
 const BYTES_MAX: usize = 64 << 20;
-/// Most lists and mappings around a value.
+/// The maximum nesting depth of lists and mappings.
 pub const DEPTH_MAX: usize = 100;
 
 /// The size of a value with everything in it.
@@ -18,7 +18,7 @@ pub struct Size {
     pub depth: usize,
 }
 
-/// The room that is left.
+/// The remaining size budget.
 #[derive(Debug)]
 pub struct Budget {
     nodes: usize,
@@ -56,16 +56,16 @@ impl Default for Budget {
 }
 
 impl Budget {
-    /// Takes the room for a value, or for a copy of one.
+    /// Charges a value, or a copy of one, to the budget.
     ///
     /// # Errors
-    /// With words for the user, if too little is left.
+    /// If the budget is exhausted.
     pub fn take(&mut self, size: Size) -> Result<(), String> {
         let left = self.nodes.checked_sub(size.nodes).zip(self.bytes.checked_sub(size.bytes));
         let (nodes, bytes) = left.ok_or_else(|| {
             format!(
-                "the files grow beyond {NODES_MAX} values or {} MiB with their anchors, variables and `extends`; \
-                 use fewer of them",
+                "the files exceed {NODES_MAX} values or {} MiB after expanding anchors, variables and `extends`; \
+                use fewer of them",
                 BYTES_MAX >> 20
             )
         })?;

@@ -76,8 +76,8 @@ fn variable<'t>(
     let name = text[..end].trim_end();
     let is_name = |c: char| c.is_alphanumeric() || "_.-[]".contains(c);
     if name.is_empty() || !name.chars().all(is_name) {
-        let text = "the name of a variable is missing; a line is written NAME=VALUE, and a value of several lines \
-                    needs quotes";
+        let text = "missing variable name; expected NAME=VALUE, and a multi-line value \
+        needs quotes";
         return Err(text.to_owned());
     }
     if text[end..].is_empty() || text[end..].starts_with('\n') {
@@ -114,7 +114,7 @@ fn quoted(text: &str, quote: char) -> Result<(String, &str), String> {
             return match end.is_empty() || end.starts_with('#') {
                 true => Ok((value, rest)),
                 false => {
-                    Err("text follows after the closing quote; put the whole value in quotes".to_owned())
+                    Err("unexpected text after the closing quote; put the whole value in quotes".to_owned())
                 }
             };
         }
@@ -216,11 +216,11 @@ mod tests {
     #[test]
     fn mistakes_are_refused_by_line() {
         for (text, words) in [
-            ("A=1\nB C=2", "line 2: the name of a variable is missing"),
-            ("\n=2", "line 2: the name of a variable is missing"),
-            ("KEY=MIIE\nhunter2/x+y==", "line 2: the name of a variable is missing"),
+            ("A=1\nB C=2", "line 2: missing variable name"),
+            ("\n=2", "line 2: missing variable name"),
+            ("KEY=MIIE\nhunter2/x+y==", "line 2: missing variable name"),
             ("A=\"b\nc", "line 1: the quote \" that opens the value is not closed"),
-            ("A=1\nB='c'hunter2", "line 2: text follows after the closing quote"),
+            ("A=1\nB='c'hunter2", "line 2: unexpected text after the closing quote"),
             ("A=1\n\n# c\nB='\n'\nC=${", "line 6: `${` begins a variable"),
         ] {
             let error = variables(text.as_bytes()).expect_err(text);

@@ -1,10 +1,10 @@
-//! `extends`: a service that takes over the keys of another one, from its own file or from another.
+//! `extends`: a service inherits the keys of another one, from the same file or a different one.
 
 use super::{Loader, Scope, paths, take};
 use crate::compose::tree::{At, Node, Value};
 use std::rc::Rc;
 
-/// Most services that extend each other in a row.
+/// The maximum length of an `extends` chain.
 const CHAIN_MAX: usize = 32;
 
 /// A file whose services are extended.
@@ -58,7 +58,7 @@ impl Loader<'_> {
         let Some(extends) = take(&mut own, "extends") else { return Some(own) };
         let link = format!("{name} ({})", source.file);
         if chain.contains(&link) || chain.len() >= CHAIN_MAX {
-            let text = format!("services extend each other without end: {} → {link}", chain.join(" → "));
+            let text = format!("circular or too deeply nested `extends`: {} → {link}", chain.join(" → "));
             self.refuse(from, &[], text);
             return None;
         }
@@ -100,11 +100,11 @@ impl Loader<'_> {
         tree
     }
 
-    /// Whether a name is an address on the network; if so, the user is told that such files are not fetched.
+    /// Whether a name is a URL. If so, records an error, because remote files are not fetched.
     pub(super) fn is_remote(&mut self, file: &str, from: &At) -> bool {
         let is_remote = paths::is_remote(file);
         if is_remote {
-            let text = format!("`{file}` is not on this computer; download it, and give its path");
+            let text = format!("remote file `{file}` is not supported; download it and use its local path");
             self.refuse(from, &[], text);
         }
         is_remote

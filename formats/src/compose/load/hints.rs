@@ -1,32 +1,32 @@
-//! Common slips of the pen that break a YAML file, told from its text. A parser names the place where it gave
-//! up, and that is often not the place of the mistake.
+//! Detects common typos that break a YAML file. A parser reports where it gave up, which is often not where the
+//! mistake is.
 
-use super::text::Fault;
+use super::text::SyntaxError;
 
 /// The mistake behind an error that a parser found in a line, if it is a common one.
-pub fn mistake(text: &str, line: usize) -> Option<Fault> {
+pub fn mistake(text: &str, line: usize) -> Option<SyntaxError> {
     let lines: Vec<&str> = text.lines().collect();
     let first = lines.iter().position(|line| !line.trim().is_empty())?;
     if lines[first].trim_start().starts_with("```") {
-        let text = "the file begins with the fence of a code block (```); remove the lines with the fences";
-        return Some(Fault::new(first + 1, text));
+        let text = "the file begins with a Markdown code fence (```); remove the fence lines";
+        return Some(SyntaxError::new(first + 1, text));
     }
     let index = line.clamp(1, lines.len()) - 1;
     let is_filled = |index: &usize| !lines[*index].trim().is_empty();
     let before = (0..index).rev().find(is_filled);
     let after = (index + 1..lines.len()).find(is_filled);
     let indented = before.into_iter().chain([index]).chain(after);
-    let mut faults = indented.filter_map(|index| Some(Fault::new(index + 1, in_indentation(lines[index])?)));
+    let mut faults = indented.filter_map(|index| Some(SyntaxError::new(index + 1, in_indentation(lines[index])?)));
     faults.next().or_else(|| {
         let mut entries = before.into_iter().chain([index]);
-        entries.find_map(|index| Some(Fault::new(index + 1, missing_space(lines[index])?)))
+        entries.find_map(|index| Some(SyntaxError::new(index + 1, missing_space(lines[index])?)))
     })
 }
 
 fn in_indentation(line: &str) -> Option<&'static str> {
     let indentation = &line[..line.len() - line.trim_start().len()];
     if indentation.contains('\t') {
-        Some("the line is indented with a tab; YAML takes only spaces there")
+        Some("the line is indented with a tab; YAML allows only spaces")
     } else if has_odd_space(indentation) {
         Some("the line is indented with a character that only looks like a space; replace it with spaces")
     } else {
@@ -34,7 +34,7 @@ fn in_indentation(line: &str) -> Option<&'static str> {
     }
 }
 
-/// The cure for `image:nginx`, and for a no-break space after the colon.
+/// The fix for `image:nginx`, and for a no-break space after the colon.
 pub fn missing_space(line: &str) -> Option<String> {
     let (key, value) = line.trim_start().split_once(':')?;
     let is_key = key.starts_with(|c: char| c.is_ascii_alphabetic())

@@ -1,12 +1,12 @@
-//! `include`: whole files of others, each with its own folder and variables.
+//! `include`: other Compose files, each with its own directory and variables.
 
 use super::{Loader, Scope, dotenv, paths};
 use crate::compose::tree::{At, Node, Value};
 use std::collections::BTreeMap;
 
-/// Most files that include each other in a row.
+/// The maximum length of an `include` chain.
 const CHAIN_MAX: usize = 32;
-/// Most entries of `include` in a project.
+/// The maximum number of `include` entries in a project.
 const INCLUDES_MAX: usize = 1000;
 /// The parts of a file that an including one gets.
 const SECTIONS: [&str; 6] = ["services", "networks", "volumes", "secrets", "configs", "models"];
@@ -38,13 +38,13 @@ impl Loader<'_> {
         let path = if entry.text().is_some() { Some(entry) } else { entry.get("path") };
         let names = self.names(path, scope, &entry.at)?;
         let Some(first) = names.first() else {
-            let text = "an entry of `include` is a path, or has the key `path`";
+            let text = "an `include` entry must be a path or have the key `path`";
             self.refuse(&entry.at, &["include"], text.to_owned());
             return None;
         };
         self.scopes += 1;
         if including.contains(first) || including.len() >= CHAIN_MAX || self.scopes > INCLUDES_MAX {
-            let text = format!("files include each other without end: {} → {first}", including.join(" → "));
+            let text = format!("circular or too deeply nested `include`: {} → {first}", including.join(" → "));
             self.refuse(&entry.at, &["include"], text);
             return None;
         }

@@ -4,9 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Most variables in the words of each other.
+/// The maximum nesting depth of variables.
 const DEPTH_MAX: usize = 30;
-/// Longest text that variables may make of one.
+/// The maximum length of an expanded string.
 const BYTES_MAX: usize = 16 << 20;
 
 /// The variables that texts have used so far.
@@ -34,7 +34,7 @@ struct Expansion<'a> {
 impl Expansion<'_> {
     fn text(&mut self, mut rest: &str, depth: usize) -> Result<String, String> {
         if depth > DEPTH_MAX {
-            return Err("too many variables stand in the words of each other".into());
+            return Err("variables are nested too deeply".into());
         }
         let mut out = String::new();
         while let Some((before, after)) = rest.split_once('$') {
@@ -52,7 +52,7 @@ impl Expansion<'_> {
                 rest = after;
             }
             if out.len() > BYTES_MAX {
-                return Err(format!("the variables make a text of more than {} MiB", BYTES_MAX >> 20));
+                return Err(format!("the value exceeds {} MiB after expanding variables", BYTES_MAX >> 20));
             }
         }
         out.push_str(rest);
@@ -63,7 +63,7 @@ impl Expansion<'_> {
     fn braced(&mut self, inside: &str, depth: usize) -> Result<String, String> {
         let (name, form) = inside.split_at(name_length(inside));
         if name.is_empty() {
-            return Err(format!("`${{{inside}}}` has no name of a variable; a dollar sign is written `$$`"));
+            return Err(format!("`${{{inside}}}` has no variable name; use `$$` for a literal dollar sign"));
         }
         if form.is_empty() {
             return Ok(self.plain(name));
@@ -88,7 +88,7 @@ impl Expansion<'_> {
                 }
             }
         } else {
-            Err(format!("`${{{inside}}}` is no form of a variable, such as `${{{name}:-default}}`"))
+            Err(format!("invalid interpolation `${{{inside}}}`; expected a form such as `${{{name}:-default}}`"))
         }
     }
 
@@ -175,7 +175,7 @@ mod tests {
         for (text, words) in [
             ("${DOMAIN?set it to your domain}", "`DOMAIN` is required and not set: set it to your domain"),
             ("${EMPTY:?}", "`EMPTY` is required and not set, or empty"),
-            ("${}", "written `$$`"),
+            ("${}", "use `$$`"),
             ("${A", "no `}` ends"),
             ("${A/b/c}", "`${A:-default}`"),
         ] {

@@ -1,4 +1,4 @@
-//! Two trees as one, the later one over the earlier one.
+//! Merges two trees. The later one takes precedence.
 
 use super::marks::{Mark, Marks};
 use super::rules::{Rule, rule};
@@ -8,17 +8,17 @@ use std::collections::btree_map::Entry;
 
 /// Two values that have no common form.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Clash {
+pub struct MergeConflict {
     /// The place of the later value.
     pub at: At,
     /// Its keys.
     pub path: Vec<String>,
-    /// The cause and the cure.
+    /// The cause and the fix.
     pub text: String,
 }
 
 /// Merges the values of a path.
-pub fn merge(base: Node, over: Node, path: &[&str], marks: &Marks) -> Result<Node, Clash> {
+pub fn merge(base: Node, over: Node, path: &[&str], marks: &Marks) -> Result<Node, MergeConflict> {
     if marks.of(&over).is_some() || marks.of(&base) == Some(Mark::Reset) {
         return Ok(over);
     }
@@ -54,11 +54,11 @@ pub fn merge(base: Node, over: Node, path: &[&str], marks: &Marks) -> Result<Nod
         (_, over) if matches!(rule, Rule::Either) => return Ok(Node { at: over_at, value: over }),
         (base, over) => {
             let text = format!(
-                "this is {}, and {} in {at}; write both in the same way, or put `!override` before this one",
+                "cannot merge {} with {} in {at}; use the same form for both, or put `!override` before this one",
                 kind(&over),
                 kind(&base)
             );
-            return Err(Clash {
+            return Err(MergeConflict {
                 at: over_at,
                 path: path.iter().map(|key| (*key).to_owned()).collect(),
                 text,
@@ -73,11 +73,11 @@ fn merge_entries(
     over: Vec<(Key, Node)>,
     path: &[&str],
     marks: &Marks,
-) -> Result<Vec<(Key, Node)>, Clash> {
-    let places = base.iter().enumerate().map(|(index, (key, _))| (key.name.clone(), index));
-    let places: BTreeMap<String, usize> = places.collect();
+) -> Result<Vec<(Key, Node)>, MergeConflict> {
+    let indexes = base.iter().enumerate().map(|(index, (key, _))| (key.name.clone(), index));
+    let indexes: BTreeMap<String, usize> = indexes.collect();
     for (key, value) in over {
-        let Some(index) = places.get(&key.name) else {
+        let Some(index) = indexes.get(&key.name) else {
             base.push((key, value));
             continue;
         };
@@ -91,16 +91,16 @@ fn merge_entries(
 
 /// The items without those that a later one with the same identity replaces.
 fn distinct(items: Vec<Node>, identity: fn(&Node) -> Option<String>) -> Vec<Node> {
-    let (mut kept, mut places) = (Vec::new(), BTreeMap::<String, usize>::new());
+    let (mut kept, mut indexes) = (Vec::new(), BTreeMap::<String, usize>::new());
     for item in items {
         let Some(identity) = identity(&item) else {
             kept.push(item);
             continue;
         };
-        match places.entry(identity) {
-            Entry::Occupied(place) => kept[*place.get()] = item,
-            Entry::Vacant(place) => {
-                place.insert(kept.len());
+        match indexes.entry(identity) {
+            Entry::Occupied(slot) => kept[*slot.get()] = item,
+            Entry::Vacant(slot) => {
+                slot.insert(kept.len());
                 kept.push(item);
             }
         }
@@ -110,8 +110,8 @@ fn distinct(items: Vec<Node>, identity: fn(&Node) -> Option<String>) -> Vec<Node
 
 fn kind(value: &Value) -> &'static str {
     match value {
-        Value::Null => "nothing",
-        Value::Text { .. } => "a text",
+        Value::Null => "null",
+        Value::Text { .. } => "a string",
         Value::List(_) => "a list",
         Value::Map(_) => "a mapping",
     }
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     /// Merges two services, each written in one line.
-    fn merged(base: &str, over: &str) -> Result<String, Clash> {
+    fn merged(base: &str, over: &str) -> Result<String, MergeConflict> {
         let (mut budget, mut marks) = (Budget::default(), Marks::default());
         let [base, over] = [("a.yaml", base), ("b.yaml", over)].map(|(file, text)| {
             let text = format!("services: {{a: {{{text}}}}}");

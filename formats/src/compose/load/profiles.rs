@@ -1,4 +1,4 @@
-//! Profiles: services that belong to some take part only if one of them is wanted.
+//! Profiles: a service that lists profiles is enabled only if one of them is active.
 
 use super::{Loader, take};
 use crate::compose::Options;
@@ -47,7 +47,7 @@ impl Loader<'_> {
         for (other, at) in names.chain(items) {
             if let Some(profiles) = absent.get(other) {
                 let text = format!(
-                    "`{name}` depends on `{other}`, which only the profile `{profiles}` has; add `--profile`, or \
+                    "`{name}` depends on `{other}`, which is only enabled by the profile `{profiles}`; add `--profile`, or \
                      `required: false` to the dependency"
                 );
                 self.remark(at, &["services", name, "depends_on"], Outcome::Refused, text);

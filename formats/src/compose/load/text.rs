@@ -6,23 +6,23 @@ const BYTES_MAX: usize = 4 << 20;
 
 /// The reason why a file cannot be read, with its line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fault {
+pub struct SyntaxError {
     /// The line, from 1.
     pub line: usize,
-    /// The cause and the cure, for the user.
+    /// The cause and the fix, for the user.
     pub text: String,
 }
 
-impl Fault {
+impl SyntaxError {
     pub fn new(line: usize, text: impl Into<String>) -> Self {
         Self { line, text: text.into() }
     }
 }
 
 /// The text without its byte order mark, whose lines end with a line feed.
-pub fn decoded(bytes: &[u8]) -> Result<String, Fault> {
+pub fn decoded(bytes: &[u8]) -> Result<String, SyntaxError> {
     if bytes.len() > BYTES_MAX {
-        return Err(Fault::new(1, format!("the file has {} bytes; at most 4 MiB are read", bytes.len())));
+        return Err(SyntaxError::new(1, format!("the file is {} bytes, but the maximum is 4 MiB", bytes.len())));
     }
     let text = match bytes {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
@@ -32,25 +32,25 @@ pub fn decoded(bytes: &[u8]) -> Result<String, Fault> {
             Err(error) => {
                 let before = &bytes[..error.valid_up_to()];
                 let line = 1 + before.iter().filter(|byte| **byte == b'\n').count();
-                return Err(Fault::new(line, "a character is not UTF-8; save the file as UTF-8"));
+                return Err(SyntaxError::new(line, "a character is not UTF-8; save the file as UTF-8"));
             }
         },
     };
-    if let Some(place) = text.find('\0') {
-        let line = 1 + text[..place].matches('\n').count();
-        return Err(Fault::new(
+    if let Some(offset) = text.find('\0') {
+        let line = 1 + text[..offset].matches('\n').count();
+        return Err(SyntaxError::new(
             line,
-            "there is a zero byte; this is no text file, or one in UTF-16 without a mark",
+            "the file contains a NUL byte; it is binary, or UTF-16 without a byte order mark",
         ));
     }
     Ok(if text.contains('\r') { text.replace("\r\n", "\n").replace('\r', "\n") } else { text })
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, Fault> {
+fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, SyntaxError> {
     let (pairs, rest) = bytes.as_chunks::<2>();
     let units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();
     let text = String::from_utf16(&units).ok().filter(|_| rest.is_empty());
-    text.ok_or_else(|| Fault::new(1, "the file is damaged UTF-16; save it as UTF-8"))
+    text.ok_or_else(|| SyntaxError::new(1, "the file is invalid UTF-16; save it as UTF-8"))
 }
 
 #[cfg(test)]
@@ -79,9 +79,9 @@ mod tests {
         let large = vec![b' '; BYTES_MAX + 1];
         for (bytes, line, words) in [
             (&b"a: 1\nb: caf\xe9\n"[..], 2, "save the file as UTF-8"),
-            (b"a\0:\0", 1, "zero byte"),
-            (b"\xff\xfea\0:", 1, "damaged UTF-16"),
-            (large.as_slice(), 1, "at most 4 MiB"),
+            (b"a\0:\0", 1, "NUL byte"),
+            (b"\xff\xfea\0:", 1, "invalid UTF-16"),
+            (large.as_slice(), 1, "the maximum is 4 MiB"),
         ] {
             let fault = decoded(bytes).expect_err("no text");
             assert_eq!(fault.line, line, "{fault:?}");

@@ -160,7 +160,7 @@ fn write_quoted(out: &mut String, text: &str) {
             '\n' => out.push_str("\\n"),
             '\t' => out.push_str("\\t"),
             c if is_harmless(c) => out.push(c),
-            c => write!(out, "\\U{:08X}", u32::from(c)).expect("strings take everything"),
+            c => write!(out, "\\U{:08X}", u32::from(c)).expect("writing to a String cannot fail"),
         }
     }
     out.push('"');

@@ -4,7 +4,7 @@
 use super::budget::{Budget, DEPTH_MAX, Size};
 use super::hints;
 use super::marks::{Mark, Marks};
-use super::text::Fault;
+use super::text::SyntaxError;
 use super::write::{is_null, is_plain};
 use crate::compose::tree::{At, Key, Node, Value};
 use granit_parser::{ErrorKind, Event, Marker, Parser, ScalarStyle, ScanError, Span, Tag};
@@ -18,7 +18,7 @@ pub fn parse(
     text: &str,
     budget: &mut Budget,
     marks: &mut Marks,
-) -> Result<Vec<Node>, Fault> {
+) -> Result<Vec<Node>, SyntaxError> {
     let options = granit_parser::options! {
         emit_comments: false,
         flow_nesting_limit: DEPTH_MAX,
@@ -77,7 +77,7 @@ enum Meaning {
 }
 
 impl Builder<'_> {
-    fn on(&mut self, event: Event<'_>, span: Span) -> Result<(), Fault> {
+    fn on(&mut self, event: Event<'_>, span: Span) -> Result<(), SyntaxError> {
         let at = self.at(span.tag_start.unwrap_or(span.start));
         match event {
             Event::Scalar(text, style, anchor, tag) => {
@@ -112,11 +112,11 @@ impl Builder<'_> {
             Event::Alias(id) => {
                 let found = self.anchors.get(&id);
                 let (node, size) =
-                    found.ok_or_else(|| Fault::new(at.line, "the alias stands inside of its own anchor"))?;
+                    found.ok_or_else(|| SyntaxError::new(at.line, "the alias refers to an anchor that contains it"))?;
                 if self.frames.len() + size.depth > DEPTH_MAX {
                     return Err(too_deep(at.line));
                 }
-                self.budget.take(*size).map_err(|text| Fault::new(at.line, text))?;
+                self.budget.take(*size).map_err(|text| SyntaxError::new(at.line, text))?;
                 let node = node.clone();
                 self.place(node, at.line)
             }
@@ -128,7 +128,7 @@ impl Builder<'_> {
         At { file: self.file.clone(), line: marker.line(), column: marker.col() + 1 }
     }
 
-    fn begin(&mut self, frame: Frame) -> Result<(), Fault> {
+    fn begin(&mut self, frame: Frame) -> Result<(), SyntaxError> {
         let (Frame::List { at, .. } | Frame::Map { at, .. }) = &frame;
         if self.frames.len() >= DEPTH_MAX {
             return Err(too_deep(at.line));
@@ -138,7 +138,7 @@ impl Builder<'_> {
     }
 
     /// Remembers a mark, and refuses tags that mean nothing in a Compose file.
-    fn meaning(&mut self, tag: Option<&Tag>, at: &At) -> Result<Meaning, Fault> {
+    fn meaning(&mut self, tag: Option<&Tag>, at: &At) -> Result<Meaning, SyntaxError> {
         let Some(tag) = tag else {
             return Ok(Meaning::Nothing);
         };
@@ -149,10 +149,10 @@ impl Builder<'_> {
             (None, "!override") => Meaning::Mark(Mark::Override),
             (None, other) => {
                 let text = format!(
-                    "the tag `{other}` means nothing here; there are `!reset` and `!override`, and a text that \
+                    "unknown tag `{other}`; expected `!reset` or `!override`, and a string that \
                      begins with `!` needs quotes"
                 );
-                return Err(Fault::new(at.line, text));
+                return Err(SyntaxError::new(at.line, text));
             }
         };
         if let Meaning::Mark(mark) = meaning {
@@ -162,7 +162,7 @@ impl Builder<'_> {
     }
 
     /// Adds a value that is whole.
-    fn add(&mut self, node: Node, anchor: usize) -> Result<(), Fault> {
+    fn add(&mut self, node: Node, anchor: usize) -> Result<(), SyntaxError> {
         let line = node.at.line;
         let bytes = node.text().map_or(0, str::len);
         let mut taken = self.budget.take(Size { nodes: 1, bytes, depth: 0 });
@@ -171,12 +171,12 @@ impl Builder<'_> {
             taken = taken.and_then(|()| self.budget.take(size));
             self.anchors.insert(anchor, (node.clone(), size));
         }
-        taken.map_err(|text| Fault::new(line, text))?;
+        taken.map_err(|text| SyntaxError::new(line, text))?;
         self.place(node, line)
     }
 
     /// Puts a value where it belongs. `line` is the line where it is used.
-    fn place(&mut self, node: Node, line: usize) -> Result<(), Fault> {
+    fn place(&mut self, node: Node, line: usize) -> Result<(), SyntaxError> {
         match self.frames.last_mut() {
             Some(Frame::List { items, .. }) => items.push(node),
             Some(Frame::Map { entries, .. }) => entries.add(node, line)?,
@@ -188,7 +188,7 @@ impl Builder<'_> {
 }
 
 impl Entries {
-    fn add(&mut self, node: Node, line: usize) -> Result<(), Fault> {
+    fn add(&mut self, node: Node, line: usize) -> Result<(), SyntaxError> {
         match self.next.take() {
             Some(Next::Value(key)) => self.done.push((key, node)),
             Some(Next::Merged) => self.merge(node, line)?,
@@ -197,27 +197,27 @@ impl Entries {
         Ok(())
     }
 
-    fn key(&mut self, node: Node, line: usize) -> Result<Next, Fault> {
+    fn key(&mut self, node: Node, line: usize) -> Result<Next, SyntaxError> {
         let (name, quoted) = match node.value {
             Value::Text { text, quoted } => (text, quoted),
-            Value::Null => return Err(Fault::new(line, "the key before the colon is missing")),
+            Value::Null => return Err(SyntaxError::new(line, "the key before the colon is missing")),
             Value::List(_) | Value::Map(_) => {
-                let text = "a key is a word, not a list or a mapping; a template such as `{{ name }}` has to be \
+                let text = "a key must be a string, not a list or a mapping; a template such as `{{ name }}` has to be \
                             filled in first, or needs quotes";
-                return Err(Fault::new(line, text));
+                return Err(SyntaxError::new(line, text));
             }
         };
         if name == "<<" && !quoted {
             return Ok(Next::Merged);
         }
         if let Some(first) = self.lines.insert(name.clone(), line) {
-            let text = format!("`{name}` stands here and in line {first}; remove one of them");
-            return Err(Fault::new(line, text));
+            let text = format!("duplicate key `{name}`, first defined on line {first}; remove one of them");
+            return Err(SyntaxError::new(line, text));
         }
         Ok(Next::Value(Key { name, at: At { line, ..node.at } }))
     }
 
-    fn merge(&mut self, node: Node, line: usize) -> Result<(), Fault> {
+    fn merge(&mut self, node: Node, line: usize) -> Result<(), SyntaxError> {
         let sources = match node.value {
             Value::List(items) => items,
             _ => vec![node],
@@ -228,7 +228,7 @@ impl Entries {
                 Value::Null => {}
                 Value::Text { .. } | Value::List(_) => {
                     let text = "`<<` takes a mapping or a list of mappings, such as `<<: *defaults`";
-                    return Err(Fault::new(line, text));
+                    return Err(SyntaxError::new(line, text));
                 }
             }
         }
@@ -251,22 +251,22 @@ impl Entries {
     }
 }
 
-fn too_deep(line: usize) -> Fault {
-    Fault::new(line, format!("more than {DEPTH_MAX} lists and mappings stand in each other"))
+fn too_deep(line: usize) -> SyntaxError {
+    SyntaxError::new(line, format!("lists and mappings are nested more than {DEPTH_MAX} levels deep"))
 }
 
-/// The parser's error in words that tell the cure.
-fn fault(error: &ScanError, text: &str) -> Fault {
+/// Turns a parser error into a message that suggests a fix.
+fn fault(error: &ScanError, text: &str) -> SyntaxError {
     let line = error.marker().line().max(1);
     if let Some(mistake) = hints::mistake(text, line) {
         return mistake;
     }
-    let words = match error.kind() {
+    let message = match error.kind() {
         ErrorKind::UnclosedQuotedScalar | ErrorKind::DocumentIndicatorInQuotedScalar => {
             "the quote that opens here is not closed".to_owned()
         }
         ErrorKind::InvalidTrailingSingleQuotedScalar | ErrorKind::InvalidTrailingDoubleQuotedScalar => {
-            "text follows after the closing quote; put the whole value in quotes, of the other kind if it has some"
+            "unexpected text after the closing quote; quote the whole value, using the other kind of quote if it contains one"
                 .to_owned()
         }
         ErrorKind::UnknownQuotedScalarEscape => {
@@ -275,12 +275,12 @@ fn fault(error: &ScanError, text: &str) -> Fault {
         }
         ErrorKind::UnclosedFlowCollection { open } => format!("the bracket `{open}` is not closed"),
         ErrorKind::UnknownAnchor | ErrorKind::MissingAnchorOrAliasName => {
-            "a value that begins with `*` or `&` refers to an anchor, and there is none of this name before; a text \
+            "unknown anchor: `*` and `&` begin an alias or an anchor, so a string that begins with one \
              needs quotes"
                 .to_owned()
         }
         ErrorKind::UnexpectedCharacter { character } => {
-            format!("`{}` cannot stand here; a value that begins with it needs quotes", character.escape_default())
+            format!("unexpected character `{}`; a value that begins with it needs quotes", character.escape_default())
         }
         ErrorKind::MappingValueNotAllowed => {
             "a second colon in the line, or a line that is indented too far; a value with `: ` in it needs quotes"
@@ -293,12 +293,12 @@ fn fault(error: &ScanError, text: &str) -> Fault {
         | ErrorKind::ExpectedBlockSequenceEntry
         | ErrorKind::BlockSequenceEntryNotAllowed
         | ErrorKind::InvalidIndentation => {
-            "the line does not fit the ones above; lines of one list or mapping begin in the same column".to_owned()
+            "inconsistent indentation; the entries of a list or mapping must start in the same column".to_owned()
         }
         ErrorKind::RecursionLimitExceeded => return too_deep(line),
-        kind => format!("this is not YAML: {kind}"),
+        kind => format!("invalid YAML: {kind}"),
     };
-    Fault::new(line, words)
+    SyntaxError::new(line, message)
 }
 
 #[cfg(test)]
@@ -306,7 +306,7 @@ mod tests {
     use super::super::write::write;
     use super::*;
 
-    fn read(text: &str) -> Result<String, Fault> {
+    fn read(text: &str) -> Result<String, SyntaxError> {
         let (mut budget, mut marks) = (Budget::default(), Marks::default());
         parse(&"compose.yaml".into(), text, &mut budget, &mut marks)
             .map(|documents| documents.iter().map(write).collect())
@@ -332,10 +332,10 @@ mod tests {
 
     #[test]
     fn mistakes_are_told_with_line_and_cure() {
-        for (text, line, words) in [
-            ("a: 1\nb: 2\na: 3\n", 3, "`a` stands here and in line 1"),
+        for (text, line, message) in [
+            ("a: 1\nb: 2\na: 3\n", 3, "duplicate key `a`, first defined on line 1"),
             ("a:\n\tb: 1\n", 2, "a tab"),
-            ("a: !Ref x\n", 1, "`!Ref` means nothing"),
+            ("a: !Ref x\n", 1, "unknown tag `!Ref`"),
             ("a: 1\nb: \"x\n", 2, "is not closed"),
             ("a: [1, 2\nb: 3\n", 1, ""),
             ("a: *x\n", 1, "anchor"),
@@ -345,8 +345,8 @@ mod tests {
             ("a: {<<: 1}\n", 1, "takes a mapping"),
         ] {
             let fault = read(text).expect_err(text);
-            assert!(fault.text.contains(words), "{text}: {fault:?}");
-            assert!(fault.line == line || words.is_empty(), "{text}: {fault:?}");
+            assert!(fault.text.contains(message), "{text}: {fault:?}");
+            assert!(fault.line == line || message.is_empty(), "{text}: {fault:?}");
         }
     }
 
@@ -357,8 +357,8 @@ mod tests {
             let aliases = vec![format!("*x{}", level - 1); 10].join(", ");
             text.push_str(&format!("x{level}: &x{level} [{aliases}]\n"));
         }
-        assert!(read(&text).expect_err("too large").text.contains("grow beyond"));
+        assert!(read(&text).expect_err("too large").text.contains("the files exceed"));
         let deep = read(&"[".repeat(5_000)).expect_err("too deep");
-        assert!(deep.text.contains("stand in each other"), "{deep:?}");
+        assert!(deep.text.contains("levels deep"), "{deep:?}");
     }
 }

@@ -45,7 +45,7 @@ fn env(from: &mut Fields) -> Vec<EnvVar> {
     let variable = |text: String| match text.split_once('=') {
         Some((name, value)) => Some(EnvVar { name: name.into(), value: value.into() }),
         None => {
-            from.note("Env", format!("`{text}` has no value; that of the image stays, if there is one"));
+            from.note("Env", format!("`{text}` has no value; the image's value is used, if it has one"));
             None
         }
     };
@@ -66,7 +66,7 @@ fn mount(from: &mut Fields, before: &[Mount]) -> Option<Mount> {
     let scope = from.parsed("Scope", crate::short::scope).or(former.map(Mount::scope)).unwrap_or_default();
     match from.text("Type").map(|kind| kind.to_ascii_lowercase()).as_deref() {
         None | Some("bind") => {
-            let named = |text: &str| Propagation::named(text).ok_or("it is rprivate, rslave or rshared");
+            let named = |text: &str| Propagation::named(text).ok_or("expected rprivate, rslave or rshared");
             let propagation = from.object("BindOptions", |from| from.parsed("Propagation", named));
             Some(Mount::Bind {
                 source,
@@ -88,7 +88,7 @@ fn mount(from: &mut Fields, before: &[Mount]) -> Option<Mount> {
         }
         Some("tmpfs") => {
             if !source.is_empty() || read_only {
-                from.refuse("Type", "a mount of type tmpfs has no source and is writable");
+                from.refuse("Type", "a tmpfs mount cannot have a source or be read-only");
             }
             let former = before.iter().find_map(|former| match former {
                 Mount::Tmpfs { target: known, uid, gid, .. } if *known == target => Some((*uid, *gid)),
@@ -106,7 +106,7 @@ fn mount(from: &mut Fields, before: &[Mount]) -> Option<Mount> {
             }))
         }
         _ => {
-            from.refuse("Type", "it is neither volume nor bind nor tmpfs");
+            from.refuse("Type", "expected volume, bind or tmpfs");
             None
         }
     }
@@ -140,12 +140,12 @@ fn readiness(from: &mut Fields) -> Option<Readiness> {
     let (test, interval, timeout) = (test(from), from.duration("Interval"), from.duration("Timeout"));
     let retries = from.number("Retries");
     let HealthTest::Probe(probe) = test else { return None };
-    let usual = Readiness::new(probe);
+    let default = Readiness::new(probe);
     Some(Readiness {
-        interval: interval.unwrap_or(usual.interval),
-        timeout: timeout.unwrap_or(usual.timeout),
-        retries: retries.unwrap_or(usual.retries),
-        probe: usual.probe,
+        interval: interval.unwrap_or(default.interval),
+        timeout: timeout.unwrap_or(default.timeout),
+        retries: retries.unwrap_or(default.retries),
+        probe: default.probe,
     })
 }
 

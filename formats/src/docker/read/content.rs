@@ -8,7 +8,7 @@ use rswarm_control::model::{ContentKind, Opaque};
 
 pub(super) fn draft(from: &mut Fields, kind: ContentKind) -> ContentDraft {
     // The error of the decoder would quote a part of the bytes.
-    let decoded = |text: &str| BASE64_STANDARD.decode(text).map_err(|_| "it is not in Base64");
+    let decoded = |text: &str| BASE64_STANDARD.decode(text).map_err(|_| "invalid Base64");
     let template = from.object("Templating", |from| from.parsed("Name", language));
     ContentDraft {
         kind,
@@ -22,7 +22,7 @@ pub(super) fn draft(from: &mut Fields, kind: ContentKind) -> ContentDraft {
 fn language(name: &str) -> Result<(), String> {
     match name {
         "golang" => Ok(()),
-        _ => Err(format!("there are no templates of the driver `{name}`; there is golang")),
+        _ => Err(format!("template driver `{name}` is not supported; use golang")),
     }
 }
 
@@ -45,9 +45,9 @@ mod tests {
     fn a_refusal_does_not_quote_the_bytes() {
         let json = json!({ "Name": "key", "Data": "hunter2!", "Driver": { "Name": "vault" } });
         let refused = read::content(&json, ContentKind::Secret).expect_err("it is wrong").to_string();
-        assert!(refused.contains("Data: it is not in Base64"), "{refused}");
+        assert!(refused.contains("Data: invalid Base64"), "{refused}");
         assert!(
-            refused.contains("Driver: rswarm has no such setting") && !refused.contains("hunter2"),
+            refused.contains("Driver: not supported by rswarm") && !refused.contains("hunter2"),
             "{refused}"
         );
     }

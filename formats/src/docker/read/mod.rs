@@ -1,7 +1,7 @@
 //! Reads services, networks, secrets and configs: those that the modules beside this one write, those that the
 //! command `inspect` of Docker prints, and those that Docker's clients send to be created or updated.
 //!
-//! Settings that would change a container and are not in the model are refused; harmless ones are noted.
+//! Settings that would change a container but are not in the model are rejected; harmless ones cause a warning.
 
 mod container;
 mod content;
@@ -56,7 +56,7 @@ impl Absent<'_> {
 /// Reads the spec of a service: the body of `services/create`, or what `service inspect` shows as `Spec`.
 ///
 /// # Errors
-/// If a value cannot be, or something that it asks for is not in the model.
+/// If a value is invalid or not supported.
 pub fn service(json: &Json, absent: Absent) -> Result<(ServiceDraft, Vec<Note>), Refused> {
     let before = absent.spec();
     fields::read(json, |from| service::spec(from, &before))
@@ -75,7 +75,7 @@ pub fn submitted_service(json: &Json, absent: Absent) -> Result<(ServiceDraft, J
 /// Reads a network: the body of `networks/create`, or what `network inspect` shows.
 ///
 /// # Errors
-/// If a value cannot be, or something that it asks for is not in the model.
+/// If a value is invalid or not supported.
 pub fn network(json: &Json) -> Result<(NetworkSpec, Vec<Note>), Refused> {
     fields::read(json, network::spec)
 }
@@ -84,7 +84,7 @@ pub fn network(json: &Json) -> Result<(NetworkSpec, Vec<Note>), Refused> {
 /// `config inspect` shows as `Spec`.
 ///
 /// # Errors
-/// If a value cannot be, or something that it asks for is not in the model.
+/// If a value is invalid or not supported.
 pub fn content(json: &Json, kind: ContentKind) -> Result<(ContentDraft, Vec<Note>), Refused> {
     fields::read(json, |from| content::draft(from, kind))
 }
@@ -153,8 +153,8 @@ mod tests {
         assert_eq!(
             notes,
             [
-                "TaskTemplate.ContainerSpec.Env: `B` has no value; that of the image stays, if there is one",
-                "EndpointSpec.Ports[0].Name: ports have no names here",
+                "TaskTemplate.ContainerSpec.Env: `B` has no value; the image's value is used, if it has one",
+                "EndpointSpec.Ports[0].Name: port names are ignored",
             ]
         );
         assert_eq!(draft.networks[0].network, "front");
@@ -191,37 +191,37 @@ mod tests {
             (
                 "/TaskTemplate/ContainerSpec/Runtime",
                 json!("runsc"),
-                "TaskTemplate.ContainerSpec.Runtime: rswarm has no such setting",
+                "TaskTemplate.ContainerSpec.Runtime: not supported by rswarm",
             ),
             (
                 "/TaskTemplate/ContainerSpec/Secrets",
                 json!([{ "SecretName": "s", "File": { "UID": "root" } }]),
-                "ContainerSpec.Secrets[0].File.UID: `root` is not the number of a user or group",
+                "ContainerSpec.Secrets[0].File.UID: `root` is not a numeric user or group ID",
             ),
             (
                 "/DependsOn",
                 json!({ "db": "service_ready" }),
-                "DependsOn: `service_ready` is not possible here; possible is service_started or",
+                "DependsOn: invalid value `service_ready`; expected service_started or",
             ),
             (
                 "/TaskTemplate/ContainerSpec/Privileges",
                 json!({ "NoNewPrivileges": true, "SELinuxContext": { "User": "u" } }),
-                "Privileges.SELinuxContext: rswarm",
+                "Privileges.SELinuxContext: not supported",
             ),
             (
                 "/TaskTemplate/ContainerSpec/Mounts",
                 json!([{ "Type": "npipe", "Target": "/x" }]),
-                "ContainerSpec.Mounts[0].Type: it is neither",
+                "ContainerSpec.Mounts[0].Type: expected volume",
             ),
             (
                 "/TaskTemplate/ContainerSpec/Mounts",
                 json!([{ "Type": "volume", "VolumeOptions": { "DriverConfig": { "Name": "rexray" } } }]),
-                "DriverConfig.Name: `rexray` is not possible here; possible is local",
+                "DriverConfig.Name: invalid value `rexray`; expected local",
             ),
             (
                 "/TaskTemplate/ContainerSpec/Mounts",
                 json!([{ "Type": "tmpfs", "TmpfsOptions": { "Options": [["uid", "5"]] } }]),
-                "TmpfsOptions.Options: `uid` is not possible here; possible is exec or noexec",
+                "TmpfsOptions.Options: invalid value `uid`; expected exec or noexec",
             ),
             (
                 "/TaskTemplate/ContainerSpec/Hosts",
@@ -231,26 +231,26 @@ mod tests {
             (
                 "/TaskTemplate/Resources",
                 json!({ "MemorySwappiness": 0 }),
-                "Resources.MemorySwappiness: rswarm",
+                "Resources.MemorySwappiness: not supported",
             ),
             (
                 "/TaskTemplate/Resources",
                 json!({ "Limits": { "NanoCPUs": -1 } }),
-                "Limits.NanoCPUs: `-1` is not a whole number",
+                "Limits.NanoCPUs: `-1` is not an integer",
             ),
             (
                 "/TaskTemplate/Placement",
                 json!({ "Constraints": ["disk==ssd"] }),
                 "Constraints[0]: constraint key `disk` is not known",
             ),
-            ("/TaskTemplate/Runtime", json!("plugin"), "TaskTemplate.Runtime: `plugin` is not possible here"),
-            ("/TaskTemplate/ContainerSpec", json!(null), "ContainerSpec: it is missing"),
+            ("/TaskTemplate/Runtime", json!("plugin"), "TaskTemplate.Runtime: invalid value `plugin`"),
+            ("/TaskTemplate/ContainerSpec", json!(null), "ContainerSpec: required"),
             (
                 "/EndpointSpec",
                 json!({ "Ports": [{ "TargetPort": 80, "Protocol": "sctp" }] }),
-                "Ports[0].Protocol: `sctp` is not possible here; possible is tcp or udp",
+                "Ports[0].Protocol: invalid value `sctp`; expected tcp or udp",
             ),
-            ("/Colour", json!("red"), "Colour: rswarm has no such setting"),
+            ("/Colour", json!("red"), "Colour: not supported by rswarm"),
             ("/Labels", json!([]), "Labels: `[]` is not an object"),
         ] {
             let refused = refused(&with(part, value));

@@ -9,12 +9,12 @@ const MTU: &str = "com.docker.network.driver.mtu";
 const VNI: &str = "com.docker.network.driver.overlay.vxlanid_list";
 
 pub(super) fn spec(from: &mut Fields) -> NetworkSpec {
-    // The state of an existing network, and a wish of old clients that is always granted.
+    // Read-only state of an existing network, and an option of old clients that is always in effect.
     from.skip(&["Id", "Created", "Containers", "Services", "Peers", "Status", "CheckDuplicate"]);
     from.only("Driver", &["overlay"]);
     from.only("Scope", &["swarm"]);
     if from.has("EnableIPv4") && !from.flag("EnableIPv4") {
-        from.refuse("EnableIPv4", "all networks have IPv4 addresses");
+        from.refuse("EnableIPv4", "IPv4 cannot be disabled");
     }
     let (subnet, gateway, ip_range) = from.object("IPAM", addresses);
     NetworkSpec {
@@ -38,7 +38,7 @@ fn addresses(from: &mut Fields) -> (Option<Subnet>, Option<Ipv4Addr>, Option<Sub
         Some((subnet, gateway, from.parsed("IPRange", str::parse)))
     });
     if blocks.len() > 1 {
-        from.refuse("Config", "a network has one subnet");
+        from.refuse("Config", "a network can have only one subnet");
     }
     blocks.first().copied().unwrap_or_default()
 }
@@ -47,7 +47,7 @@ fn mtu(from: &mut Fields) -> Option<u32> {
     // `vni` is what rswarm shows.
     from.skip(&["vni"]);
     if from.has(VNI) {
-        from.note(VNI, "the cluster chooses the id");
+        from.note(VNI, "the cluster assigns the ID");
         from.skip(&[VNI]);
     }
     if from.has("encrypted") {

@@ -94,11 +94,11 @@ types! {
 
 fn privileges(from: &mut Fields, profile: &mut Profile) {
     let (seccomp, apparmor) = from.object("Privileges", |from| {
-        // It is so for all containers that do not ask for the reverse.
+        // This is the default for all containers.
         from.skip(&["NoNewPrivileges"]);
         let is_disabled = |mode: &str| match mode {
             "default" | "disabled" => Ok(mode == "disabled"),
-            _ => Err("the modes are default and disabled".to_owned()),
+            _ => Err("expected default or disabled".to_owned()),
         };
         let apparmor = from.object("AppArmor", |from| from.parsed("Mode", is_disabled));
         (from.object("Seccomp", seccomp), apparmor)
@@ -153,7 +153,7 @@ fn keep_versions(files: &mut [ContentFile], before: &[ContentFile]) {
 }
 
 fn number(text: &str) -> Result<u32, String> {
-    text.parse().map_err(|_| format!("`{text}` is not the number of a user or group"))
+    text.parse().map_err(|_| format!("`{text}` is not a numeric user or group ID"))
 }
 
 fn seccomp(from: &mut Fields) -> Seccomp {
@@ -166,7 +166,7 @@ fn seccomp(from: &mut Fields) -> Seccomp {
         (Some("unconfined"), None) => Seccomp::Unconfined,
         (Some("custom"), Some(text)) => Seccomp::Custom(text),
         _ => {
-            from.refuse("Mode", "it is default, unconfined, or custom with a Profile");
+            from.refuse("Mode", "expected default, unconfined, or custom with a Profile");
             Seccomp::Default
         }
     }
@@ -177,7 +177,7 @@ fn userns(from: &mut Fields, key: &str) -> Userns {
         None | Some("host") => Userns::Host,
         Some("auto") => Userns::Auto,
         Some(_) => {
-            from.refuse(key, "it is neither host nor auto");
+            from.refuse(key, "expected host or auto");
             Userns::Host
         }
     }

@@ -53,7 +53,7 @@ fn dependencies(from: &mut Fields, key: &str) -> Dependencies {
             found.insert(service, condition);
         } else {
             let possible = all.map(Condition::word).join(" or ");
-            from.refuse(key, format!("`{word}` is not possible here; possible is {possible}"));
+            from.refuse(key, format!("invalid value `{word}`; expected {possible}"));
         }
     }
     found
@@ -76,7 +76,7 @@ fn joined(from: &mut Fields) -> Option<Joined> {
     match from.text("Target") {
         Some(network) => Some(Joined { network, aliases, address }),
         None => {
-            from.refuse("Target", "it is missing: the network to join");
+            from.refuse("Target", "required: the network to join");
             None
         }
     }
@@ -139,7 +139,7 @@ fn endpoint(from: &mut Fields, before: &EndpointSpec) -> EndpointSpec {
 
 fn port(from: &mut Fields, index: usize, before: &[PortSpec]) -> PortSpec {
     if from.text("Name").is_some() && !from.keeps_spelling() {
-        from.note("Name", "ports have no names here");
+        from.note("Name", "port names are ignored");
     }
     let mut port = PortSpec {
         published: from.count("PublishedPort"),
@@ -157,12 +157,12 @@ fn port(from: &mut Fields, index: usize, before: &[PortSpec]) -> PortSpec {
     let former = before.get(index).into_iter().chain(before).find(is_same).and_then(|it| it.host_ip);
     port.host_ip = from.kept("HostIP", &former, |from, key| from.parsed(key, str::parse));
     if port.target == 0 {
-        from.refuse("TargetPort", "it is missing: the port in the container");
+        from.refuse("TargetPort", "required: the port in the container");
     }
     port.proxy_protocol = from.kept("ProxyProtocol", &before.contains(&port), |from, key| {
         let read = |text: &str| match text {
             "v2" => Ok(()),
-            _ => Err(format!("`{text}` is no version of the PROXY protocol here; there is v2")),
+            _ => Err(format!("PROXY protocol version `{text}` is not supported; use v2")),
         };
         from.parsed(key, read).is_some()
     });

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 pub(super) fn spec(from: &mut Fields, before: &TaskSpec) -> TaskSpec {
     from.only("Runtime", &["container"]);
     if !from.has("ContainerSpec") {
-        from.refuse("ContainerSpec", "it is missing: the container to run");
+        from.refuse("ContainerSpec", "required: the container to run");
     }
     let main = before.containers.first().cloned().unwrap_or_else(|| ContainerSpec::new(""));
     let mut container = from.object("ContainerSpec", |from| container::spec(from, &main));
@@ -49,7 +49,7 @@ fn resources(from: &mut Fields, before: &Bounds) -> TaskResources {
     }
     // Here, 0 is a wish too.
     if from.number::<i64>("MemorySwappiness").is_some() {
-        from.refuse("MemorySwappiness", "rswarm has no such setting");
+        from.refuse("MemorySwappiness", "not supported by rswarm");
     }
     TaskResources { limits, reservations, generic, bounds }
 }
@@ -71,7 +71,7 @@ fn generic(from: &mut Fields) -> BTreeMap<String, u64> {
         if from.has("NamedResourceSpec") {
             from.refuse(
                 "NamedResourceSpec",
-                "a service reserves a number of resources: use DiscreteResourceSpec",
+                "resources can only be reserved by count; use DiscreteResourceSpec",
             );
             from.skip(&["NamedResourceSpec"]);
         }
