@@ -1,7 +1,7 @@
-//! Docker's API on a node of a cluster with a thousand services: how long its lists take, and what clients that follow
-//! events cost the node.
+//! The Docker API on a cluster with a thousand services: the latency of list requests, and the cost of clients that
+//! stream events.
 //!
-//! No node is allowed to run the services. So ten thousand tasks wait, and there is no container.
+//! The services are unschedulable, so ten thousand tasks stay pending and no container runs.
 
 use super::figure::{Figure, Of, Samples};
 use super::{note, service, site::Site};
@@ -29,16 +29,16 @@ pub const NODES: u8 = 1;
 const SERVICES: usize = 1_000;
 const REPLICAS: usize = 10;
 /// The number of services that are created at the same time.
-const AT_ONCE: usize = 32;
+const CONCURRENCY: usize = 32;
 /// The number of clients that follow events, and the time between two events.
 const LISTENERS: usize = 200;
-const EVENT_EVERY: Duration = Duration::from_secs(1);
+const EVENT_INTERVAL: Duration = Duration::from_secs(1);
 /// The socket of the API, as a node sees it.
 const SOCKET: &str = "/run/rswarm/docker.sock";
 /// How long the tasks may take to exist.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TASKS_TIMEOUT: Duration = Duration::from_secs(120);
 /// The pause between two looks at the tasks.
-const PAUSE: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Follows events for twice as many `seconds`, and reads each list `trials` times.
 pub async fn run(site: &Site, seconds: u64, trials: usize) -> Result<Vec<Figure>> {
@@ -78,7 +78,7 @@ impl Docker {
     pub(super) async fn connect(site: &Site, node: &str) -> Result<Self> {
         let socket = format!("/proc/{}/root{SOCKET}", site.daemon(node)?);
         let stream = UnixStream::connect(&socket).await;
-        let stream = stream.with_context(|| format!("nobody speaks Docker's API at {socket}"))?;
+        let stream = stream.with_context(|| format!("cannot connect to the Docker API at {socket}"))?;
         let (sender, connection) = handshake(TokioIo::new(stream)).await.context("this is not HTTP")?;
         // It ends with its sender and the last answer.
         tokio::spawn(connection);
@@ -88,8 +88,8 @@ impl Docker {
     pub(super) async fn get(&mut self, path: &str) -> Result<Incoming> {
         self.0.ready().await.context("the connection has ended")?;
         let request = http::Request::get(path).header(HOST, "docker").body(Empty::new())?;
-        let response = self.0.send_request(request).await.with_context(|| format!("no answer to {path}"))?;
-        ensure!(response.status().is_success(), "{path} is answered with {}", response.status());
+        let response = self.0.send_request(request).await.with_context(|| format!("no response to {path}"))?;
+        ensure!(response.status().is_success(), "{path} returned {}", response.status());
         Ok(response.into_body())
     }
 
@@ -109,7 +109,7 @@ async fn fill(site: &Site, node: &str) -> Result<()> {
     let begun = Instant::now();
     let specs = (0..SERVICES).map(waiting);
     let create = move |spec: ServiceSpec| async move { site.create(node, &spec).await };
-    stream::iter(specs).try_for_each_concurrent(AT_ONCE, create).await?;
+    stream::iter(specs).try_for_each_concurrent(CONCURRENCY, create).await?;
     let mut client = site.client(node).await?;
     loop {
         let count = client.tasks(pb::ListTasksRequest::default()).await?.tasks.len();
@@ -117,8 +117,8 @@ async fn fill(site: &Site, node: &str) -> Result<()> {
             note(&format!("{count} tasks exist after {:.1} s", begun.elapsed().as_secs_f64()));
             return Ok(());
         }
-        ensure!(begun.elapsed() < PATIENCE, "there are {count} tasks after {} s", PATIENCE.as_secs());
-        tokio::time::sleep(PAUSE).await;
+        ensure!(begun.elapsed() < TASKS_TIMEOUT, "there are {count} tasks after {} s", TASKS_TIMEOUT.as_secs());
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -160,7 +160,7 @@ async fn listening(site: &Site, node: &str, seconds: u64) -> Result<f64> {
 async fn busy(site: &Site, node: &str, seconds: u64) -> Result<f64> {
     let mut client = site.client(node).await?;
     let (begun, before) = (Instant::now(), usage(site.daemon(node)?)?.ticks);
-    let mut tick = tokio::time::interval(EVENT_EVERY);
+    let mut tick = tokio::time::interval(EVENT_INTERVAL);
     for _ in 0..seconds {
         tick.tick().await;
         let label = ("bench".to_owned(), begun.elapsed().as_nanos().to_string());

@@ -1,7 +1,6 @@
-//! Chromium without a window, for measurements and tests of the page of `rswarm ui`.
+//! Headless Chromium, for benchmarks and tests of the web UI.
 //!
-//! It is driven through the pipe of its developer tools: JSON messages, each with a zero byte at its end, on the
-//! descriptors 3 and 4.
+//! It is driven over the DevTools pipe: NUL-terminated JSON messages on file descriptors 3 and 4.
 
 use crate::machine::installed;
 use anyhow::{Context, Result, bail};
@@ -21,11 +20,11 @@ const PROGRAM: &str = "chromium";
 /// The size of the page, in pixels.
 const SIZE: (u32, u32) = (1280, 800);
 /// How long an answer, or a change of the page, may take.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause between two looks at the page.
-const PAUSE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long the browser may take to end by itself.
-const END_WITHIN: Duration = Duration::from_secs(10);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Gives the program the descriptors of its pipe, without a function between fork and exec.
 const START: &str = "exec \"$0\" \"$@\" 3<&0 4>&1 </dev/null >/dev/null";
 
@@ -136,11 +135,11 @@ impl Browser {
         let mut bytes = serde_json::to_vec(&message)?;
         bytes.push(0);
         self.commands.write_all(&bytes).context("the browser has ended")?;
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + WAIT_TIMEOUT;
         loop {
             let left = end.saturating_duration_since(Instant::now());
             let mut answer =
-                self.answers.recv_timeout(left).with_context(|| format!("no answer to {method}"))?;
+                self.answers.recv_timeout(left).with_context(|| format!("no response to {method}"))?;
             // An earlier answer came too late.
             if answer["id"] != self.last {
                 continue;
@@ -190,7 +189,7 @@ impl Browser {
     /// # Errors
     /// If it is not so in time. The error has the page's text.
     pub fn until(&mut self, expression: &str) -> Result<()> {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + WAIT_TIMEOUT;
         loop {
             // While another document is opened, there is none.
             let told = self.evaluate(expression);
@@ -201,11 +200,11 @@ impl Browser {
                 let shown = self.evaluate("document.body.innerText").unwrap_or_default();
                 bail!(
                     "`{expression}` is {told:?} after {} s; the page shows:\n{}",
-                    PATIENCE.as_secs(),
+                    WAIT_TIMEOUT.as_secs(),
                     shown.as_str().unwrap_or_default()
                 );
             }
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -258,12 +257,12 @@ impl Drop for Browser {
     fn drop(&mut self) {
         self.session.clear();
         let asked = self.call("Browser.close", json!({}));
-        let end = Instant::now() + END_WITHIN;
+        let end = Instant::now() + EXIT_TIMEOUT;
         while asked.is_ok() && Instant::now() < end {
             if matches!(self.process.try_wait(), Ok(Some(_))) {
                 return;
             }
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(POLL_INTERVAL);
         }
         // Its other processes are in its group.
         if let Ok(group) = i32::try_from(self.process.id()) {

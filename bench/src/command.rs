@@ -6,32 +6,31 @@ use rswarm_chaos::drill;
 use std::io::Write;
 use std::process::ExitCode;
 
-/// Measure this machine's rswarm on a lab of its own (needs root, but for gateway, raft, join, restart,
-/// elections and schedule)
+/// Benchmark rswarm on a temporary lab (requires root, except for gateway, raft, join, restart, elections and
+/// schedule)
 #[derive(Debug, clap::Args)]
 pub struct Command {
     /// Benchmark to run
     #[arg(value_enum, default_value = "all")]
     kind: Kind,
-    /// How often each benchmark is repeated [default: 20; 100 for leader-kill and task-exit, 40 for exec and
+    /// Number of trials per benchmark [default: 20; 100 for leader-kill and task-exit, 40 for exec and
     /// observe, 10 for node-loss, 5 for raft, restart, rollout, stack, schedule and lab, 3 for volume-move, cluster,
     /// gateway and page, 1 for join]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1000))]
     trials: Option<u16>,
-    /// How long the cluster idles, is watched for elections or on its page, or tells clients of events
+    /// Seconds to observe the cluster while it idles, or for elections, the web UI or event streams
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=86400))]
     seconds: u64,
-    /// Busy threads for each processor while elections are waited for; 0 if other programs already keep them
-    /// busy
+    /// Busy threads per CPU during the elections benchmark; use 0 if the CPUs are already loaded
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(0..=64))]
     hogs: u16,
-    /// Nodes of the large cluster
+    /// Number of nodes in the large cluster
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=5_000))]
     nodes: u32,
-    /// Tasks that are started on the large cluster at the same time [default: 30000; 20000 for page]
+    /// Number of tasks to start at once on the large cluster [default: 30000; 20000 for page]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     tasks: Option<u32>,
-    /// Print one line of JSON for each figure
+    /// Print one line of JSON for each result
     #[arg(long)]
     json: bool,
     /// Name of the lab
@@ -40,14 +39,14 @@ pub struct Command {
 }
 
 impl Command {
-    /// Carries the command out. Blocks until everything is measured and the lab is removed.
+    /// Runs the command. Blocks until everything is measured and the lab is removed.
     ///
     /// # Errors
     /// As [`run`](crate::run).
     pub fn run(self, out: &mut impl Write) -> Result<ExitCode> {
         let trials = self.trials.map(usize::from);
-        let usual = if self.kind == Kind::Page { 20_000 } else { 30_000 };
-        let size = Size { nodes: self.nodes, tasks: self.tasks.unwrap_or(usual) };
+        let default = if self.kind == Kind::Page { 20_000 } else { 30_000 };
+        let size = Size { nodes: self.nodes, tasks: self.tasks.unwrap_or(default) };
         let options = Options {
             kind: self.kind,
             trials,

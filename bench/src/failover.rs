@@ -1,4 +1,4 @@
-//! The time in which nothing can be written after the leader is killed, powered off, or asked to end.
+//! Write downtime after the leader is killed, powered off or stopped gracefully.
 //!
 //! Writes and reads flow steadily through the other managers. The result is the longest time between two
 //! acknowledged writes, which is at most one interval longer than the time from the leader's end to the next
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long writes may fail before the benchmark gives up.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause between the cluster's recovery and the next failure.
 const REST: Duration = Duration::from_millis(500);
 
@@ -166,7 +166,7 @@ async fn trial(site: &Site, end: End, mark: &str) -> Result<Trial> {
     let history = Arc::new(History::default());
     let writes = Stream::writes(clients.clone(), nodes.clone(), mark.to_owned(), history.clone());
     let reads = Stream::reads(clients, mark.to_owned(), history.clone());
-    writes.flows(Instant::now(), 50, PATIENCE).await.context("before the cut")?;
+    writes.flows(Instant::now(), 50, WAIT_TIMEOUT).await.context("before the cut")?;
 
     let cut = Instant::now();
     site.with(&leader, move |lab, leader| match end {
@@ -175,8 +175,8 @@ async fn trial(site: &Site, end: End, mark: &str) -> Result<Trial> {
         End::Asked => lab.daemon_stop(leader),
     })
     .await?;
-    writes.flows(Instant::now(), 50, PATIENCE).await.context("after the cut")?;
-    reads.flows(Instant::now(), 5, PATIENCE).await.context("reads after the cut")?;
+    writes.flows(Instant::now(), 50, WAIT_TIMEOUT).await.context("after the cut")?;
+    reads.flows(Instant::now(), 5, WAIT_TIMEOUT).await.context("reads after the cut")?;
 
     let shots = writes.shots();
     for (words, count) in writes.errors().into_iter().chain(reads.errors()) {

@@ -18,16 +18,16 @@ pub fn run(name: &str, trials: usize, interrupted: &AtomicBool) -> Result<Vec<Fi
     let options = Options { name: name.into(), nodes: NODES, managers: MANAGERS, ..Options::new(program) };
     let (mut up, mut down, mut left) = (Samples::default(), Samples::default(), Samples::default());
     for number in 1..=trials {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let lab = Lab::up_with(&options, &mut |_, _| (), interrupted)?;
-        up.push(began.elapsed().as_secs_f64() * 1e3);
+        up.push(started_at.elapsed().as_secs_f64() * 1e3);
         let link = lab.status()?.link.context("a lab that is up has a link")?;
         let link =
             fs::read_to_string(format!("/sys/class/net/{link}/ifindex")).context("its link is gone")?;
         let directory = lab.directory().to_path_buf();
-        let began = Instant::now();
+        let started_at = Instant::now();
         Lab::down(&options.base, name)?;
-        down.push(began.elapsed().as_secs_f64() * 1e3);
+        down.push(started_at.elapsed().as_secs_f64() * 1e3);
         drop(lab);
         let traces = traces(&directory, Some(&link));
         left.push(traces.len() as f64);

@@ -43,53 +43,52 @@ use tokio::signal::unix::{SignalKind, signal};
 /// A benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Kind {
-    /// From a call to the first line of the program in a container, on a cluster of one node
+    /// Container start latency on a single-node cluster, from the API call to the first line of output
     Start,
-    /// Memory, disk writes and processor time of a cluster with nothing to do
+    /// Memory, disk writes and CPU time of an idle cluster
     Idle,
-    /// Containers alone beside runc and crun: the first instruction, a hundred containers, and the memory of a
-    /// shim
+    /// The container runtime compared with runc and crun: start latency, starting 100 containers, and shim memory
     Exec,
-    /// A new image of 100 MB on five nodes beside the same on one, and how often the registry sends each blob
+    /// Pulling a new 100 MB image on five nodes compared with one, and how often the registry serves each blob
     Rollout,
-    /// A stack of a hundred services on three nodes: its plan, its tasks, and a second deployment without changes
+    /// Deploying a stack of 100 services on three nodes: planning, starting tasks, and redeploying without changes
     Stack,
-    /// Docker's API: lists of a thousand services and of their tasks, and clients that follow events
+    /// The Docker API: listing 1,000 services and their tasks, and streaming events to clients
     Api,
-    /// The gateway beside nginx, Traefik and Caddy: requests by each kind of connection, and idle web sockets;
-    /// as root also how soon three nodes follow a changed route, and have the certificate of a new service
+    /// The gateway compared with nginx, Traefik and Caddy: throughput by connection type, and idle WebSockets;
+    /// as root, also how quickly three nodes apply a route change and serve a new service's certificate
     Gateway,
-    /// A node with a hundred tasks: its metrics, and the cost of the history of processors and memory
+    /// The cost of metrics and of the CPU and memory history on a node with 100 tasks
     Observe,
-    /// The page of `rswarm ui` in Chromium, about a thousand nodes and twenty thousand tasks
+    /// The web UI in Chromium, with 1,000 nodes and 20,000 tasks
     Page,
-    /// From a task's death until no node of five sends new connections to it
+    /// Time from a task's exit until none of five nodes sends it new connections
     TaskExit,
-    /// A volume of 1 GB moves to another node, beside tar; then the downtime of a service that writes to it
+    /// Moving a 1 GB volume to another node compared with tar, and the downtime of a service that writes to it
     VolumeMove,
-    /// From a node's loss until its tasks run elsewhere
+    /// Time from a node failure until its tasks run elsewhere
     NodeLoss,
-    /// From the leader's end until something can be written again
+    /// Time from a leader failure until writes succeed again
     Failover,
-    /// Leaders killed one after another while a client writes and reads, and whether anything was lost
+    /// Repeatedly kill the leader while a client writes and reads, and check for data loss
     LeaderKill,
-    /// The replicated log beside etcd: writes and linearizable reads a second
+    /// Raft compared with etcd: writes and linearizable reads per second
     Raft,
-    /// A manager joins a log of 200 MB while a thousand writes a second go on
+    /// Adding a manager to a cluster with 200 MB of state under 1,000 writes per second
     Join,
-    /// A manager starts with 100,000 objects in its state
+    /// Restarting a manager with 100,000 objects in its state
     Restart,
-    /// Needless elections while all processors are busy
+    /// Spurious elections while all CPUs are busy
     Elections,
-    /// The scheduler alone: decisions a second on 5,000 nodes, and a turn with nothing to do
+    /// Scheduler decisions per second on 5,000 nodes, and the cost of an idle reconcile pass
     Schedule,
-    /// A thousand nodes and thirty thousand tasks on three managers; the nodes are real but run no containers
+    /// 1,000 nodes and 30,000 tasks on three managers; the nodes are real but run no containers
     Cluster,
-    /// The containers' network beside the kernel's VXLAN, and what a lost node costs its clients
+    /// The overlay network compared with the kernel's VXLAN, and the impact of a node failure on clients
     Overlay,
-    /// A lab of five nodes, until it is a cluster and until it is gone
+    /// Time to create and to remove a five-node lab
     Lab,
-    /// All of these but leader-kill, exec, rollout, stack, api, gateway, observe, page, task-exit, volume-move
+    /// All of the above except leader-kill, exec, rollout, stack, api, gateway, observe, page, task-exit, volume-move
     /// and lab, in this order
     All,
 }
@@ -103,7 +102,7 @@ pub struct Options {
     pub trials: Option<usize>,
     /// How long idling and the wait for elections last, in seconds.
     pub seconds: u64,
-    /// Busy threads for each processor during the wait for elections.
+    /// Busy threads per CPU during the elections benchmark.
     pub hogs: usize,
     /// The name of the lab.
     pub name: String,
@@ -115,7 +114,7 @@ pub struct Options {
 /// results to `figures`, where they remain if a later benchmark fails.
 ///
 /// # Errors
-/// If the lab cannot be made, the run is interrupted, or the cluster does not do in time what it is asked to.
+/// If the lab cannot be created, the run is interrupted, or a cluster operation times out.
 pub fn run(options: &Options, figures: &mut Vec<Figure>) -> Result<()> {
     if needs_root(options.kind) {
         rswarm_chaos::lab::require_root()?;
@@ -215,7 +214,7 @@ async fn measure(options: &Options, figures: &mut Vec<Figure>, interrupted: Arc<
     Ok(())
 }
 
-/// Whether the benchmark makes network namespaces, which needs root.
+/// Whether the benchmark creates network namespaces, which needs root.
 fn needs_root(kind: Kind) -> bool {
     !matches!(
         kind,
@@ -234,7 +233,7 @@ async fn on_one_node(
     Ok(())
 }
 
-/// Makes a lab, and prints the facts about the machine on which its figures depend.
+/// Creates a lab, and prints the machine details that affect its results.
 async fn lay_out(options: &Options, nodes: u8, interrupted: Arc<AtomicBool>) -> Result<Site> {
     let site = Site::up(&options.name, nodes, interrupted).await?;
     for fact in machine::facts(site.directory())?.into_iter().chain(machine::peers()) {
@@ -254,7 +253,7 @@ async fn on_a_lab(options: &Options, figures: &mut Vec<Figure>, interrupted: Arc
         _ => site::NODES,
     };
     let site = lay_out(options, nodes, interrupted.clone()).await?;
-    let trials = |usual: usize| options.trials.unwrap_or(usual);
+    let trials = |default: usize| options.trials.unwrap_or(default);
     let chosen = |kind| options.kind == Kind::All || options.kind == kind;
     if chosen(Kind::Idle) {
         figures.extend(idle::run(&site, options.seconds).await.context("idle")?);
@@ -298,9 +297,9 @@ async fn on_a_lab(options: &Options, figures: &mut Vec<Figure>, interrupted: Arc
     Ok(())
 }
 
-/// The size of this program.
+/// The size of this binary.
 fn binary() -> Result<Figure> {
-    let size = Path::new("/proc/self/exe").metadata().context("cannot look at this program")?.len();
+    let size = Path::new("/proc/self/exe").metadata().context("cannot stat the current executable")?.len();
     let samples: Samples = [size as f64 / 1e6].into_iter().collect();
     Figure::new("binary_mb", "this program", Of::Max, &samples, "MB").context("one sample makes a figure")
 }

@@ -14,13 +14,13 @@ use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
 /// Time between two writes.
-pub const WRITE_EVERY: Duration = Duration::from_millis(5);
+pub const WRITE_INTERVAL: Duration = Duration::from_millis(5);
 /// Time between two reads.
-const READ_EVERY: Duration = Duration::from_millis(20);
+const READ_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a write or a read may take.
 const WRITE: Duration = Duration::from_secs(5);
 /// Time between two requests to a published port.
-const GET_EVERY: Duration = Duration::from_millis(20);
+const GET_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a request to a published port may take before it counts as failed.
 const GET: Duration = Duration::from_secs(3);
 
@@ -45,7 +45,7 @@ impl Stream {
     /// Writes to the replicated state, through each of `clients` in turn: each write adds a label to one of
     /// `nodes`, in turn. The labels begin with `mark`, and `history` records the writes.
     pub fn writes(clients: Vec<Client>, nodes: Vec<String>, mark: String, history: Arc<History>) -> Self {
-        Self::every(WRITE_EVERY, move |number| {
+        Self::every(WRITE_INTERVAL, move |number| {
             let mut client = clients[number % clients.len()].clone();
             let name = format!("{mark}{number}");
             let request = pb::UpdateNodeRequest {
@@ -71,7 +71,7 @@ impl Stream {
     /// Reads all labels that begin with `mark`, through each of `clients` in turn. `history` records the
     /// reads.
     pub fn reads(clients: Vec<Client>, mark: String, history: Arc<History>) -> Self {
-        Self::every(READ_EVERY, move |number| {
+        Self::every(READ_INTERVAL, move |number| {
             let mut client = clients[number % clients.len()].clone();
             let (mark, history) = (mark.clone(), history.clone());
             async move {
@@ -90,7 +90,7 @@ impl Stream {
 
     /// Requests `/` at `port` of each of `addresses` in turn, each time on a new connection.
     pub fn requests(addresses: Vec<Ipv4Addr>, port: u16) -> Self {
-        Self::every(GET_EVERY, move |number| {
+        Self::every(GET_INTERVAL, move |number| {
             let address = SocketAddr::from((addresses[number % addresses.len()], port));
             async move {
                 match tokio::time::timeout(GET, get(address)).await {
@@ -108,7 +108,7 @@ impl Stream {
     ) -> Self {
         let shots = Arc::new(Mutex::new(Vec::new()));
         let errors = Arc::new(Mutex::new(BTreeMap::new()));
-        let (kept, said) = (shots.clone(), errors.clone());
+        let (kept, output) = (shots.clone(), errors.clone());
         let task = tokio::spawn(async move {
             let mut under_way = tokio::task::JoinSet::new();
             let mut tick = tokio::time::interval(interval);
@@ -117,13 +117,13 @@ impl Stream {
             tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Burst);
             for number in 0.. {
                 tick.tick().await;
-                let (kept, said, answer) = (kept.clone(), said.clone(), request(number));
+                let (kept, output, answer) = (kept.clone(), output.clone(), request(number));
                 under_way.spawn(async move {
                     let sent = Instant::now();
                     let answer = answer.await;
                     let shot = Shot { sent, done: Instant::now(), ok: answer.is_ok() };
                     if let Err(words) = answer {
-                        *said.lock().unwrap_or_else(PoisonError::into_inner).entry(words).or_insert(0) += 1;
+                        *output.lock().unwrap_or_else(PoisonError::into_inner).entry(words).or_insert(0) += 1;
                     }
                     kept.lock().unwrap_or_else(PoisonError::into_inner).push(shot);
                 });
@@ -151,7 +151,7 @@ impl Stream {
             }
         };
         let waited = tokio::time::timeout(bound, flowing).await;
-        waited.ok().with_context(|| format!("requests are not answered again within {} s", bound.as_secs()))
+        waited.ok().with_context(|| format!("requests did not recover within {} s", bound.as_secs()))
     }
 }
 
@@ -180,7 +180,7 @@ async fn get(address: SocketAddr) -> Result<()> {
     stream.write_all(b"GET / HTTP/1.1\r\nHost: bench\r\nConnection: close\r\n\r\n").await?;
     let mut head = [0; 12];
     stream.read_exact(&mut head).await?;
-    anyhow::ensure!(head.ends_with(b" 200"), "it answers otherwise");
+    anyhow::ensure!(head.ends_with(b" 200"), "unexpected response status");
     Ok(())
 }
 

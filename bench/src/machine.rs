@@ -12,7 +12,7 @@ const SYNCS: usize = 50;
 
 /// The facts about the machine, one per line.
 pub fn facts(directory: &Path) -> Result<Vec<String>> {
-    let names = nix::sys::utsname::uname().context("cannot ask for the kernel")?;
+    let names = nix::sys::utsname::uname().context("cannot get the kernel version")?;
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     let model = value_in("/proc/cpuinfo", "model name").unwrap_or_else(|| std::env::consts::ARCH.into());
     let memory = value_in("/proc/meminfo", "MemTotal").unwrap_or_default();
@@ -63,10 +63,10 @@ fn sync_ms(directory: &Path) -> Result<Samples> {
         let mut samples = Samples::default();
         for _ in 0..SYNCS {
             file.rewind()?;
-            let began = Instant::now();
+            let started_at = Instant::now();
             file.write_all(&page)?;
             file.sync_data()?;
-            samples.push(began.elapsed().as_secs_f64() * 1000.0);
+            samples.push(started_at.elapsed().as_secs_f64() * 1000.0);
         }
         Ok(samples)
     };

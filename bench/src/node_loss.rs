@@ -15,13 +15,13 @@ const PORT: u16 = 8081;
 /// Two tasks for each node.
 const REPLICAS: u32 = 8;
 /// How long replacement may take before the benchmark gives up.
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long the API may take for one answer.
-const CALL: Duration = Duration::from_millis(300);
+const CALL_TIMEOUT: Duration = Duration::from_millis(300);
 /// How often the API is asked.
-const ASK_EVERY: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Requests are counted until this long after the last task was replaced.
-const AFTERMATH: Duration = Duration::from_millis(500);
+const POST_RECOVERY_PERIOD: Duration = Duration::from_millis(500);
 /// A request that takes at least this long counts as slow.
 const SLOW: Duration = Duration::from_millis(250);
 
@@ -98,7 +98,7 @@ async fn trial(site: &Site, victim: &str) -> Result<Trial> {
         bail!("no task runs on {victim}");
     }
     let stream = Stream::requests(addresses, PORT);
-    stream.flows(Instant::now(), 10, PATIENCE).await.context("before the cut")?;
+    stream.flows(Instant::now(), 10, WAIT_TIMEOUT).await.context("before the cut")?;
 
     let mut replaced = tokio::task::JoinSet::new();
     let cut = Instant::now();
@@ -106,24 +106,24 @@ async fn trial(site: &Site, victim: &str) -> Result<Trial> {
         let (request, lost) = (request.clone(), lost.clone());
         replaced.spawn(async move {
             loop {
-                if let Ok(Ok(list)) = tokio::time::timeout(CALL, client.tasks(request.clone())).await {
+                if let Ok(Ok(list)) = tokio::time::timeout(CALL_TIMEOUT, client.tasks(request.clone())).await {
                     let runs =
                         |task: &&pb::Task| task.observed() == pb::Observed::Running && task.node != lost;
                     if list.tasks.iter().filter(runs).count() >= REPLICAS as usize {
                         return Instant::now();
                     }
                 }
-                tokio::time::sleep(ASK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         });
     }
     site.with(victim, Lab::kill).await?;
-    let first = tokio::time::timeout(PATIENCE, replaced.join_next()).await;
-    let first = first.ok().flatten().with_context(|| format!("not replaced in {} s", PATIENCE.as_secs()))?;
+    let first = tokio::time::timeout(WAIT_TIMEOUT, replaced.join_next()).await;
+    let first = first.ok().flatten().with_context(|| format!("not replaced in {} s", WAIT_TIMEOUT.as_secs()))?;
     let at = first.context("a poller has panicked")?;
     drop(replaced);
 
-    tokio::time::sleep(AFTERMATH).await;
+    tokio::time::sleep(POST_RECOVERY_PERIOD).await;
     let end = Instant::now();
     // Requests in flight get time to finish.
     tokio::time::sleep(Duration::from_secs(3)).await;

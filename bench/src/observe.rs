@@ -39,7 +39,7 @@ pub async fn run(site: &Site, trials: usize) -> Result<Vec<Figure>> {
         alone.push(begun.share(site, &node)?);
     }
     let alone = alone.median().context("there are no trials")?;
-    note(&format!("the daemon uses {:.2} % of a processor alone", alone * 100.0));
+    note(&format!("the idle daemon uses {:.2}% of a CPU", alone * 100.0));
 
     let mut docker = Docker::connect(site, &node).await?;
     let [mut took, mut sizes, mut scrapes, mut entries] = [(); 4].map(|()| Samples::default());
@@ -134,6 +134,6 @@ fn processor_time(pid: i32) -> Result<Duration> {
     let is_read = unsafe {
         libc::clock_getcpuclockid(pid, &raw mut clock) == 0 && libc::clock_gettime(clock, &raw mut time) == 0
     };
-    ensure!(is_read, "cannot read the processor time of process {pid}");
+    ensure!(is_read, "cannot read the CPU time of process {pid}");
     Ok(Duration::new(time.tv_sec.try_into()?, time.tv_nsec.try_into()?))
 }

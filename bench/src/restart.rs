@@ -28,9 +28,9 @@ const REPLICAS: u32 = 990;
 /// Entries after the snapshot: half as many as make the next snapshot due.
 const ENTRIES: usize = 25_000;
 /// How many entries are proposed at the same time.
-const AT_ONCE: usize = 256;
+const CONCURRENCY: usize = 256;
 /// How long a start may take.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts a manager `trials` times.
 ///
@@ -41,7 +41,7 @@ pub async fn run(trials: usize) -> Result<Vec<Figure>> {
     let made = tokio::task::spawn_blocking(|| schedule::large(NODES, SERVICES, REPLICAS));
     let state = made.await.context("the state cannot be made")??;
     let objects = count(&state);
-    let (place, member) = seat_of(&state, &scratch.0)?;
+    let (place, member) = raft_member_of(&state, &scratch.0)?;
     let dialer = dialer(&member.node)?;
     prepare(&place, &member, &state, &dialer).await?;
     let bytes = size(&rswarm::manager::raft_dir(&place.state_dir))?;
@@ -52,14 +52,14 @@ pub async fn run(trials: usize) -> Result<Vec<Figure>> {
 
     let mut took = Samples::default();
     for number in 1..=trials {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let manager = Manager::start(place.clone(), dialer.clone(), None).await?;
-        let opened = began.elapsed();
+        let opened = started_at.elapsed();
         let mut offices = manager.watch_leadership();
-        let led = tokio::time::timeout(PATIENCE, offices.wait_for(Option::is_some)).await;
+        let led = tokio::time::timeout(WAIT_TIMEOUT, offices.wait_for(Option::is_some)).await;
         led.context("it does not come to lead")?.context("it has ended")?;
         let state = manager.cluster().fresh().await?;
-        let ready = began.elapsed();
+        let ready = started_at.elapsed();
         let found = count(&state);
         manager.stop().await;
         ensure!(found == objects, "{found} of {objects} objects came back");
@@ -81,7 +81,7 @@ fn count(state: &State) -> usize {
 }
 
 /// The only manager of this state, with its directory below `base`.
-fn seat_of(state: &State, base: &Path) -> Result<(LogLocation, Member)> {
+fn raft_member_of(state: &State, base: &Path) -> Result<(LogLocation, Member)> {
     let cluster = state.cluster().context("a state without a cluster")?;
     let me = state.nodes().find(|node| node.role == Role::Manager).context("a state without a manager")?;
     let seat = me.raft.context("a manager without a seat")?.0;
@@ -108,10 +108,10 @@ async fn prepare(place: &LogLocation, member: &Member, state: &State, dialer: &A
     log_seat::claim(&place.state_dir, place.seat)?;
     let (config, me, begun) = (place.config(), member.clone(), state.clone());
     let begin = move || begin_with(&config, &me, begun.index(), frozen(begun));
-    tokio::task::spawn_blocking(begin).await.context("the log cannot be begun")??;
+    tokio::task::spawn_blocking(begin).await.context("cannot initialize the log")??;
     let (fsm, _) = Fsm::new();
     let log = Log::open(place.config(), fsm, Arc::new(Grpc::new(dialer.clone()))).await?;
-    log.wait(PATIENCE, |status| status.is_leader()).await.context("it does not come to lead")?;
+    log.wait(WAIT_TIMEOUT, |status| status.is_leader()).await.context("it does not come to lead")?;
     let mut changes = state
         .tasks()
         .take(ENTRIES)
@@ -119,14 +119,14 @@ async fn prepare(place: &LogLocation, member: &Member, state: &State, dialer: &A
         .map(|change| store::encode_proposal(&Proposal { changes: vec![change], at: NOW }));
     let mut under_way = JoinSet::new();
     loop {
-        while under_way.len() < AT_ONCE
+        while under_way.len() < CONCURRENCY
             && let Some(bytes) = changes.next()
         {
             let log = log.clone();
             under_way.spawn(async move { log.propose(bytes).await });
         }
         let Some(done) = under_way.join_next().await else { break };
-        done.context("a writer ended badly")?.context("an entry was not taken")?;
+        done.context("a writer task failed")?.context("an entry was rejected")?;
     }
     log.shutdown().await;
     Ok(())

@@ -1,5 +1,5 @@
-//! The cost of the leader's decisions: turns of the control loop on clusters that exist in memory only. The
-//! time is that of one thread, so that other load on the machine matters little.
+//! The cost of the leader's decisions: reconcile passes on in-memory clusters. It measures the CPU time of one
+//! thread, so that other load on the machine matters little.
 
 use super::figure::{Figure, Of, Samples};
 use super::note;
@@ -42,9 +42,9 @@ pub fn run(trials: usize) -> Result<Vec<Figure>> {
     let heard = Heartbeats::new(NOW);
     let (mut first, mut next) = (Samples::default(), Samples::default());
     let idle = |control_loop: &mut ControlLoop| {
-        let began = worked();
+        let started_at = worked();
         let plan = control_loop.turn(&state, &heard, NOW);
-        let took = (worked() - began).as_secs_f64() * 1_000.0;
+        let took = (worked() - started_at).as_secs_f64() * 1_000.0;
         ensure!(plan.changes.is_empty(), "a cluster with nothing to do does something");
         Ok(took)
     };
@@ -100,9 +100,9 @@ fn apart(task: &mut TaskSpec, number: usize) {
 
 /// One turn that finds a node for every waiting task. Returns decisions per second.
 fn decide(state: &State) -> Result<f64> {
-    let began = worked();
+    let started_at = worked();
     let plan = tick(state, &Heartbeats::new(NOW), NOW);
-    let took = worked() - began;
+    let took = worked() - started_at;
     let decided = plan.changes.iter().filter(|change| matches!(change, Change::Assign { .. })).count();
     ensure!(decided == SERVICES * REPLICAS as usize, "only {decided} tasks found a node");
     Ok(decided as f64 / took.as_secs_f64())

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use tonic::Code;
 
 /// How long the cluster may take to recover, a service to run, and the like.
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long one status call may take.
 const CALL: Duration = Duration::from_secs(2);
 /// The pause between two status calls while waiting outside of measurements.
@@ -112,8 +112,8 @@ impl Site {
         let line = std::fs::read(format!("/proc/{}/cmdline", self.daemon("n1")?)).context("n1 has ended")?;
         let words = split(&line);
         let at =
-            words.iter().position(|word| word == "--cgroup-parent").context("n1 has no control group")?;
-        let own = words.get(at + 1).context("n1 has no control group")?;
+            words.iter().position(|word| word == "--cgroup-parent").context("n1 has no cgroup")?;
+        let own = words.get(at + 1).context("n1 has no cgroup")?;
         let (lab, _) = own.trim_matches('/').rsplit_once('/').context("n1 has no lab above its group")?;
         Ok(lab.to_owned())
     }
@@ -154,7 +154,7 @@ impl Site {
     /// same entries. Returns the leader.
     pub async fn whole(&self) -> Result<String> {
         let mut why = String::new();
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + WAIT_TIMEOUT;
         while Instant::now() < end {
             match self.wanting().await {
                 Ok(leader) => return Ok(leader),
@@ -162,7 +162,7 @@ impl Site {
             }
             tokio::time::sleep(PAUSE).await;
         }
-        bail!("the cluster is not whole after {} s: {why}", PATIENCE.as_secs())
+        bail!("the cluster is not healthy after {} s: {why}", WAIT_TIMEOUT.as_secs())
     }
 
     /// The leader of a complete cluster, or an error that says what is missing.
@@ -225,7 +225,7 @@ impl Site {
             while progress.message().await.context("cannot watch a service")?.is_some() {}
             Ok(())
         };
-        within(PATIENCE, patiently(remove)).await
+        within(WAIT_TIMEOUT, patiently(remove)).await
     }
 
     /// Changes a service's replicas, and waits until they run.
@@ -255,7 +255,7 @@ impl Site {
     pub async fn runs(&self, node: &str, service: &str, replicas: u32) -> Result<()> {
         let mut client = self.client(node).await?;
         let mut left = Vec::new();
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + WAIT_TIMEOUT;
         while Instant::now() < end {
             let request = pb::ListTasksRequest { services: vec![service.into()], ..Default::default() };
             let Ok(list) = within(CALL, async { Ok(client.tasks(request).await?) }).await else {
@@ -272,7 +272,7 @@ impl Site {
             left = live.iter().map(|task| format!("{:?}", task.observed())).collect();
             tokio::time::sleep(PAUSE).await;
         }
-        bail!("{service} has not {replicas} tasks after {} s: {}", PATIENCE.as_secs(), left.join(", "))
+        bail!("{service} does not have {replicas} tasks after {} s: {}", WAIT_TIMEOUT.as_secs(), left.join(", "))
     }
 }
 
@@ -284,13 +284,13 @@ async fn blocking<T: Send + 'static>(act: impl FnOnce() -> Result<T> + Send + 's
 pub async fn within<T>(bound: Duration, future: impl Future<Output = Result<T>>) -> Result<T> {
     match tokio::time::timeout(bound, future).await {
         Ok(result) => result,
-        Err(_) => bail!("no answer in {} ms", bound.as_millis()),
+        Err(_) => bail!("no response within {} ms", bound.as_millis()),
     }
 }
 
 /// Tries again while there is no leader, or the leader has just changed.
 async fn patiently<T, F: Future<Output = Result<T>>>(act: impl Fn() -> F) -> Result<T> {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + WAIT_TIMEOUT;
     loop {
         let error = match act().await {
             Ok(done) => return Ok(done),

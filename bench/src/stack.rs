@@ -14,7 +14,7 @@ pub const NODES: u8 = 3;
 /// The number of services, each with one task.
 const SERVICES: usize = 100;
 /// How long all tasks may take to run.
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// The pause between two looks at the tasks.
 const PAUSE: Duration = Duration::from_millis(25);
 /// The cluster is at rest when nothing was written for this time.
@@ -83,7 +83,7 @@ async fn rswarm(site: &Site, node: &str, words: &[&str]) -> Result<f64> {
 async fn all_run(site: &Site, node: &str) -> Result<()> {
     let mut client = site.client(node).await?;
     let (begun, mut running) = (Instant::now(), 0);
-    while begun.elapsed() < PATIENCE {
+    while begun.elapsed() < WAIT_TIMEOUT {
         let tasks = client.tasks(pb::ListTasksRequest::default()).await?.tasks;
         running = tasks.iter().filter(|task| task.observed() == pb::Observed::Running).count();
         if running == SERVICES {
@@ -91,13 +91,13 @@ async fn all_run(site: &Site, node: &str) -> Result<()> {
         }
         tokio::time::sleep(PAUSE).await;
     }
-    bail!("{running} of {SERVICES} tasks run after {} s", PATIENCE.as_secs())
+    bail!("{running} of {SERVICES} tasks run after {} s", WAIT_TIMEOUT.as_secs())
 }
 
 /// Waits until nothing is written to the log, and returns the number of its entries.
 async fn at_rest(site: &Site, node: &str) -> Result<u64> {
     let (begun, mut last) = (Instant::now(), applied(site, node).await?);
-    while begun.elapsed() < PATIENCE {
+    while begun.elapsed() < WAIT_TIMEOUT {
         tokio::time::sleep(REST).await;
         let now = applied(site, node).await?;
         if now == last {
@@ -105,7 +105,7 @@ async fn at_rest(site: &Site, node: &str) -> Result<u64> {
         }
         last = now;
     }
-    bail!("the cluster still writes after {} s", PATIENCE.as_secs())
+    bail!("the cluster still writes after {} s", WAIT_TIMEOUT.as_secs())
 }
 
 async fn applied(site: &Site, node: &str) -> Result<u64> {

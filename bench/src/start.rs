@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// How long a start may take.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The path at which a container sees its directory.
 const INSIDE: &str = "/stamp";
 /// The pause before each trial. After the last container is removed, the kernel still cleans up its network,
@@ -60,9 +60,9 @@ async fn api(site: &Site, trials: usize) -> Result<(Samples, Samples)> {
         let call = stamp::now_ns();
         client.control.create_service(request).await.context("cannot create a service")?;
         let answered = stamp::now_ns();
-        let began = wait(&directory).await.with_context(|| format!("{name} does not start"))?;
+        let started_at = wait(&directory).await.with_context(|| format!("{name} does not start"))?;
         if number >= WARM_UP {
-            let (first, answer) = (millis(call, began), millis(call, answered));
+            let (first, answer) = (millis(call, started_at), millis(call, answered));
             let count = number + 1 - WARM_UP;
             note(&format!(
                 "start through the API, {count} of {trials}: answer {answer:.1} ms, first line {first:.1} ms"
@@ -104,9 +104,9 @@ async fn executor(site: &Site, trials: usize) -> Result<Samples> {
         let call = stamp::now_ns();
         executor.create(request).await?;
         executor.start(&id).await?;
-        let began = wait(&directory).await?;
+        let started_at = wait(&directory).await?;
         if number >= WARM_UP {
-            begun.push(millis(call, began));
+            begun.push(millis(call, started_at));
         }
         executor.remove(&id).await?;
     }
@@ -129,16 +129,16 @@ fn image(base: &Path) -> Result<PathBuf> {
 }
 
 async fn wait(directory: &Path) -> Result<u64> {
-    let began = async {
+    let started_at = async {
         loop {
             match stamp::read(directory) {
-                Some(began) => return began,
+                Some(started_at) => return started_at,
                 None => tokio::time::sleep(Duration::from_millis(2)).await,
             }
         }
     };
-    let waited = tokio::time::timeout(PATIENCE, began).await;
-    waited.ok().with_context(|| format!("no program has begun within {} s", PATIENCE.as_secs()))
+    let waited = tokio::time::timeout(WAIT_TIMEOUT, started_at).await;
+    waited.ok().with_context(|| format!("the container did not start within {} s", WAIT_TIMEOUT.as_secs()))
 }
 
 fn millis(from: u64, to: u64) -> f64 {

@@ -34,7 +34,7 @@ const AFTER: Duration = Duration::from_millis(700);
 const DELAY: Duration = Duration::from_secs(60);
 /// How long one connection may take, and how long each node may need to reach both tasks.
 const CONNECT: Duration = Duration::from_secs(1);
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The connections from one node.
 #[derive(Default)]
@@ -140,8 +140,8 @@ fn trial(
             failed += calls.failed.len();
             // A client without any answer was blocked for the whole time, so its last connection counts until
             // its end.
-            let last_of = |(began, ended): &(Instant, Instant)| {
-                if *ended - *began < CONNECT { *began } else { *ended }
+            let last_of = |(started_at, ended): &(Instant, Instant)| {
+                if *ended - *started_at < CONNECT { *started_at } else { *ended }
             };
             let after = calls.failed.last().map(|call| last_of(call).saturating_duration_since(killed_at));
             last = last.max(after.unwrap_or_default().as_secs_f64() * 1e3);
@@ -153,9 +153,9 @@ fn trial(
 
 /// Waits until each of the tasks has answered a connection from here.
 fn know(to: SocketAddr, tasks: &BTreeSet<String>) -> Result<()> {
-    let (mut missing, began) = (tasks.clone(), Instant::now());
+    let (mut missing, started_at) = (tasks.clone(), Instant::now());
     while !missing.is_empty() {
-        ensure!(began.elapsed() < PATIENCE, "a node does not reach {} of the tasks", missing.len());
+        ensure!(started_at.elapsed() < WAIT_TIMEOUT, "a node does not reach {} of the tasks", missing.len());
         let Ok(mut stream) = TcpStream::connect_timeout(&to, CONNECT) else { continue };
         stream.set_read_timeout(Some(CONNECT))?;
         let mut answer = String::new();
@@ -172,14 +172,14 @@ fn know(to: SocketAddr, tasks: &BTreeSet<String>) -> Result<()> {
 fn call(to: SocketAddr, is_over: &AtomicBool) -> Calls {
     let mut calls = Calls::default();
     while !is_over.load(Ordering::Relaxed) {
-        let began = Instant::now();
+        let started_at = Instant::now();
         calls.made += 1;
         match TcpStream::connect_timeout(&to, CONNECT) {
             // Closed with a reset, so that the port is free again at once.
             Ok(stream) => drop(rustix::net::sockopt::set_socket_linger(&stream, Some(Duration::ZERO))),
-            Err(_) => calls.failed.push((began, Instant::now())),
+            Err(_) => calls.failed.push((started_at, Instant::now())),
         }
-        thread::sleep(EVERY.saturating_sub(began.elapsed()));
+        thread::sleep(EVERY.saturating_sub(started_at.elapsed()));
     }
     calls
 }

@@ -59,8 +59,8 @@ fn measure(lab: &Lab, mut ends: [End; 2], entry: Ipv4Addr, trials: usize) -> Res
     for trial in 0..2 * trials {
         let [source, target] = &ends;
         let relocate = || {
-            let began = Instant::now();
-            rswarm("n1", &format!("volume move data --to {}", target.name)).map(|()| began.elapsed())
+            let started_at = Instant::now();
+            rswarm("n1", &format!("volume move data --to {}", target.name)).map(|()| started_at.elapsed())
         };
         if trial < trials {
             let (peer, before) = (tar_between(source, target)?, anonymous_bytes(&ends));
@@ -158,7 +158,7 @@ fn tar_between(source: &End, target: &End) -> Result<Duration> {
     fs::create_dir(&to)?;
     let flush = || anyhow::Ok(rustix::fs::syncfs(File::open(&target.state)?)?);
     flush()?;
-    let began = Instant::now();
+    let started_at = Instant::now();
     let output = Stdio::from(OwnedFd::from(netns(source)?.run(|| TcpStream::connect(address))??));
     let input = Stdio::from(OwnedFd::from(listener.accept()?.0));
     let mut sender =
@@ -166,7 +166,7 @@ fn tar_between(source: &End, target: &End) -> Result<Duration> {
     let received = Command::new("tar").arg("-xC").arg(&to).stdin(input).status();
     ensure!(sender.wait()?.success() && received?.success(), "tar has failed");
     flush()?;
-    let took = began.elapsed();
+    let took = started_at.elapsed();
     fs::remove_dir_all(&to)?;
     flush()?;
     Ok(took)

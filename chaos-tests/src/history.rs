@@ -1,5 +1,5 @@
-//! A checker for linearizability: whether the clients' view of some registers is possible. After Wing and
-//! Gong, with Lowe's memory of tried states, one register at a time.
+//! A linearizability checker for registers. It uses the Wing and Gong algorithm with Lowe's memoization, one
+//! register at a time.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt;

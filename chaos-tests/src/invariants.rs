@@ -1,8 +1,8 @@
-//! The invariants of every cluster, simulated or real: one list, each with a sentence.
+//! The invariants of every cluster, simulated or real, each with a one-sentence description.
 //!
-//! Safety is checked after every step, rest when faults have ended and the cluster has had its time. What
-//! only an observer of the steps themselves can see is marked [`Check::Watched`]: whoever runs the cluster
-//! reports it under the name that stands here.
+//! Safety is checked after every step, and convergence once faults have stopped and the cluster has had time to
+//! settle. Invariants that only an observer of the individual steps can check are marked [`Check::Watched`]: the
+//! harness that runs the cluster reports violations under the name defined here.
 
 mod certificates;
 mod contents;
@@ -709,7 +709,7 @@ fn failures_stop(step: &Step<'_>) -> Finding {
         for task in before.tasks_of(service.id).filter(|task| task.desired != Desired::Remove) {
             let made = task.spec_version == service.spec_version && task.meta.created_at >= status.since;
             let ended = matches!(task.observed, Observed::Completed | Observed::Failed | Observed::Rejected);
-            let ran = task.status.running_at.map(|began| task.status.at.since(began));
+            let ran = task.status.running_at.map(|started_at| task.status.at.since(started_at));
             let failed = made && ended && ran.is_none_or(|ran| ran < pace.monitor);
             let outdated = task.is_live() && task.spec_version != service.spec_version;
             if made || outdated {

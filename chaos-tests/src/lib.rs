@@ -1,4 +1,4 @@
-//! Tests that break rswarm on purpose, and check that it keeps its promises.
+//! Chaos tests: inject faults into rswarm and verify its guarantees.
 
 pub mod drill;
 pub mod history;

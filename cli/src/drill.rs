@@ -1,4 +1,4 @@
-//! `rswarm drill list|run`: tests of the product's promises on a lab.
+//! `rswarm drill list|run`: chaos tests that verify rswarm's guarantees on a lab.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,15 +15,15 @@ use rswarm_chaos::lab::{self, Caller, Lab, Options};
 
 use crate::lab::{INTERRUPTED, own_program, watch_for_interrupts};
 
-/// The most rounds of harm under one load.
-const ROUNDS: u32 = 25;
-/// The name of the labs that drills make for themselves.
+/// The maximum number of fault rounds in one load run.
+const ROUNDS_MAX: u32 = 25;
+/// The name of the temporary lab that drills create.
 const LAB: &str = "drill";
 
-/// Test the product's promises: break a lab under load, measure, and repair it
+/// Run chaos tests: inject faults into a lab under load and measure its recovery
 ///
-/// A drill changes nothing but a lab, unless it is armed. Without --lab it makes a lab of its own and removes
-/// it.
+/// Drills affect only a lab unless you pass --armed. Without --lab, they create a temporary lab and remove it
+/// afterward.
 #[derive(Debug, Args)]
 pub struct Command {
     #[command(subcommand)]
@@ -32,17 +32,17 @@ pub struct Command {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// List the drills and their promises
+    /// List the drills and the guarantees they verify
     List {
         /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// Run drills; fails if a promise is not kept
+    /// Run drills; fails if a guarantee is violated
     Run(Run),
-    /// Write the scorecard from reports of earlier runs
+    /// Generate the scorecard from reports of earlier runs
     Card {
-        /// Reports that `drill run --report FILE.json` or `bench --json` has written
+        /// Reports written by `drill run --report FILE.json` or `bench --json`
         #[arg(required = true, value_name = "FILE")]
         reports: Vec<PathBuf>,
         /// File to write
@@ -52,19 +52,19 @@ enum Verb {
         #[arg(long)]
         keep: bool,
     },
-    /// Break one lab again and again, mostly two nodes at the same time or amid ordinary operations, and end with an update
-    /// under load
+    /// Inject faults into one lab repeatedly, mostly on two nodes at once or during routine operations, and finish
+    /// with a rolling update under load
     Soak {
-        /// Run them on this lab, which stays; its own services are left alone
+        /// Run on this existing lab, without removing it or changing its services
         #[arg(long, value_name = "LAB")]
         lab: Option<String>,
-        /// For how many minutes new drills are started
+        /// Keep starting new drills for this many minutes
         #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=10_000))]
         minutes: u64,
-        /// Seed of all random choices [default: a new one each time]
+        /// Random seed [default: a new one each time]
         #[arg(long)]
         seed: Option<u64>,
-        /// Write a report: .html for people, .json for programs
+        /// Write a report; the extension (.html or .json) selects the format
         #[arg(long, value_name = "FILE", value_parser = report_file)]
         report: Vec<PathBuf>,
     },
@@ -73,30 +73,30 @@ enum Verb {
 #[derive(Debug, Default, Args)]
 struct Run {
     /// Drills to run; see `rswarm drill list`
-    #[arg(required_unless_present = "all", conflicts_with = "all", value_name = "NAME", value_parser = named)]
+    #[arg(required_unless_present = "all", conflicts_with = "all", value_name = "NAME", value_parser = parse_drill)]
     names: Vec<&'static Drill>,
     /// Run all drills, and write the scorecard
     #[arg(long)]
     all: bool,
-    /// Run the drills on this lab, which is kept; its own services are left alone
+    /// Run on this existing lab, without removing it or changing its services
     #[arg(long, value_name = "LAB")]
     lab: Option<String>,
-    /// Run the drills on the cluster of this machine: only those that harm nothing but what they make
+    /// Run on this machine's cluster; allows only drills that affect nothing but their own resources
     #[arg(long, conflicts_with = "lab", requires = "armed")]
     cluster: bool,
     /// Confirm that the drills may run on a real cluster
     #[arg(long, requires = "cluster")]
     armed: bool,
-    /// Seed of all random choices, such as the worker that is harmed [default: a new one each time]
+    /// Random seed, which determines choices such as the worker to fail [default: a new one each time]
     #[arg(long)]
     seed: Option<u64>,
-    /// How often each harm is done and repaired, under the same load
+    /// Number of times to inject and repair each fault under the same load
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1000))]
     trials: u16,
-    /// Write a report: .html for people, .json for programs
+    /// Write a report; the extension (.html or .json) selects the format
     #[arg(long, value_name = "FILE", value_parser = report_file)]
     report: Vec<PathBuf>,
-    /// Write the scorecard here [default with --all: docs/scorecard.md if there is a directory docs]
+    /// Write the scorecard to this file [default with --all: docs/scorecard.md if docs exists]
     #[arg(long, value_name = "FILE")]
     scorecard: Option<PathBuf>,
     /// Print one line of JSON for each result
@@ -104,25 +104,25 @@ struct Run {
     json: bool,
 }
 
-fn named(name: &str) -> Result<&'static Drill, String> {
-    drill::find(name).ok_or_else(|| "there is no such drill; `rswarm drill list` names them".to_owned())
+fn parse_drill(name: &str) -> Result<&'static Drill, String> {
+    drill::find(name).ok_or_else(|| "no such drill; see `rswarm drill list`".to_owned())
 }
 
 fn report_file(text: &str) -> Result<PathBuf, String> {
     let path = PathBuf::from(text);
     match path.extension().and_then(|extension| extension.to_str()) {
         Some("html" | "json") => Ok(path),
-        _ => Err("its name must end in .html or .json, which says what it is".into()),
+        _ => Err("the file name must end in .html or .json".into()),
     }
 }
 
 impl Command {
-    /// Carries the command out. Blocks. The exit code says whether all promises were kept.
+    /// Runs the command. Blocks. The exit code indicates whether all drills passed.
     pub fn run(self, socket: PathBuf, out: &mut impl Write) -> Result<ExitCode> {
         match self.verb {
             Verb::List { json } => list(json, out),
             Verb::Run(run) => run.run(socket, out),
-            Verb::Card { reports, output, keep } => card(&reports, &output, keep),
+            Verb::Card { reports, output, keep } => write_scorecard(&reports, &output, keep),
             Verb::Soak { lab, minutes, seed, report } => {
                 let run = Run { lab, report, seed: Some(seed.unwrap_or_else(fresh_seed)), ..Run::default() };
                 soak(&run, minutes, out)
@@ -139,7 +139,7 @@ fn list(json: bool, out: &mut impl Write) -> Result<ExitCode> {
                 "for_clusters": drill.for_clusters, "needs_namespaces": drill.needs_namespaces,
             })
         });
-        writeln!(out, "{}", serde_json::to_string_pretty(&all.collect::<Vec<_>>()).context("cannot print")?)?;
+        writeln!(out, "{}", serde_json::to_string_pretty(&all.collect::<Vec<_>>()).context("cannot encode JSON")?)?;
         return Ok(ExitCode::SUCCESS);
     }
     for drill in drill::ALL {
@@ -148,7 +148,7 @@ fn list(json: bool, out: &mut impl Write) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn card(reports: &[PathBuf], output: &Path, keep: bool) -> Result<ExitCode> {
+fn write_scorecard(reports: &[PathBuf], output: &Path, keep: bool) -> Result<ExitCode> {
     let mut trials = Trials::default();
     if keep {
         let page = fs::read_to_string(output).with_context(|| format!("cannot read {}", output.display()))?;
@@ -163,9 +163,9 @@ fn card(reports: &[PathBuf], output: &Path, keep: bool) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Faults that follow from the seed, all on the lab that the ones before have left: pairs of them, some in the middle of an
-/// update, then ordinary operations with faults among them, then any drill, and so on. The last one shows that the cluster
-/// is alive: no fault, an update under full load.
+/// Runs drills chosen by the seed on one lab, without resetting it. Cycles through pairs of faults (some during an
+/// update), routine operations mixed with faults, and a random drill. The last drill checks that the cluster still
+/// works: an update under full load, with no fault.
 fn soak(run: &Run, minutes: u64, out: &mut impl Write) -> Result<ExitCode> {
     const PAIRS: (&str, u32) = ("overlapping-faults", 5);
     const OPERATIONS: (&str, u32) = ("operations-and-faults", 3);
@@ -174,24 +174,24 @@ fn soak(run: &Run, minutes: u64, out: &mut impl Write) -> Result<ExitCode> {
     run.check()?;
     watch_for_interrupts()?;
     let end = Instant::now() + Duration::from_secs(minutes * 60);
-    let find = |name| drill::find(name).with_context(|| format!("there is no drill {name}"));
+    let find = |name| drill::find(name).with_context(|| format!("no such drill: {name}"));
     let (last, pairs, operations) = (find(LAST)?, find(PAIRS.0)?, find(OPERATIONS.0)?);
     let lab = run.open(last.nodes, last.managers, None)?;
     // Drills that limit the disk need a lab of their own.
     let drills: Vec<&Drill> = drill::ALL.iter().filter(|drill| drill.disk.is_none()).collect();
     eprintln!("soak, seed {seed}, for {minutes} min");
     let (mut reports, mut trials, mut is_last) = (Vec::new(), Trials::default(), false);
-    for turn in 0_u64.. {
+    for iteration in 0_u64.. {
         is_last |= Instant::now() >= end;
         ensure!(!INTERRUPTED.load(Ordering::Relaxed), "interrupted");
-        let chance = drill::chance(seed, turn);
-        let (drill, rounds) = match turn % 3 {
+        let chance = drill::chance(seed, iteration);
+        let (drill, rounds) = match iteration % 3 {
             _ if is_last => (last, 1),
             0 => (pairs, PAIRS.1),
             1 => (operations, OPERATIONS.1),
             _ => (drills[chance as usize % drills.len()], 1),
         };
-        let report = carried_out(drill, Ground::Lab(&lab), chance, rounds);
+        let report = run_drill(drill, Ground::Lab(&lab), chance, rounds);
         writeln!(out, "\n{report}")?;
         out.flush()?;
         trials.add(&report);
@@ -204,34 +204,34 @@ fn soak(run: &Run, minutes: u64, out: &mut impl Write) -> Result<ExitCode> {
     }
     run.write(&reports, &trials)?;
     let failed = reports.last().is_some_and(|report| !report.passed());
-    let words = if failed { "the last was not kept" } else { "all were kept" };
-    writeln!(out, "soak, seed {seed}: {} drills, {words}", reports.len())?;
+    let message = if failed { "the last one failed" } else { "all passed" };
+    writeln!(out, "soak, seed {seed}: {} drills, {message}", reports.len())?;
     Ok(if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-/// How many of these rounds count as done: all of them, if the promise was not kept.
+/// The number of rounds to count as completed. A failed drill uses up all of `rounds`.
 fn done(report: &Report, rounds: u32) -> u32 {
     if report.passed() { report.rounds } else { rounds }
 }
 
 /// Runs one drill, and prints its progress.
-fn carried_out(drill: &Drill, ground: Ground<'_>, seed: u64, rounds: u32) -> Report {
+fn run_drill(drill: &Drill, ground: Ground<'_>, seed: u64, rounds: u32) -> Report {
     eprintln!("{}, seed {seed}", drill.name);
-    let mut tell = |at: Duration, words: &str| eprintln!("{:6.1}s  {words}", at.as_secs_f32());
-    drill.run(ground, seed, rounds, &INTERRUPTED, &mut tell)
+    let mut progress = |at: Duration, message: &str| eprintln!("{:6.1}s  {message}", at.as_secs_f32());
+    drill.run(ground, seed, rounds, &INTERRUPTED, &mut progress)
 }
 
 impl Run {
-    /// Checks everything that can be checked before a lab is made.
+    /// Validates everything that can be checked before creating a lab.
     fn check(&self) -> Result<()> {
         if !self.cluster {
-            lab::require_root().context("drills need a lab of root's")?;
+            lab::require_root().context("drills must run as root")?;
         }
         for path in self.report.iter().chain(&self.scorecard) {
             let parent =
                 path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
             if !parent.is_dir() {
-                bail!("cannot write {}: there is no directory {}", path.display(), parent.display());
+                bail!("cannot write {}: directory {} does not exist", path.display(), parent.display());
             }
         }
         Ok(())
@@ -246,7 +246,7 @@ impl Run {
         let done = self.each(&drills, socket, &mut |report| {
             if self.json {
                 for line in &report.lines {
-                    writeln!(out, "{}", serde_json::to_string(line).context("cannot print")?)?;
+                    writeln!(out, "{}", serde_json::to_string(line).context("cannot encode JSON")?)?;
                 }
             } else {
                 writeln!(out, "\n{report}")?;
@@ -263,43 +263,43 @@ impl Run {
         if failed.is_empty() {
             return Ok(ExitCode::SUCCESS);
         }
-        writeln!(io::stderr(), "not kept: {}", failed.join(", "))?;
+        writeln!(io::stderr(), "failed: {}", failed.join(", "))?;
         Ok(ExitCode::FAILURE)
     }
 
-    /// Runs every drill as often as asked. Drills that need the same kind of lab share one.
+    /// Runs the requested trials of every drill. Drills that need the same lab topology share a lab.
     fn each(
         &self,
         drills: &[&Drill],
         socket: PathBuf,
-        heard: &mut dyn FnMut(Report) -> Result<()>,
+        on_report: &mut dyn FnMut(Report) -> Result<()>,
     ) -> Result<()> {
         if self.cluster {
             let here = Caller::Here { program: own_program()?, socket };
             return drills.iter().try_for_each(|drill| {
-                self.again(drill, &mut |seed, rounds| {
-                    let report = carried_out(drill, Ground::Cluster(&here), seed, rounds);
+                self.run_trials(drill, &mut |seed, rounds| {
+                    let report = run_drill(drill, Ground::Cluster(&here), seed, rounds);
                     let done = done(&report, rounds);
-                    heard(report).map(|()| done)
+                    on_report(report).map(|()| done)
                 })
             });
         }
-        let mut shapes: BTreeMap<(u8, u8, Option<u64>), Vec<&Drill>> = BTreeMap::new();
+        let mut topologies: BTreeMap<(u8, u8, Option<u64>), Vec<&Drill>> = BTreeMap::new();
         for drill in drills {
-            shapes.entry((drill.nodes, drill.managers, drill.disk)).or_default().push(drill);
+            topologies.entry((drill.nodes, drill.managers, drill.disk)).or_default().push(drill);
         }
-        for ((nodes, managers, disk), drills) in shapes {
+        for ((nodes, managers, disk), drills) in topologies {
             let mut open = None;
             for drill in drills {
-                self.again(drill, &mut |seed, rounds| {
+                self.run_trials(drill, &mut |seed, rounds| {
                     let lab = match open.take() {
                         Some(lab) => lab,
                         None => self.open(nodes, managers, disk)?,
                     };
-                    let report = carried_out(drill, Ground::Lab(&lab), seed, rounds);
+                    let report = run_drill(drill, Ground::Lab(&lab), seed, rounds);
                     let (passed, done) = (report.passed(), done(&report, rounds));
-                    heard(report)?;
-                    // After a failure the next drill gets a new lab, so that it does not suffer from this one.
+                    on_report(report)?;
+                    // After a failure, the next drill gets a new lab so that leftover damage cannot affect it.
                     if passed || self.lab.is_some() {
                         open = Some(lab);
                     }
@@ -312,12 +312,12 @@ impl Run {
 
     /// Calls `run` with a seed and a number of rounds until all trials of a drill are done. `run` returns how
     /// many rounds are done. Each call ends with a comparison of all writes and reads.
-    fn again(&self, drill: &Drill, run: &mut dyn FnMut(u64, u32) -> Result<u32>) -> Result<()> {
-        let (mut left, mut part) = (u32::from(self.trials), 0);
-        while left > 0 {
-            ensure!(!INTERRUPTED.load(Ordering::Relaxed), "interrupted before {} was done", drill.name);
+    fn run_trials(&self, drill: &Drill, run: &mut dyn FnMut(u64, u32) -> Result<u32>) -> Result<()> {
+        let (mut remaining, mut part) = (u32::from(self.trials), 0);
+        while remaining > 0 {
+            ensure!(!INTERRUPTED.load(Ordering::Relaxed), "interrupted before {} finished", drill.name);
             let seed = self.seed.map_or_else(fresh_seed, |seed| seed.wrapping_add(part));
-            left = left.saturating_sub(run(seed, left.min(ROUNDS))?.max(1));
+            remaining = remaining.saturating_sub(run(seed, remaining.min(ROUNDS_MAX))?.max(1));
             part += 1;
         }
         Ok(())
@@ -336,7 +336,7 @@ impl Run {
         let program = own_program()?;
         let disks = disk.map(|size| (None, size)).into_iter().collect();
         let options = Options { name: LAB.into(), nodes, managers, disks, ..Options::new(program) };
-        Lab::up_with(&options, &mut |node, words| eprintln!("        {node} {words}"), &INTERRUPTED)
+        Lab::up_with(&options, &mut |node, message| eprintln!("        {node} {message}"), &INTERRUPTED)
     }
 
     fn write(&self, reports: &[Report], trials: &Trials) -> Result<()> {
@@ -344,12 +344,12 @@ impl Run {
             let text = if path.extension().is_some_and(|extension| extension == "html") {
                 drill::page(reports)
             } else {
-                serde_json::to_string_pretty(reports).context("cannot print")?
+                serde_json::to_string_pretty(reports).context("cannot encode JSON")?
             };
             fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))?;
         }
-        let usual = || (self.all && Path::new("docs").is_dir()).then(|| PathBuf::from("docs/scorecard.md"));
-        if let Some(path) = self.scorecard.clone().or_else(usual) {
+        let default_path = || (self.all && Path::new("docs").is_dir()).then(|| PathBuf::from("docs/scorecard.md"));
+        if let Some(path) = self.scorecard.clone().or_else(default_path) {
             fs::write(&path, drill::scorecard(trials))
                 .with_context(|| format!("cannot write {}", path.display()))?;
         }

@@ -1,4 +1,4 @@
-//! `rswarm lab …`: clusters on this machine for tests of failures.
+//! `rswarm lab …`: local clusters for failure testing.
 
 mod link;
 mod look;
@@ -22,7 +22,7 @@ use rswarm_chaos::lab::{
     rootless::{self, Intent},
 };
 
-/// Make a cluster on this machine, and break it
+/// Create a local test cluster and inject faults
 #[derive(Debug, Args)]
 pub struct Command {
     #[command(subcommand)]
@@ -31,21 +31,21 @@ pub struct Command {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Start nodes and form a cluster of them
+    /// Start nodes and form a cluster
     Up(Up),
-    /// List the labs of this machine
+    /// List labs on this machine
     Ls {
         #[command(flatten)]
         format: Format,
     },
-    /// Show the nodes of a lab and the links that are cut
+    /// Show a lab's nodes and network faults
     Status {
         #[command(flatten)]
         lab: Name,
         #[command(flatten)]
         format: Format,
     },
-    /// Run a command inside a node, with rswarm on its path
+    /// Run a command inside a node, with rswarm on its PATH
     Exec {
         #[command(flatten)]
         lab: Name,
@@ -55,48 +55,48 @@ enum Verb {
         #[arg(last = true, required = true)]
         command: Vec<String>,
     },
-    /// Power a node off: its daemon and containers are gone at once, its disk stays
-    Kill(OnNodes),
+    /// Power off a node: its daemon and containers stop immediately, and its disk is preserved
+    Kill(NodeArgs),
     /// Freeze a node
-    Pause(OnNodes),
-    /// Let a frozen node continue
-    Resume(OnNodes),
-    /// Switch a node on that was powered off
-    Start(OnNodes),
-    /// Reset a node: it restarts at once, without a shutdown
-    Reset(OnNodes),
+    Pause(NodeArgs),
+    /// Resume a frozen node
+    Resume(NodeArgs),
+    /// Power on a node
+    Start(NodeArgs),
+    /// Hard-reset a node without a clean shutdown
+    Reset(NodeArgs),
     /// Reboot Debian nodes one after another with `systemctl reboot`, and wait for each to return
-    Reboot(OnNodes),
-    /// Cut the links between groups of nodes; nodes not named are one more group
+    Reboot(NodeArgs),
+    /// Partition the network into groups of nodes; unlisted nodes form one more group
     Partition {
         #[command(flatten)]
         lab: Name,
-        /// Groups of nodes that still reach each other, for example: n1,n2 n3
+        /// Groups of nodes that can still reach each other, for example: n1,n2 n3
         #[arg(required = true, value_name = "NODE[,NODE…]")]
         groups: Vec<String>,
     },
-    /// Disturb links with loss, delay or a limited rate, or repair them if no option is given
-    Link(link::Worsen),
-    /// Repair all links
+    /// Add packet loss, delay or a rate limit to links, or restore them if no option is given
+    Link(link::LinkArgs),
+    /// Restore all links
     Heal(Name),
     Clock(machine::Clock),
     Disk(machine::Disk),
     Cpu(machine::Cpu),
-    /// Show the end of the daemons' logs
+    /// Show the last lines of the daemon logs
     Logs {
         #[command(flatten)]
         lab: Name,
-        /// Lines of each log
+        /// Number of lines to show from each log
         #[arg(long, short = 'n', default_value_t = 20)]
         lines: usize,
-        /// Nodes whose logs are shown [default: all]
+        /// Nodes to show logs for [default: all]
         nodes: Vec<String>,
     },
-    /// Show the processor time and memory that each node uses, containers included
+    /// Show the CPU and memory usage of each node, including its containers
     Top(Name),
-    /// Show the leader, the tasks of each node, and the links that are cut or disturbed
+    /// Show the leader, the tasks on each node, and any cut or degraded links
     Graph(Name),
-    /// Write a lab into a file; its nodes must be off or frozen
+    /// Save a lab to an archive; its nodes must be powered off or frozen
     Save {
         /// Lab to save
         #[arg(value_name = "LAB")]
@@ -104,16 +104,15 @@ enum Verb {
         /// File to write, for example lab.tar.zst
         file: PathBuf,
     },
-    /// Make a lab from a saved one, and switch its nodes on: each starts as after a power cut at the moment of
-    /// saving
+    /// Restore a lab from an archive and power on its nodes, which boot as if they lost power when it was saved
     Load {
-        /// File that `lab save` has written
+        /// Archive created by `lab save`
         file: PathBuf,
-        /// Name of the lab [default: as it was]
+        /// Name of the lab [default: the saved name]
         #[arg(long)]
         name: Option<String>,
     },
-    /// Remove a lab, and everything that an interrupted one has left
+    /// Remove a lab, including anything left behind by an interrupted command
     Down(Name),
 }
 
@@ -124,28 +123,27 @@ struct Up {
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=i64::from(lab::NODES_MAX)))]
     nodes: u8,
-    /// Number of managers among them [default: 3, or as many as there are nodes]
+    /// Number of managers [default: 3, or the number of nodes if lower]
     #[arg(long)]
     managers: Option<u8>,
-    /// Number of zones to spread the nodes over: their label `zone` is z1, z2, and so on
+    /// Number of zones to spread the nodes across; sets the node label `zone` to z1, z2, and so on
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..), default_value_t = 1)]
     zones: u8,
-    /// Give a node a label
+    /// Add a label to a node
     #[arg(long, value_name = "NODE:KEY=VALUE", value_parser = label)]
     label: Vec<(String, String)>,
-    /// Give a node, or every node, a small disk of its own, in memory
+    /// Give a node, or every node, its own small in-memory disk
     #[arg(long, value_name = "[NODE:]SIZE", value_parser = disk)]
     disk: Vec<(Option<String>, u64)>,
-    /// Capacity that a node, or every node, reports: processors and memory, such as n1:2,1g; nothing enforces
-    /// it
+    /// CPUs and memory that a node, or every node, reports, such as n1:2,1g; not enforced
     #[arg(long, value_name = "[NODE:]CPUS,MEMORY", value_parser = capacity)]
     capacity: Vec<(Option<String>, lab::Capacity)>,
-    /// Run the built-in demo service and wait until it answers
+    /// Run the built-in demo service and wait until it responds
     #[arg(long)]
     demo: bool,
-    /// Kind of nodes: namespaces of this kernel, or virtual machines under QEMU with kernels of their own
-    #[arg(long, value_enum, default_value_t = Kernels::Namespaces)]
-    backend: Kernels,
+    /// Node backend: Linux namespaces, or QEMU virtual machines with their own kernels
+    #[arg(long, value_enum, default_value_t = BackendKind::Namespaces)]
+    backend: BackendKind,
     /// Memory of each virtual machine [default: 512m, or 1g with --distro]
     #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
     memory: Option<u64>,
@@ -155,7 +153,7 @@ struct Up {
     /// Enable ufw, firewalld, nftables or docker on a node, or on every node; needs --distro
     #[arg(long, value_name = "[NODE:]SERVICE", value_parser = host_service)]
     enable: Vec<(Option<String>, lab::HostService)>,
-    /// Only boot the nodes, and leave `rswarm init` and `rswarm join` to you
+    /// Boot the nodes without running `rswarm init` and `rswarm join`
     #[arg(long, conflicts_with_all = ["demo", "managers", "zones", "label"])]
     no_cluster: bool,
 }
@@ -167,7 +165,7 @@ enum Distro {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Kernels {
+enum BackendKind {
     /// All nodes share this machine's kernel
     Namespaces,
     /// Each node has its own kernel, under QEMU
@@ -175,7 +173,7 @@ enum Kernels {
 }
 
 #[derive(Debug, Args)]
-struct OnNodes {
+struct NodeArgs {
     #[command(flatten)]
     lab: Name,
     /// Nodes to act on
@@ -210,14 +208,14 @@ struct Format {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Kind {
-    /// A table for people
+    /// Human-readable table
     Table,
-    /// JSON for programs
+    /// Machine-readable JSON
     Json,
 }
 
 impl Command {
-    /// Carries the command out. Blocks, so it must not be called from async code.
+    /// Runs the command. Blocks, so it must not be called from async code.
     pub fn run(mut self, out: &mut impl Write) -> Result<ExitCode> {
         if let Verb::Load { file, name: name @ None } = &mut self.verb {
             *name = Some(lab::saved_name(file)?);
@@ -235,16 +233,16 @@ impl Command {
                 return Err(command.exec()).context("cannot enter the node");
             }
             Verb::Kill(on) => on.each(out, "is off", Lab::kill)?,
-            Verb::Pause(on) => on.each(out, "stands still", Lab::pause)?,
-            Verb::Resume(on) => on.each(out, "goes on", Lab::resume)?,
+            Verb::Pause(on) => on.each(out, "is paused", Lab::pause)?,
+            Verb::Resume(on) => on.each(out, "has resumed", Lab::resume)?,
             Verb::Start(on) => on.each(out, "is on", Lab::start)?,
-            Verb::Reset(on) => on.each(out, "is on again", Lab::reset)?,
+            Verb::Reset(on) => on.each(out, "was reset", Lab::reset)?,
             Verb::Reboot(on) => on.each(out, "has rebooted", Lab::reboot)?,
             Verb::Partition { lab, groups } => {
                 let groups: Vec<Vec<String>> =
                     groups.iter().map(|group| group.split(',').map(String::from).collect()).collect();
                 lab.open()?.partition(&groups)?;
-                writeln!(out, "cut; `rswarm lab heal{}` joins what was cut", lab.flag())?;
+                writeln!(out, "network partitioned; run `rswarm lab heal{}` to restore it", lab.flag())?;
             }
             Verb::Link(link) => link.run(out)?,
             Verb::Clock(clock) => clock.run(out)?,
@@ -255,12 +253,12 @@ impl Command {
             Verb::Graph(lab) => look::graph(&lab.open()?, out)?,
             Verb::Heal(lab) => {
                 lab.open()?.heal()?;
-                writeln!(out, "all links are whole")?;
+                writeln!(out, "all links are healthy")?;
             }
             Verb::Save { lab, file } => {
                 Lab::open(&lab::base_directory(), &lab)?.save(&file, &mut |_, _| ())?;
                 let size = std::fs::metadata(&file).map_or(0, |file| file.len());
-                writeln!(out, "lab \"{lab}\" is saved in {} ({})", file.display(), units::size(size))?;
+                writeln!(out, "saved lab \"{lab}\" to {} ({})", file.display(), units::size(size))?;
             }
             Verb::Load { file, name } => load(&file, &name.unwrap_or_default(), out)?,
             Verb::Down(lab) => {
@@ -288,14 +286,14 @@ impl Verb {
 
 fn load(file: &Path, name: &str, out: &mut impl Write) -> Result<()> {
     let program = own_program()?;
-    let mut told = |node: &str, words: &str| eprintln!("{node} {words}");
-    let mut lab = Lab::load(&lab::base_directory(), name, file, &program, &mut told, &INTERRUPTED)?;
+    let mut progress = |node: &str, message: &str| eprintln!("{node} {message}");
+    let mut lab = Lab::load(&lab::base_directory(), name, file, &program, &mut progress, &INTERRUPTED)?;
     lab.keep();
-    writeln!(out, "lab \"{name}\" is there; `rswarm lab status --name {name}` shows how it comes to itself")?;
+    writeln!(out, "loaded lab \"{name}\"; run `rswarm lab status --name {name}` to watch it recover")?;
     Ok(())
 }
 
-impl OnNodes {
+impl NodeArgs {
     fn each(&self, out: &mut impl Write, done: &str, act: impl Fn(&Lab, &str) -> Result<()>) -> Result<()> {
         let lab = self.lab.open()?;
         for node in &self.nodes {
@@ -309,7 +307,7 @@ impl OnNodes {
 impl Up {
     fn run(&self, out: &mut impl Write) -> Result<()> {
         watch_for_interrupts()?;
-        let began = Instant::now();
+        let start = Instant::now();
         let options = Options {
             name: self.lab.name.clone(),
             nodes: self.nodes,
@@ -323,13 +321,13 @@ impl Up {
             forms_cluster: !self.no_cluster,
             ..Options::new(own_program()?)
         };
-        let painted = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
-        let mut progress = |subject: &str, words: &str| {
-            let elapsed = format!("{:5.1}s", began.elapsed().as_secs_f32());
-            if painted {
-                eprintln!("\x1b[2m{elapsed}\x1b[0m  \x1b[1m{subject:<6}\x1b[0m {words}");
+        let use_color = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
+        let mut progress = |subject: &str, message: &str| {
+            let elapsed = format!("{:5.1}s", start.elapsed().as_secs_f32());
+            if use_color {
+                eprintln!("\x1b[2m{elapsed}\x1b[0m  \x1b[1m{subject:<6}\x1b[0m {message}");
             } else {
-                eprintln!("{elapsed}  {subject:<6} {words}");
+                eprintln!("{elapsed}  {subject:<6} {message}");
             }
         };
         let mut lab = Lab::up_with(&options, &mut progress, &INTERRUPTED).map_err(interrupted)?;
@@ -344,27 +342,27 @@ impl Up {
             return Ok(out.write_all(steps.as_bytes())?);
         }
         let first = lab.node("n1");
-        let mut words = first.rswarm(&["node", "ls"])?.ok()?;
+        let mut message = first.rswarm(&["node", "ls"])?.ok()?;
         if self.demo {
-            words += &format!("\n{}", first.rswarm(&["service", "ps", "web"])?.ok()?);
+            message += &format!("\n{}", first.rswarm(&["service", "ps", "web"])?.ok()?);
         }
-        // From here on the lab stays, even if its output cannot be written.
+        // From here on, keep the lab even if writing the output fails.
         lab.keep();
-        words += &self.farewell(url);
-        Ok(out.write_all(words.as_bytes())?)
+        message += &self.format_summary(url);
+        Ok(out.write_all(message.as_bytes())?)
     }
 
     fn backend(&self) -> Result<Backend> {
         match (self.backend, self.memory) {
-            (Kernels::Namespaces, _) if self.distro.is_some() => bail!("--distro needs --backend vm"),
-            (Kernels::Namespaces, None) => Ok(Backend::Namespaces),
-            (Kernels::Namespaces, Some(_)) => {
-                bail!("--memory is that of machines; name them by --backend vm")
+            (BackendKind::Namespaces, _) if self.distro.is_some() => bail!("--distro needs --backend vm"),
+            (BackendKind::Namespaces, None) => Ok(Backend::Namespaces),
+            (BackendKind::Namespaces, Some(_)) => {
+                bail!("--memory needs --backend vm")
             }
-            (Kernels::Vm, memory) => {
+            (BackendKind::Vm, memory) => {
                 let default = if self.distro.is_some() { lab::vm::debian::MEMORY } else { lab::vm::MEMORY };
                 let mib = memory.map_or(u64::from(default), |bytes| bytes >> 20);
-                let memory_mib = u32::try_from(mib).context("no machine has so much memory")?;
+                let memory_mib = u32::try_from(mib).context("--memory is too large")?;
                 Ok(match self.distro {
                     Some(Distro::Debian) => Backend::Debian { memory_mib },
                     None => Backend::Vm { memory_mib },
@@ -378,28 +376,28 @@ impl Up {
         let address = lab.nodes.first().and_then(|node| node.address).context("n1 has no address")?;
         let exec = format!("rswarm lab exec{} n1 -- rswarm", self.lab.flag());
         Ok(format!(
-            "The nodes are up and in no cluster. Next:\n  {exec} init --advertise-addr {address}\n  \
+            "The nodes are up but not in a cluster. Next:\n  {exec} init --advertise-addr {address}\n  \
              {exec} join-token manager   # prints the command for the other nodes\n"
         ))
     }
 
-    /// The URL to open, what is missing, and commands to try.
-    fn farewell(&self, url: Option<String>) -> String {
+    /// The final summary: the URL to open, rootless limitations, and commands to try.
+    fn format_summary(&self, url: Option<String>) -> String {
         let mut text = String::new();
         let url = match rootless::door() {
-            Some(door) => url.map(|_| format!("http://{door}")),
+            Some(address) => url.map(|_| format!("http://{address}")),
             None => url,
         };
         if let Some(url) = url {
             text += &format!(
-                "\nOpen  {url}  on this machine. Every node answers there, and every reload may\ncome from \
-                 another task.\n"
+                "\nOpen  {url}  on this machine. Every node serves this port, and each reload may\nreach \
+                 a different task.\n"
             );
         }
         if rootless::is_inside() {
-            text += "\nWithout root, this is missing here:\n";
-            for lack in rootless::lacks() {
-                text += &format!("  - {lack}\n");
+            text += "\nLimitations of a rootless lab:\n";
+            for limitation in rootless::lacks() {
+                text += &format!("  - {limitation}\n");
             }
         }
         text += "\nNext:\n";
@@ -407,17 +405,17 @@ impl Up {
         let demo =
             if self.demo { "service ps web" } else { "service create --name web -p 8080:80 rswarm/demo" };
         let last = format!("n{}", self.nodes);
-        for (command, why) in [
+        for (command, description) in [
             (
                 format!("exec{flag} n1 -- rswarm {demo}"),
-                if self.demo { "what runs where" } else { "run something" },
+                if self.demo { "see where tasks run" } else { "run a service" },
             ),
             (format!("kill{flag} {last}"), "power a node off, and watch its tasks move"),
-            (format!("start{flag} {last}"), "switch it on again"),
-            (format!("partition{flag} n1"), "cut a node off; `heal` joins it again"),
+            (format!("start{flag} {last}"), "power it back on"),
+            (format!("partition{flag} n1"), "isolate a node; `heal` reconnects it"),
             (format!("down{flag}"), "remove everything"),
         ] {
-            text += &format!("  rswarm lab {command:<44} # {why}\n");
+            text += &format!("  rswarm lab {command:<44} # {description}\n");
         }
         text
     }
@@ -425,36 +423,36 @@ impl Up {
 
 /// A node's label, such as `n1:ssd=yes`.
 fn label(text: &str) -> Result<(String, String), String> {
-    let parted = text.split_once(':').filter(|(node, label)| !node.is_empty() && !label.is_empty());
-    let (node, label) = parted.ok_or("a label is written NODE:KEY=VALUE")?;
+    let parts = text.split_once(':').filter(|(node, label)| !node.is_empty() && !label.is_empty());
+    let (node, label) = parts.ok_or("expected NODE:KEY=VALUE")?;
     Ok((node.into(), label.into()))
 }
 
-/// Splits off the node that a value is for; without one it is for all nodes.
-fn of_node(text: &str) -> (Option<String>, &str) {
+/// Splits off the optional `NODE:` prefix. A value without one applies to all nodes.
+fn split_node_prefix(text: &str) -> (Option<String>, &str) {
     match text.split_once(':') {
-        Some((node, said)) => (Some(node.to_owned()), said),
+        Some((node, value)) => (Some(node.to_owned()), value),
         None => (None, text),
     }
 }
 
 /// The size of a disk: `400m`, or `n2:400m`.
 fn disk(text: &str) -> Result<(Option<String>, u64), String> {
-    let (node, size) = of_node(text);
+    let (node, size) = split_node_prefix(text);
     Ok((node, parse_bytes(size)?))
 }
 
 /// A service of Debian nodes: `ufw`, or `n2:docker`.
 fn host_service(text: &str) -> Result<(Option<String>, lab::HostService), String> {
-    let (node, service) = of_node(text);
+    let (node, service) = split_node_prefix(text);
     Ok((node, service.parse()?))
 }
 
 /// The capacity of a node: `2,1g`, or `n2:0.5,512m`.
 fn capacity(text: &str) -> Result<(Option<String>, lab::Capacity), String> {
-    let (node, said) = of_node(text);
+    let (node, value) = split_node_prefix(text);
     let (cpus, memory) =
-        said.split_once(',').ok_or("a capacity is written [NODE:]CPUS,MEMORY, such as n1:2,1g")?;
+        value.split_once(',').ok_or("expected [NODE:]CPUS,MEMORY, such as n1:2,1g")?;
     Ok((node, lab::Capacity { nano_cpus: parse_cpus(cpus)?, memory: parse_bytes(memory)? }))
 }
 
@@ -465,7 +463,7 @@ fn list(format: Kind, out: &mut impl Write) -> Result<()> {
     for name in Lab::list(&base)? {
         match Lab::open(&base, &name).and_then(|lab| lab.status()) {
             Ok(status) => all.push(status),
-            Err(error) => eprintln!("lab \"{name}\": {error:#}; `rswarm lab down --name {name}` removes it"),
+            Err(error) => eprintln!("lab \"{name}\": {error:#}; remove it with `rswarm lab down --name {name}`"),
         }
     }
     if format == Kind::Json {
@@ -505,37 +503,37 @@ fn show(lab: &Status, format: Kind, out: &mut impl Write) -> Result<()> {
         )?;
     }
     for node in &lab.nodes {
-        let unheard: Vec<&str> =
+        let blocked: Vec<&str> =
             lab.cuts.iter().filter(|cut| cut.to == node.name).map(|cut| cut.from.as_str()).collect();
-        if !unheard.is_empty() {
-            writeln!(out, "cut: {} does not hear {}", node.name, unheard.join(", "))?;
+        if !blocked.is_empty() {
+            writeln!(out, "cut: {} receives no packets from {}", node.name, blocked.join(", "))?;
         }
     }
     for node in lab.nodes.iter().filter(|node| node.clock_ms != 0) {
-        writeln!(out, "{}", machine::told(&node.name, node.clock_ms))?;
+        writeln!(out, "{}", machine::format_clock_offset(&node.name, node.clock_ms))?;
     }
-    for worse in &lab.links {
-        writeln!(out, "link: {} to {}: {}", worse.from, worse.to, worse.link)?;
+    for degraded in &lab.links {
+        writeln!(out, "link: {} to {}: {}", degraded.from, degraded.to, degraded.link)?;
     }
     Ok(())
 }
 
 fn print_json(value: &impl serde::Serialize, out: &mut impl Write) -> Result<()> {
-    serde_json::to_writer_pretty(&mut *out, value).context("cannot print")?;
+    serde_json::to_writer_pretty(&mut *out, value).context("cannot write JSON")?;
     Ok(writeln!(out)?)
 }
 
-/// The path of this program, which the nodes run too.
+/// The path of the current executable, which the nodes also run.
 pub(crate) fn own_program() -> Result<PathBuf> {
-    std::env::current_exe().context("cannot find the file of this program")
+    std::env::current_exe().context("cannot find the current executable")
 }
 
-/// Whether this program was interrupted, after [`watch_for_interrupts`].
+/// Whether this process was interrupted. Requires [`watch_for_interrupts`].
 pub(crate) static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
-/// Replaces the errors that follow from an interrupt, such as that of a command that was interrupted too.
+/// After an interrupt, replaces secondary errors, such as that of an interrupted child process.
 fn interrupted(error: anyhow::Error) -> anyhow::Error {
-    if INTERRUPTED.load(Ordering::Relaxed) { anyhow!("interrupted; the lab is removed") } else { error }
+    if INTERRUPTED.load(Ordering::Relaxed) { anyhow!("interrupted; the lab was removed") } else { error }
 }
 
 /// Makes SIGINT, SIGTERM and SIGHUP set [`INTERRUPTED`], so that an unfinished lab can be removed.
@@ -546,7 +544,7 @@ pub(crate) fn watch_for_interrupts() -> Result<()> {
     let action = SigAction::new(SigHandler::Handler(note), SaFlags::SA_RESTART, SigSet::empty());
     for signal in [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP] {
         // SAFETY: the handler does nothing but store to an atomic.
-        unsafe { sigaction(signal, &action) }.context("cannot catch a signal")?;
+        unsafe { sigaction(signal, &action) }.context("cannot install a signal handler")?;
     }
     Ok(())
 }

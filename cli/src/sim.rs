@@ -1,4 +1,4 @@
-//! `rswarm sim run|search`: the whole control plane in a simulator, from a seed.
+//! `rswarm sim run|search`: deterministic simulation of the whole control plane.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,15 +15,15 @@ use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
 use rswarm_chaos::world::{self, Options, Outcome, Replay, Shrunk, Verdict};
 
-/// The directory from which past failures are replayed, relative to the root of the sources.
-const SEEDS: &str = "chaos-tests/tests/seeds";
-/// The time between two lines of progress.
-const TELL: Duration = Duration::from_secs(2);
+/// The directory of regression seeds, relative to the repository root.
+const SEEDS_DIR: &str = "chaos-tests/tests/seeds";
+/// The interval between progress lines.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Run the control plane in a simulator, where the seed determines everything
+/// Run the control plane in a deterministic simulator
 ///
-/// A run creates a cluster, lets a user make changes during a storm of faults, repairs the cluster, and checks
-/// every invariant at every step. It changes nothing on this machine.
+/// Each run creates a cluster, simulates user operations while injecting faults, repairs the cluster, and checks
+/// every invariant at every step. The seed determines the whole run. Nothing on this machine is changed.
 #[derive(Debug, Args)]
 pub struct Command {
     #[command(subcommand)]
@@ -32,19 +32,19 @@ pub struct Command {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Run one seed; if it fails, find a small run that fails the same way
+    /// Run one seed; if it fails, shrink it to a minimal reproduction
     Run(Run),
-    /// Run many seeds, and keep those that fail
+    /// Run many seeds and save those that fail
     Search(Search),
 }
 
 #[derive(Debug, Args)]
 struct Run {
-    /// Run to repeat: a number, or a line of a seeds file in quotes
+    /// Seed to run: a number, or a quoted line from a seeds file
     #[arg(long, value_name = "SEED")]
     seed: Replay,
     #[command(flatten)]
-    storm: Storm,
+    storm: FaultArgs,
 }
 
 #[derive(Debug, Args)]
@@ -53,58 +53,58 @@ struct Search {
     #[arg(long, value_name = "A..B", default_value = "0..1000", value_parser = seeds)]
     seeds: Range<u64>,
     #[command(flatten)]
-    storm: Storm,
+    storm: FaultArgs,
     /// Stop after this many failures
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     failures: u32,
-    /// Runs at the same time [default: one for each processor]
+    /// Number of parallel runs [default: the number of CPUs]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=256))]
     jobs: Option<u16>,
-    /// Directory for failures [default: chaos-tests/tests/seeds if it exists, else this one]
+    /// Directory to save failures in [default: chaos-tests/tests/seeds if it exists, else the current directory]
     #[arg(long, value_name = "DIRECTORY")]
     keep: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
-struct Storm {
-    /// Length of the storm, in simulated minutes [default: 2]
+struct FaultArgs {
+    /// Duration of fault injection, in simulated minutes [default: 2]
     #[arg(long, value_parser = minutes)]
     minutes: Option<f64>,
-    /// Most runs for the search of a smaller failure; 0 keeps the failure as it is
+    /// Maximum number of runs to spend shrinking a failure; 0 disables shrinking
     #[arg(long, default_value_t = 300)]
     shrink: u32,
 }
 
 fn minutes(text: &str) -> Result<f64, String> {
     let minutes = text.parse::<f64>().ok().filter(|minutes| (0.01..=10_000.0).contains(minutes));
-    minutes.ok_or_else(|| "a number from 0.01 to 10000 is wanted".into())
+    minutes.ok_or_else(|| "expected a number from 0.01 to 10000".into())
 }
 
 fn seeds(text: &str) -> Result<Range<u64>, String> {
-    let (from, to) = text.split_once("..").ok_or("write it as FROM..TO, for example 0..1000")?;
+    let (from, to) = text.split_once("..").ok_or("expected FROM..TO, for example 0..1000")?;
     let number = |text: &str| text.parse::<u64>().map_err(|_| format!("`{text}` is not a seed"));
     let range = number(from)?..number(to)?;
     if range.is_empty() { Err("the range is empty".into()) } else { Ok(range) }
 }
 
-impl Storm {
+impl FaultArgs {
     fn options(&self) -> Options {
-        let usual = Options::default();
-        let storm = self.minutes.map_or(usual.storm, |minutes| Duration::from_secs_f64(minutes * 60.0));
-        Options { storm, ..usual }
+        let default = Options::default();
+        let storm = self.minutes.map_or(default.storm, |minutes| Duration::from_secs_f64(minutes * 60.0));
+        Options { storm, ..default }
     }
 }
 
 impl Command {
-    /// Carries the command out. The exit code is that of a failure if a run fails.
+    /// Runs the command. The exit code is nonzero if any run fails.
     pub fn run(self, out: &mut impl Write) -> Result<ExitCode> {
         // A panic in a run is reported as a failure of that run.
         std::panic::set_hook(Box::new(|_| ()));
-        let held = match self.verb {
+        let passed = match self.verb {
             Verb::Run(run) => run.run(out)?,
             Verb::Search(search) => search.run(out)?,
         };
-        Ok(if held { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+        Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 }
 
@@ -114,46 +114,46 @@ impl Run {
         if self.storm.minutes.is_some() {
             replay.options.storm = self.storm.options().storm;
         }
-        let began = Instant::now();
+        let start = Instant::now();
         let outcome = world::run(replay.seed, &replay.options);
         writeln!(
             out,
-            "{} events, {} log entries, {} faults and {} wishes in {:.1?} simulated, {:.2?} real; trace {:016x}",
+            "{} events, {} log entries, {} faults and {} user operations in {:.1?} simulated, {:.2?} real; trace {:016x}",
             outcome.steps,
             outcome.entries,
             outcome.faults,
             outcome.wishes,
             outcome.simulated,
-            began.elapsed(),
+            start.elapsed(),
             outcome.trace_hash,
         )?;
         if outcome.held() {
             writeln!(out, "{outcome}")?;
             return Ok(true);
         }
-        let small = shrunk(&replay, outcome, self.storm.shrink);
-        tell(&small, out)?;
+        let minimal = shrink_failure(&replay, outcome, self.storm.shrink);
+        print_failure(&minimal, out)?;
         Ok(false)
     }
 }
 
-/// A smaller run with the same failure, or the run as it is.
-fn shrunk(replay: &Replay, outcome: Outcome, runs_max: u32) -> Shrunk {
-    let as_it_is = Shrunk { replay: replay.clone(), outcome, runs: 1 };
+/// Returns a smaller run with the same failure, or the original run if there is none.
+fn shrink_failure(replay: &Replay, outcome: Outcome, runs_max: u32) -> Shrunk {
+    let original = Shrunk { replay: replay.clone(), outcome, runs: 1 };
     if runs_max == 0 {
-        return as_it_is;
+        return original;
     }
     eprintln!("seed {} fails; looking for a smaller run that fails the same way", replay.seed);
-    world::shrink(replay, runs_max).unwrap_or(as_it_is)
+    world::shrink(replay, runs_max).unwrap_or(original)
 }
 
-fn tell(small: &Shrunk, out: &mut impl Write) -> Result<()> {
-    let Shrunk { replay, outcome, runs } = small;
-    writeln!(out, "\nThe smallest run found ({runs} tried): all that was done to the cluster in it,")?;
-    for deed in &outcome.deeds {
-        writeln!(out, "  {deed}")?;
+fn print_failure(minimal: &Shrunk, out: &mut impl Write) -> Result<()> {
+    let Shrunk { replay, outcome, runs } = minimal;
+    writeln!(out, "\nSmallest failing run ({runs} tried). Faults and operations:")?;
+    for action in &outcome.deeds {
+        writeln!(out, "  {action}")?;
     }
-    writeln!(out, "and the end of what happened:")?;
+    writeln!(out, "Last events:")?;
     writeln!(out, "{outcome}")?;
     Ok(writeln!(out, "  replay:   rswarm sim run --seed \"{replay}\"")?)
 }
@@ -161,39 +161,39 @@ fn tell(small: &Shrunk, out: &mut impl Write) -> Result<()> {
 impl Search {
     fn run(self, out: &mut impl Write) -> Result<bool> {
         let keep = self.keep.clone().unwrap_or_else(|| {
-            let usual = PathBuf::from(SEEDS);
-            if usual.is_dir() { usual } else { PathBuf::from(".") }
+            let default = PathBuf::from(SEEDS_DIR);
+            if default.is_dir() { default } else { PathBuf::from(".") }
         });
         if !keep.is_dir() {
             bail!(
-                "cannot keep failures in {}: it is not a directory; make it, or name another by --keep",
+                "cannot save failures in {}: not a directory; create it, or choose another with --keep",
                 keep.display()
             );
         }
-        let began = Instant::now();
-        let sum = self.search(began);
-        let hours = Duration::from_millis(sum.simulated.load(Ordering::Relaxed)).as_secs_f64() / 3600.0;
+        let start = Instant::now();
+        let totals = self.search(start);
+        let hours = Duration::from_millis(totals.simulated.load(Ordering::Relaxed)).as_secs_f64() / 3600.0;
         writeln!(
             out,
             "{} runs, {hours:.1} simulated hours in {:.1?}, {} failed",
-            sum.runs.load(Ordering::Relaxed),
-            began.elapsed(),
-            sum.failed.lock().unwrap_or_else(PoisonError::into_inner).len(),
+            totals.runs.load(Ordering::Relaxed),
+            start.elapsed(),
+            totals.failed.lock().unwrap_or_else(PoisonError::into_inner).len(),
         )?;
-        let failed = sum.failed.into_inner().unwrap_or_else(PoisonError::into_inner);
-        let held = failed.is_empty();
+        let failed = totals.failed.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let passed = failed.is_empty();
         for (seed, outcome) in failed {
             let replay = Replay { seed, options: self.storm.options() };
-            let small = shrunk(&replay, outcome, self.storm.shrink);
-            tell(&small, out)?;
-            let path = write_down(&keep, &small)?;
-            writeln!(out, "  kept in:  {}", path.display())?;
+            let minimal = shrink_failure(&replay, outcome, self.storm.shrink);
+            print_failure(&minimal, out)?;
+            let path = save_failure(&keep, &minimal)?;
+            writeln!(out, "  saved to: {}", path.display())?;
         }
-        Ok(held)
+        Ok(passed)
     }
 
-    fn search(&self, began: Instant) -> Sum {
-        let sum = Sum { next: AtomicU64::new(self.seeds.start), ..Sum::default() };
+    fn search(&self, start: Instant) -> Totals {
+        let totals = Totals { next: AtomicU64::new(self.seeds.start), ..Totals::default() };
         let options = self.storm.options();
         let jobs = self
             .jobs
@@ -201,44 +201,44 @@ impl Search {
         std::thread::scope(|scope| {
             for _ in 0..jobs {
                 scope.spawn(|| {
-                    while !sum.enough.load(Ordering::Relaxed) {
-                        let seed = sum.next.fetch_add(1, Ordering::Relaxed);
+                    while !totals.should_stop.load(Ordering::Relaxed) {
+                        let seed = totals.next.fetch_add(1, Ordering::Relaxed);
                         if seed >= self.seeds.end {
                             return;
                         }
-                        sum.count(world::run(seed, &options), self.failures);
+                        totals.count(world::run(seed, &options), self.failures);
                     }
                 });
             }
-            let mut told = began;
-            while sum.runs.load(Ordering::Relaxed) < self.seeds.end - self.seeds.start
-                && !sum.enough.load(Ordering::Relaxed)
+            let mut last_progress = start;
+            while totals.runs.load(Ordering::Relaxed) < self.seeds.end - self.seeds.start
+                && !totals.should_stop.load(Ordering::Relaxed)
             {
                 std::thread::park_timeout(Duration::from_millis(20));
-                if told.elapsed() >= TELL {
-                    told = Instant::now();
-                    let runs = sum.runs.load(Ordering::Relaxed);
-                    let rate = runs as f64 / began.elapsed().as_secs_f64();
-                    let _ = writeln!(io::stderr(), "{runs} runs, {rate:.0} a second");
+                if last_progress.elapsed() >= PROGRESS_INTERVAL {
+                    last_progress = Instant::now();
+                    let runs = totals.runs.load(Ordering::Relaxed);
+                    let rate = runs as f64 / start.elapsed().as_secs_f64();
+                    let _ = writeln!(io::stderr(), "{runs} runs, {rate:.0} per second");
                 }
             }
         });
-        sum
+        totals
     }
 }
 
 /// The totals of all runs so far.
 #[derive(Default)]
-struct Sum {
+struct Totals {
     next: AtomicU64,
     runs: AtomicU64,
     /// Simulated time, in milliseconds.
     simulated: AtomicU64,
-    enough: AtomicBool,
+    should_stop: AtomicBool,
     failed: Mutex<BTreeMap<u64, Outcome>>,
 }
 
-impl Sum {
+impl Totals {
     fn count(&self, outcome: Outcome, failures_max: u32) {
         let simulated = u64::try_from(outcome.simulated.as_millis()).unwrap_or(u64::MAX);
         self.simulated.fetch_add(simulated, Ordering::Relaxed);
@@ -246,26 +246,26 @@ impl Sum {
             let mut failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
             failed.insert(outcome.seed, outcome);
             if failed.len() >= failures_max as usize {
-                self.enough.store(true, Ordering::Relaxed);
+                self.should_stop.store(true, Ordering::Relaxed);
             }
         }
         self.runs.fetch_add(1, Ordering::Relaxed);
     }
 }
 
-/// Writes a failure to the directory whose seeds are replayed before all others.
-fn write_down(directory: &Path, small: &Shrunk) -> Result<PathBuf> {
-    let Shrunk { replay, outcome, .. } = small;
+/// Saves a failure as a regression seed, which is replayed before all other seeds.
+fn save_failure(directory: &Path, minimal: &Shrunk) -> Result<PathBuf> {
+    let Shrunk { replay, outcome, .. } = minimal;
     let Verdict::Broken { invariant, detail, .. } = &outcome.verdict else {
-        bail!("a run that held is no failure");
+        bail!("cannot save a passing run as a failure");
     };
     let path = directory.join(format!("{}-{}.txt", invariant.name.replace(' ', "-"), replay.seed));
-    let mut words: String =
+    let mut summary: String =
         detail.chars().map(|letter| if letter.is_control() { ' ' } else { letter }).collect();
-    if let Some((at, _)) = words.char_indices().nth(200) {
-        words.truncate(at);
+    if let Some((at, _)) = summary.char_indices().nth(200) {
+        summary.truncate(at);
     }
-    let text = format!("# `{}` was broken: {words}\n{replay}\n", invariant.name);
+    let text = format!("# `{}` was broken: {summary}\n{replay}\n", invariant.name);
     fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
     Ok(path)
 }
@@ -275,8 +275,8 @@ mod tests {
     use super::*;
     use crate::parser::arguments;
 
-    fn parse(words: &[&str]) -> Result<Verb, clap::Error> {
-        arguments([&["sim"], words].concat()).map(|command: Command| command.verb)
+    fn parse(summary: &[&str]) -> Result<Verb, clap::Error> {
+        arguments([&["sim"], summary].concat()).map(|command: Command| command.verb)
     }
 
     #[test]
@@ -290,14 +290,14 @@ mod tests {
 
     #[test]
     fn nonsense_is_refused() {
-        for words in [
+        for summary in [
             &["run"][..],
             &["run", "--seed", "x"],
             &["search", "--seeds", "5..5"],
             &["search", "--seeds", "5"],
             &["search", "--minutes", "0"],
         ] {
-            assert!(parse(words).is_err(), "{words:?}");
+            assert!(parse(summary).is_err(), "{summary:?}");
         }
     }
 
@@ -315,9 +315,9 @@ mod tests {
     fn a_recorded_failure_can_be_replayed() {
         let storm = Duration::from_secs(30);
         let planted = Options { planted: Some(world::Planted::StartsAgain), storm, ..Options::default() };
-        let small = (0..400).find_map(|seed| world::shrink(&Replay { seed, options: planted.clone() }, 5));
+        let minimal = (0..400).find_map(|seed| world::shrink(&Replay { seed, options: planted.clone() }, 5));
         let directory = tempfile::tempdir().unwrap();
-        let path = write_down(directory.path(), &small.expect("a planted mistake is caught")).unwrap();
+        let path = save_failure(directory.path(), &minimal.expect("a planted mistake is caught")).unwrap();
         let text = fs::read_to_string(path).unwrap();
         let line = text.lines().find(|line| !line.starts_with('#')).unwrap();
         assert!(line.parse::<Replay>().is_ok(), "{text}");

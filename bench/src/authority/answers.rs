@@ -1,4 +1,4 @@
-//! The answers of an [`Authority`] to the requests of ACME (RFC 8555).
+//! The responses of an [`Authority`] to ACME requests (RFC 8555).
 
 use super::{Authority, Order, limit, token, url};
 use base64::Engine as _;

@@ -1,4 +1,4 @@
-//! The check of a host in a TLS handshake (RFC 8737, TLS-ALPN-01).
+//! Validation of the TLS-ALPN-01 challenge (RFC 8737).
 
 use ring::digest::{SHA256, digest};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -19,7 +19,7 @@ pub async fn proves(machine: Ipv4Addr, host: &str, answer: &str) -> io::Result<b
     let config = ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
     let config = config.map_err(io::Error::other)?.dangerous();
     let mut config =
-        config.with_custom_certificate_verifier(Arc::new(Anybody(provider))).with_no_client_auth();
+        config.with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate(provider))).with_no_client_auth();
     config.alpn_protocols = vec![PROTOCOL.to_vec()];
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
     let stream = TcpStream::connect((machine, 443)).await?;
@@ -34,9 +34,9 @@ pub async fn proves(machine: Ipv4Addr, host: &str, answer: &str) -> io::Result<b
 
 /// Believes every server: the answer is in its certificate, which nobody has signed.
 #[derive(Debug)]
-struct Anybody(Arc<CryptoProvider>);
+struct AcceptAnyCertificate(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

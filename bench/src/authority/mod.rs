@@ -1,6 +1,6 @@
-//! A small authority that speaks ACME, for tests and benchmarks. It believes every signature, since only their daemons ask
-//! it, and checks hosts as real ones do: over HTTP at port 80, in a TLS handshake at port 443, or by records in DNS, which
-//! its user keeps.
+//! A small ACME server for tests and benchmarks. It does not verify signatures, since only test daemons use it. It
+//! validates challenges like a real CA: HTTP-01 on port 80, TLS-ALPN-01 on port 443, or DNS-01 against records that
+//! the caller provides.
 
 mod answers;
 mod handshake;
@@ -29,7 +29,7 @@ use tokio::net::{TcpListener, TcpStream};
 /// The port of the loopback device at which daemons look for the authority. Clusters take no other address without TLS.
 pub const PORT: u16 = 14000;
 /// The life of its certificates.
-const LIFE: Duration = Duration::from_secs(90 * 24 * 3600);
+const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 24 * 3600);
 
 /// Tells whether the name has a record with the text.
 type HasRecord = Box<dyn Fn(&str, &str) -> bool + Send + Sync>;
@@ -42,11 +42,11 @@ pub struct Authority {
     /// The machine to which all hosts lead.
     machine: Ipv4Addr,
     has_record: HasRecord,
-    known: Mutex<Known>,
+    known: Mutex<ServerState>,
 }
 
 #[derive(Default)]
-struct Known {
+struct ServerState {
     /// The digest of the account's key, with which each answer to a check ends.
     thumb: String,
     orders: Vec<Order>,
@@ -83,11 +83,11 @@ impl Authority {
         machine: Ipv4Addr,
         has_record: impl Fn(&str, &str) -> bool + Send + Sync + 'static,
     ) -> Result<Self> {
-        let key = KeyPair::generate().context("cannot make a key")?;
+        let key = KeyPair::generate().context("cannot generate a key")?;
         let mut root = CertificateParams::default();
         root.distinguished_name.push(DnType::CommonName, "authority of a test");
         root.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let root_pem = root.self_signed(&key).context("cannot make a root certificate")?.pem();
+        let root_pem = root.self_signed(&key).context("cannot create a root certificate")?.pem();
         let has_record = Box::new(has_record);
         Ok(Self { root, root_pem, key, machine, has_record, known: Mutex::default() })
     }
@@ -114,12 +114,12 @@ impl Authority {
     /// # Errors
     /// If a host is not valid.
     pub fn issue(&self, hosts: &[&str]) -> Result<(String, String)> {
-        let key = KeyPair::generate().context("cannot make a key")?;
+        let key = KeyPair::generate().context("cannot generate a key")?;
         let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
         let mut params = CertificateParams::new(hosts).context("a host is not valid")?;
         limit(&mut params);
         let certificate = params.signed_by(&key, &Issuer::from_params(&self.root, &self.key));
-        Ok((certificate.context("cannot make a certificate")?.pem(), key.serialize_pem()))
+        Ok((certificate.context("cannot create a certificate")?.pem(), key.serialize_pem()))
     }
 
     /// The hosts for which it has taken orders.
@@ -147,7 +147,7 @@ impl Authority {
         self.known().busy_secs = Some(seconds);
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> MutexGuard<'_, ServerState> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -222,7 +222,7 @@ fn token(number: usize) -> String {
 fn limit(params: &mut CertificateParams) {
     let now = SystemTime::now();
     params.not_before = (now - Duration::from_secs(3600)).into();
-    params.not_after = (now + LIFE).into();
+    params.not_after = (now + CERTIFICATE_LIFETIME).into();
 }
 
 /// Whether a machine has the expected answer for this token at a host.

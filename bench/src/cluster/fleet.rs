@@ -27,9 +27,9 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 /// How many nodes join at the same time.
-const AT_ONCE: usize = 32;
+const JOIN_CONCURRENCY: usize = 32;
 /// Messages from the leader that one node's queue holds.
-const WAITING: usize = 16;
+const QUEUE_CAPACITY: usize = 16;
 /// The capacity of each node, which is more than its tasks ask for.
 const CAPACITY: Resources = Resources { nano_cpus: 16_000_000_000, memory_bytes: 64 << 30 };
 /// The process id reported for every container.
@@ -77,7 +77,7 @@ impl Fleet {
         *fleet.threads.lock().unwrap_or_else(PoisonError::into_inner) = Some(threads);
         let joined = futures_util::stream::iter(0..count)
             .map(|number| fleet.one(number, &addrs, &token, &handle))
-            .buffer_unordered(AT_ONCE)
+            .buffer_unordered(JOIN_CONCURRENCY)
             .try_collect::<Vec<()>>();
         joined.await?;
         Ok(fleet)
@@ -127,7 +127,7 @@ impl Fleet {
             raft_id: manager.raft_id,
         });
         let managers = Managers { known: known.collect(), ..Managers::default() };
-        let (heard, hears) = mpsc::channel(WAITING);
+        let (heard, hears) = mpsc::channel(QUEUE_CAPACITY);
         let outbox = Outbox::default();
         let incarnation = Incarnation(issued.incarnation);
         let (seat_status, stands) = watch::channel(SeatStatus { incarnation, seat: 0, lost: false });

@@ -25,11 +25,11 @@ const SERVICES: u32 = 30;
 /// Tasks of each small service that is created while the others start.
 const PROBE: u32 = 10;
 /// The pause between two of these small services.
-const PROBE_EVERY: Duration = Duration::from_millis(200);
+const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// How long all tasks may take to run.
-const PATIENCE: Duration = Duration::from_secs(300);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
 /// How often the running tasks are counted.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The size of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,9 +47,9 @@ pub async fn run(site: &Site, size: Size, trials: usize) -> Result<Vec<Figure>> 
     for name in site.names() {
         drain(site, name).await?;
     }
-    let (began, mut work) = (Instant::now(), Work::begun(site)?);
+    let (started_at, mut work) = (Instant::now(), Work::begun(site)?);
     let fleet = Fleet::join(site, size.nodes).await.context("cannot join the nodes")?;
-    let joined = began.elapsed().as_secs_f64();
+    let joined = started_at.elapsed().as_secs_f64();
     note(&format!("{} nodes joined in {joined:.1} s; {leader} leads; {}", size.nodes, work.since(site)?));
 
     let (mut took, mut probes) = (Samples::default(), Samples::default());
@@ -118,12 +118,12 @@ async fn trial(
     let specs = services(&format!("load-{number}"), tasks);
     let front = &site.managers()[0];
     let (stop, stopped) = oneshot::channel();
-    let began = Instant::now();
+    let started_at = Instant::now();
     let (running, probes) = tokio::join!(
         async {
             let running = started(site, front, &specs, tasks).await;
             let _ = stop.send(());
-            running.map(|()| began.elapsed().as_secs_f64())
+            running.map(|()| started_at.elapsed().as_secs_f64())
         },
         probe(site, fleet, number, stopped),
     );
@@ -157,15 +157,15 @@ pub(crate) async fn started(site: &Site, front: &str, specs: &[ServiceSpec], tas
         site.create(front, spec).await?;
     }
     let names: Vec<String> = specs.iter().map(|spec| spec.name.clone()).collect();
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + WAIT_TIMEOUT;
     let mut client = site.client(front).await?;
     loop {
         let running: u32 = client.services(&names).await?.statuses.iter().map(|status| status.running).sum();
         if running >= tasks {
             return Ok(());
         }
-        ensure!(Instant::now() < end, "{running} of {tasks} tasks run after {} s", PATIENCE.as_secs());
-        tokio::time::sleep(LOOK).await;
+        ensure!(Instant::now() < end, "{running} of {tasks} tasks run after {} s", WAIT_TIMEOUT.as_secs());
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -181,20 +181,20 @@ async fn probe(
     let (first, mut slowest) = (Instant::now(), (Duration::ZERO, String::new()));
     while stop.try_recv().is_err_and(|error| error == oneshot::error::TryRecvError::Empty) {
         let name = format!("probe-{number}-{}", names.len());
-        let began = Instant::now();
+        let started_at = Instant::now();
         let known = fleet.expect(&name, PROBE);
         site.create(front, &service(&name, PROBE, &[])).await?;
-        let answered = began.elapsed();
-        let known = tokio::time::timeout(PATIENCE, known).await.context("a small service is never placed")?;
-        let took = known.context("the nodes are gone")?.duration_since(began);
+        let answered = started_at.elapsed();
+        let known = tokio::time::timeout(WAIT_TIMEOUT, known).await.context("a small service is never placed")?;
+        let took = known.context("the nodes are gone")?.duration_since(started_at);
         latencies.push(took.as_secs_f64() * 1_000.0);
         if took > slowest.0 {
-            let after = began.duration_since(first).as_secs_f64();
+            let after = started_at.duration_since(first).as_secs_f64();
             slowest =
                 (took, format!("created after {after:.1} s, answered {} ms later", answered.as_millis()));
         }
         names.push(name);
-        tokio::time::sleep(PROBE_EVERY).await;
+        tokio::time::sleep(PROBE_INTERVAL).await;
     }
     note(&format!("the slowest small service: {}", slowest.1));
     Ok((names, latencies))

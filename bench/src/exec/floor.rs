@@ -1,8 +1,8 @@
-//! The least that a container can cost: a process of one thread clones itself into five namespaces, where the
-//! copy binds and enters its root, mounts proc and becomes the program. There is no control group, overlay or
-//! filter, and no process watches the container.
+//! The baseline cost of a container: a single-threaded process clones itself into five namespaces, where the child
+//! bind-mounts and enters its root, mounts proc and executes the binary. There is no cgroup, overlay or seccomp
+//! filter, and no process supervises the container.
 //!
-//! The process starts one container for each line that it reads, and answers with the time at which it began.
+//! The process starts one container for each line that it reads, and responds with the start time.
 
 use super::program;
 use anyhow::{Context, Result, bail};
@@ -42,9 +42,9 @@ fn serve(root: &Path) -> Result<()> {
     let program = CString::new(program::PATH).context("the path of the program")?;
     for line in std::io::stdin().lines() {
         line.context("cannot read an order")?;
-        let began = stamp::now_ns();
+        let started_at = stamp::now_ns();
         start(&root, &program)?;
-        println!("{began}");
+        println!("{started_at}");
     }
     Ok(())
 }

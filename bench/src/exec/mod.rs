@@ -42,7 +42,7 @@ pub fn prepare() -> Result<()> {
     let unified = Path::new("/sys/fs/cgroup/unified");
     if !unified.join("cgroup.procs").exists() {
         let pure = Path::new("/sys/fs/cgroup/cgroup.procs").exists();
-        ensure!(pure, "this machine has no unified hierarchy of control groups at /sys/fs/cgroup");
+        ensure!(pure, "cgroup v2 is not mounted at /sys/fs/cgroup");
         return Ok(());
     }
     use nix::mount::{MsFlags, mount};
@@ -52,7 +52,7 @@ pub fn prepare() -> Result<()> {
         mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)?;
         mount(Some(unified), "/sys/fs/cgroup", none, MsFlags::MS_BIND, none)
     };
-    view().context("cannot have a view of the control groups of its own")
+    view().context("cannot mount a private cgroup v2 hierarchy")
 }
 
 /// Measures `trials` starts of each kind. Blocks. Once interrupted, it removes what it made and returns.
@@ -167,7 +167,7 @@ impl Site {
                 note(&format!("docker: {}", docker.version()));
                 peers.push(Peer::Docker(docker));
             }
-            None => note("docker: not measured (no dockerd answers)"),
+            None => note("docker: not measured (dockerd is not responding)"),
         }
         Ok(Self { base, image, runtime, executor, floor, peers, made: AtomicUsize::new(0), interrupted })
     }
@@ -252,33 +252,33 @@ impl Site {
     /// Milliseconds from the call to the first instruction.
     fn first(&mut self, by: By) -> Result<f64> {
         let (id, stamp) = self.stamp()?;
-        let (call, began) = match by {
+        let (call, started_at) = match by {
             By::Us => {
                 let call = stamp::now_ns();
                 let starting =
                     self.runtime.spawn(start(self.executor.clone(), self.request(&id, &stamp, false)));
-                let began = stamp.read()?;
+                let started_at = stamp.read()?;
                 self.runtime.block_on(starting).context("the start has panicked")??;
                 self.runtime.block_on(finish(&self.executor, &id))?;
-                (call, began)
+                (call, started_at)
             }
             By::Floor => {
                 // The bare container's pipe is inside its root.
                 let stamp = Stamp::new(self.base.join("bare/stamp"))?;
                 self.floor.order()?;
-                let began = stamp.read()?;
-                (self.floor.began()?, began)
+                let started_at = stamp.read()?;
+                (self.floor.began()?, started_at)
             }
             By::Peer(at) => {
                 let container = self.peers[at].bundle(&id, &stamp)?;
                 let call = stamp::now_ns();
                 let running = container.run()?;
-                let began = stamp.read()?;
+                let started_at = stamp.read()?;
                 running.finish()?;
-                (call, began)
+                (call, started_at)
             }
         };
-        Ok(began.saturating_sub(call) as f64 / 1e6)
+        Ok(started_at.saturating_sub(call) as f64 / 1e6)
     }
 
     fn request(&self, id: &str, stamp: &Stamp, stays: bool) -> ContainerRequest {
@@ -409,6 +409,6 @@ async fn start(executor: Executor, request: ContainerRequest) -> Result<i32> {
 /// Waits for the end of a container, and removes it.
 async fn finish(executor: &Executor, id: &str) -> Result<()> {
     let exit = executor.wait(id).await?;
-    ensure!(exit.code == 0, "it ended with {exit:?}");
+    ensure!(exit.code == 0, "the container exited with {exit:?}");
     Ok(executor.remove(id).await?)
 }

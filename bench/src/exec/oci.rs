@@ -52,8 +52,8 @@ impl Oci {
 
     /// The first line of the runtime's `--version`.
     pub fn version(&self) -> String {
-        let said = Command::new(&self.path).arg("--version").output();
-        let text = said.map(|said| String::from_utf8_lossy(&said.stdout).into_owned()).unwrap_or_default();
+        let output = Command::new(&self.path).arg("--version").output();
+        let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
         text.lines().next().unwrap_or("of unknown version").to_owned()
     }
 

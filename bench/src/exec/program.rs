@@ -15,7 +15,7 @@ pub const INSIDE: &str = "/stamp";
 const PIPE: &str = "began";
 
 /// How long a start may take.
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Machine code, from the first instruction on. The path of the pipe follows it.
 #[cfg(target_arch = "x86_64")]
@@ -74,7 +74,7 @@ fn file() -> Result<Vec<u8>> {
 
 #[cfg(not(target_arch = "x86_64"))]
 fn file() -> Result<Vec<u8>> {
-    anyhow::bail!("the program that is timed is there for x86_64 only")
+    anyhow::bail!("the timed binary is available only for x86_64")
 }
 
 /// Makes a root directory with the program in it.
@@ -129,11 +129,11 @@ impl Stamp {
         let flags = nix::libc::O_NONBLOCK;
         let mut pipe = OpenOptions::new().read(true).custom_flags(flags).open(&path)?;
         let mut time = [0_u8; 16];
-        let timeout = rustix::event::Timespec::try_from(PATIENCE)?;
+        let timeout = rustix::event::Timespec::try_from(WAIT_TIMEOUT)?;
         let mut watched = [rustix::event::PollFd::new(&pipe, rustix::event::PollFlags::IN)];
         let ready = rustix::event::poll(&mut watched, Some(&timeout))?;
-        ensure!(ready > 0, "no program has begun within {} s", PATIENCE.as_secs());
-        pipe.read_exact(&mut time).context("the program said nothing")?;
+        ensure!(ready > 0, "the container did not start within {} s", WAIT_TIMEOUT.as_secs());
+        pipe.read_exact(&mut time).context("the container wrote no timestamp")?;
         let word = |at: usize| time[at..].first_chunk::<8>().map_or(0, |bytes| u64::from_le_bytes(*bytes));
         Ok(word(0) * 1_000_000_000 + word(8))
     }

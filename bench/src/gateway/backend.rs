@@ -1,4 +1,4 @@
-//! The program behind the proxies: it answers each request with the same kilobyte, and keeps web sockets open.
+//! The upstream server behind the proxies: it responds to each request with the same 1 KiB, and keeps WebSockets open.
 
 use anyhow::{Context, Result};
 use std::net::SocketAddr;
@@ -8,7 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 /// The length of each answer's body.
 pub const BODY_BYTES: usize = 1024;
 /// The end of a head.
-const END: &[u8] = b"\r\n\r\n";
+const HEADERS_END: &[u8] = b"\r\n\r\n";
 
 /// Starts the program on a free port of the loopback device. It ends with its runtime.
 pub async fn start() -> Result<SocketAddr> {
@@ -29,7 +29,7 @@ async fn answer(mut stream: TcpStream) {
     let mut request = Vec::with_capacity(4 << 10);
     while let Ok(1..) = stream.read_buf(&mut request).await {
         // Proxies send the next request after the answer, and none has a body.
-        if !request.ends_with(END) {
+        if !request.ends_with(HEADERS_END) {
             continue;
         }
         let is_socket = request.to_ascii_lowercase().windows(9).any(|word| word == b"websocket");

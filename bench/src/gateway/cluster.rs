@@ -1,5 +1,5 @@
-//! The gateways of three nodes: the time until all of them answer by a changed route, and until a new service has a valid
-//! certificate on all of them. An authority in this process issues the certificates.
+//! The gateways of three nodes: the time until all of them serve a changed route, and until a new service has a valid
+//! certificate on all of them. An in-process ACME server issues the certificates.
 
 use super::load::config;
 use crate::authority::{self, Authority};
@@ -30,9 +30,9 @@ const CHANGES: usize = 10;
 /// The service whose route changes.
 const SERVICE: &str = "bench-route";
 /// How long all gateways may take to answer.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long one answer may take.
-const ANSWER: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two requests to a gateway.
 const PAUSE: Duration = Duration::from_millis(5);
 
@@ -139,8 +139,8 @@ async fn answered(site: &Site, host: &str, tls: Option<&Arc<ClientConfig>>) -> R
                 tokio::time::sleep(PAUSE).await;
             }
         };
-        let late = || format!("{node} does not answer for {host} within {} s", PATIENCE.as_secs());
-        timeout(PATIENCE, answered).await.with_context(late)
+        let late = || format!("{node} does not answer for {host} within {} s", WAIT_TIMEOUT.as_secs());
+        timeout(WAIT_TIMEOUT, answered).await.with_context(late)
     });
     try_join_all(asked).await?;
     Ok(())
@@ -148,7 +148,7 @@ async fn answered(site: &Site, host: &str, tls: Option<&Arc<ClientConfig>>) -> R
 
 /// Whether a task answers for this host through a gateway.
 async fn is_answered(gateway: SocketAddr, host: &str, tls: Option<&Arc<ClientConfig>>) -> bool {
-    matches!(timeout(ANSWER, ask(gateway, host, tls)).await, Ok(Ok(true)))
+    matches!(timeout(RESPONSE_TIMEOUT, ask(gateway, host, tls)).await, Ok(Ok(true)))
 }
 
 async fn ask(gateway: SocketAddr, host: &str, tls: Option<&Arc<ClientConfig>>) -> Result<bool> {

@@ -1,4 +1,4 @@
-//! The clients of a proxy: closed loops, each of which asks again as soon as it has its answer.
+//! Closed-loop proxy clients: each sends its next request as soon as it receives a response.
 
 use super::backend::BODY_BYTES;
 use super::proxy::Ports;
@@ -26,16 +26,16 @@ pub const HOST: &str = "bench.test";
 /// The number of connections of HTTP/1.1.
 const CONNECTIONS: usize = 64;
 /// The number of connections of HTTP/2, and of the requests at once on each.
-const SHARED: usize = 2;
+const HTTP2_CONNECTIONS: usize = 2;
 const STREAMS: usize = 100;
 /// The number of clients that make a new connection for each request.
-const COMERS: usize = 16;
+const RECONNECTING_CLIENTS: usize = 16;
 /// The time that is not counted at the beginning.
 const WARM_UP: Duration = Duration::from_millis(500);
 /// How long one request may take.
-const PATIENCE: Duration = Duration::from_secs(10);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The end of a head.
-const END: &[u8] = b"\r\n\r\n";
+const HEADERS_END: &[u8] = b"\r\n\r\n";
 
 /// The kinds of load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,8 +85,8 @@ impl Clients {
         let mut clients = JoinSet::new();
         let count = match load {
             Load::Plain | Load::Tls => CONNECTIONS,
-            Load::Http2 => SHARED,
-            Load::Handshakes => COMERS,
+            Load::Http2 => HTTP2_CONNECTIONS,
+            Load::Handshakes => RECONNECTING_CLIENTS,
         };
         for _ in 0..count {
             clients.spawn(self.clone().ask(load, ports, progress.clone()));
@@ -100,7 +100,7 @@ impl Clients {
         while let Some(client) = clients.join_next().await {
             client.context("a client has panicked")??;
         }
-        ensure!(answered > 0 && used > 0.0, "the proxy has answered {answered} requests in {used} s");
+        ensure!(answered > 0 && used > 0.0, "the proxy served {answered} requests in {used} s");
         Ok(answered as f64 / used)
     }
 
@@ -154,10 +154,10 @@ impl Clients {
             );
             stream.write_all(wish.as_bytes()).await?;
             let mut answer = Vec::new();
-            while !answer.ends_with(END) {
-                ensure!(stream.read_buf(&mut answer).await? > 0, "the proxy refuses a web socket");
+            while !answer.ends_with(HEADERS_END) {
+                ensure!(stream.read_buf(&mut answer).await? > 0, "the proxy rejected a WebSocket upgrade");
             }
-            ensure!(answer.starts_with(b"HTTP/1.1 101 "), "the proxy refuses a web socket");
+            ensure!(answer.starts_with(b"HTTP/1.1 101 "), "the proxy rejected a WebSocket upgrade");
             sockets.push(stream);
         }
         Ok(sockets)
@@ -206,15 +206,15 @@ async fn request(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), answer: &mu
         stream.flush().await?;
         answer.clear();
         loop {
-            ensure!(stream.read_buf(answer).await? > 0, "the proxy ends a connection");
-            let head = answer.windows(END.len()).position(|bytes| bytes == END);
-            if head.is_some_and(|at| answer.len() >= at + END.len() + BODY_BYTES) {
+            ensure!(stream.read_buf(answer).await? > 0, "the proxy closed the connection");
+            let head = answer.windows(HEADERS_END.len()).position(|bytes| bytes == HEADERS_END);
+            if head.is_some_and(|at| answer.len() >= at + HEADERS_END.len() + BODY_BYTES) {
                 return anyhow::Ok(());
             }
         }
     };
-    timeout(PATIENCE, exchange).await.context("the proxy does not answer")??;
-    ensure!(answer.starts_with(b"HTTP/1.1 200 "), "the proxy answers {}", String::from_utf8_lossy(answer));
+    timeout(WAIT_TIMEOUT, exchange).await.context("the proxy did not respond")??;
+    ensure!(answer.starts_with(b"HTTP/1.1 200 "), "the proxy returned {}", String::from_utf8_lossy(answer));
     Ok(())
 }
 
@@ -225,11 +225,11 @@ async fn requests(mut sender: http2::SendRequest<Empty<Bytes>>, progress: Arc<Pr
         let exchange = async {
             sender.ready().await?;
             let response = sender.send_request(request).await?;
-            ensure!(response.status().is_success(), "the proxy answers {}", response.status());
+            ensure!(response.status().is_success(), "the proxy returned {}", response.status());
             Ok(response.into_body().collect().await?.to_bytes())
         };
-        let body = timeout(PATIENCE, exchange).await.context("the proxy does not answer")??;
-        ensure!(body.len() == BODY_BYTES, "an answer has {} bytes", body.len());
+        let body = timeout(WAIT_TIMEOUT, exchange).await.context("the proxy did not respond")??;
+        ensure!(body.len() == BODY_BYTES, "unexpected response size: {} bytes", body.len());
         progress.count();
     }
     Ok(())

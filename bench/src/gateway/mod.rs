@@ -1,6 +1,6 @@
-//! The gateway beside nginx, Traefik and Caddy, as far as they are installed: requests in each second of the proxy's processor
-//! time, so that slower clients make no proxy look slow. All proxies pass the same kilobyte on from the same program, one
-//! after the other in each trial. Those of several nodes are measured in `cluster`.
+//! Compares the gateway with nginx, Traefik and Caddy, if installed, in requests per second of proxy CPU time, so
+//! that slow clients do not skew the result. In each trial, the proxies take turns serving the same 1 KiB from the
+//! same upstream. Multi-node benchmarks are in `cluster`.
 
 mod backend;
 pub(crate) mod cluster;
@@ -16,7 +16,7 @@ use anyhow::{Context, Result, ensure};
 use load::{Clients, HOST, Load};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use processors::Processors;
-use proxy::{Make, Proxy, Site};
+use proxy::{ProxyKind, Proxy, Site};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -26,7 +26,7 @@ use std::time::Duration;
 use tokio::runtime::Runtime;
 
 /// How long each load lasts.
-const COUNTED: Duration = Duration::from_secs(3);
+const LOAD_DURATION: Duration = Duration::from_secs(3);
 /// The number of idle web sockets; each takes two files of a process.
 const SOCKETS: u64 = 10_000;
 /// The files that a process needs for other things.
@@ -88,20 +88,20 @@ pub fn run(trials: usize, interrupted: Arc<AtomicBool>) -> Result<Vec<Figure>> {
     let site = Site { directory: directory.0.clone(), backend };
     let bench = Bench { site, clients, processors, runtime, interrupted };
 
-    let peers: Vec<Make> = Make::PEERS.into_iter().filter(|peer| peer.is_installed()).collect();
-    for missing in Make::PEERS.iter().filter(|peer| !peers.contains(peer)) {
+    let peers: Vec<ProxyKind> = ProxyKind::PEERS.into_iter().filter(|peer| peer.is_installed()).collect();
+    for missing in ProxyKind::PEERS.iter().filter(|peer| !peers.contains(peer)) {
         note(&format!("{}: not measured (not installed)", missing.name()));
     }
     let mut samples = BTreeMap::<&str, Samples>::new();
     for trial in 1..=trials {
-        let own = bench.speeds(Make::Rswarm)?;
+        let own = bench.speeds(ProxyKind::Rswarm)?;
         for (goals, speed) in GOALS.iter().zip(own) {
             samples.entry(goals.own).or_default().push(speed);
         }
         for peer in &peers {
             let speeds = bench.speeds(*peer)?;
             note(&format!("trial {trial}: {} {speeds:.0?}, rswarm {own:.0?}", peer.name()));
-            let at = Make::PEERS.iter().position(|known| known == peer).unwrap_or_default();
+            let at = ProxyKind::PEERS.iter().position(|known| known == peer).unwrap_or_default();
             for ((goals, own), speed) in GOALS.iter().zip(own).zip(speeds) {
                 samples.entry(goals.beside[at]).or_default().push(own / speed);
             }
@@ -131,12 +131,12 @@ struct Bench {
 
 impl Bench {
     /// The speed of a proxy under each load.
-    fn speeds(&self, make: Make) -> Result<[f64; GOALS.len()]> {
+    fn speeds(&self, make: ProxyKind) -> Result<[f64; GOALS.len()]> {
         ensure!(!self.interrupted.load(Ordering::Relaxed), "interrupted");
         let proxy = Proxy::start(make, &self.site, &self.processors)?;
         let mut speeds = [0.0; GOALS.len()];
         for (speed, goals) in speeds.iter_mut().zip(&GOALS) {
-            let measured = self.clients.load(goals.load, proxy.ports, COUNTED, || proxy.used());
+            let measured = self.clients.load(goals.load, proxy.ports, LOAD_DURATION, || proxy.used());
             let measured = self.runtime.block_on(measured);
             *speed = measured.with_context(|| format!("{}, {}", make.name(), goals.what))?;
         }
@@ -158,7 +158,7 @@ impl Bench {
         }
         // The gateway inherits it.
         setrlimit(Resource::RLIMIT_NOFILE, most, most)?;
-        let proxy = Proxy::start(Make::Rswarm, &self.site, &self.processors)?;
+        let proxy = Proxy::start(ProxyKind::Rswarm, &self.site, &self.processors)?;
         let sockets = self
             .runtime
             .block_on(self.clients.sockets(proxy.ports, count as usize))

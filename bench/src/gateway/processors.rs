@@ -1,4 +1,4 @@
-//! The processors of this machine: one for a proxy, and the others for everything else.
+//! CPU pinning: one CPU for the proxy, and the others for everything else.
 
 use anyhow::{Context, Result};
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
@@ -14,7 +14,7 @@ pub struct Processors {
 impl Processors {
     /// Leaves the first processor to the proxy. If there is no other, all share it.
     pub fn divide() -> Result<Self> {
-        let all = sched_getaffinity(Pid::from_raw(0)).context("cannot ask for the processors")?;
+        let all = sched_getaffinity(Pid::from_raw(0)).context("cannot get the CPU affinity")?;
         let (mut proxy, mut others) = (CpuSet::new(), CpuSet::new());
         let numbers = (0..CpuSet::count()).filter(|number| all.is_set(*number).unwrap_or(false));
         for (place, number) in numbers.enumerate() {
@@ -38,9 +38,9 @@ impl Processors {
 
     fn on<T>(&self, processors: &CpuSet, act: impl FnOnce() -> T) -> Result<T> {
         let this = Pid::from_raw(0);
-        sched_setaffinity(this, processors).context("cannot choose a processor")?;
+        sched_setaffinity(this, processors).context("cannot set the CPU affinity")?;
         let result = act();
-        sched_setaffinity(this, &self.all).context("cannot return to all processors")?;
+        sched_setaffinity(this, &self.all).context("cannot restore the CPU affinity")?;
         Ok(result)
     }
 }

@@ -1,5 +1,5 @@
-//! The proxies that are compared: this program's gateway, and those of nginx, Traefik and Caddy that are installed. Each
-//! has one processor, and passes all requests on to the same program.
+//! The proxies that are compared: rswarm's gateway, and nginx, Traefik and Caddy if installed. Each gets one CPU and
+//! forwards all requests to the same upstream.
 
 use super::load::HOST;
 use super::processors::Processors;
@@ -22,13 +22,13 @@ use tokio_util::sync::CancellationToken;
 /// The command of a process that is a gateway and nothing else.
 const COMMAND: &str = "bench-gateway";
 /// How long a proxy may take until it answers.
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Open connections to the program behind the proxy that are kept.
-const KEPT: u32 = 256;
+const KEEPALIVE_CONNECTIONS: u32 = 256;
 
 /// A kind of proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Make {
+pub enum ProxyKind {
     /// This program's gateway.
     Rswarm,
     Nginx,
@@ -64,7 +64,7 @@ struct Orders {
     table: Table,
 }
 
-impl Make {
+impl ProxyKind {
     /// The other proxies.
     pub const PEERS: [Self; 3] = [Self::Nginx, Self::Traefik, Self::Caddy];
 
@@ -121,7 +121,7 @@ impl Make {
 
 impl Proxy {
     /// Starts a proxy on the processor for it, and waits until it passes requests on.
-    pub fn start(make: Make, site: &Site, processors: &Processors) -> Result<Self> {
+    pub fn start(make: ProxyKind, site: &Site, processors: &Processors) -> Result<Self> {
         let ports = Ports { plain: free()?, tls: free()? };
         let log = site.directory.join(format!("{}.log", make.name()));
         let mut command = make.command(site, ports)?;
@@ -134,13 +134,13 @@ impl Proxy {
         let child = processors.of_proxy(|| command.spawn())?;
         let mut proxy =
             Self { child: child.with_context(|| format!("cannot start {}", make.name()))?, ports };
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while TcpStream::connect(ports.tls).is_err() || !passes_on(ports.plain).unwrap_or(false) {
             let has_ended = proxy.child.try_wait()?.is_some();
             if has_ended || Instant::now() > deadline {
-                let said = fs::read_to_string(&log).unwrap_or_default();
-                let last = said.lines().last().unwrap_or("nothing").to_owned();
-                return Err(anyhow!("{} does not answer; the last it said: {last}", make.name()));
+                let output = fs::read_to_string(&log).unwrap_or_default();
+                let last = output.lines().last().unwrap_or("nothing").to_owned();
+                return Err(anyhow!("{} is not responding; last output: {last}", make.name()));
             }
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -174,7 +174,7 @@ impl Drop for Proxy {
 /// Whether a request gets the answer of the program behind the proxy. Traefik listens before it has read its routes.
 fn passes_on(port: SocketAddr) -> io::Result<bool> {
     let mut stream = TcpStream::connect(port)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
     stream.write_all(format!("GET / HTTP/1.1\r\nhost: {HOST}\r\n\r\n").as_bytes())?;
     let mut start = [0; 12];
     stream.read_exact(&mut start)?;
@@ -210,7 +210,7 @@ fn nginx(site: &Site, ports: Ports) -> String {
         "daemon off;\nmaster_process off;\npid {at}/nginx.pid;\nerror_log {at}/nginx.log error;\n\
          events {{ worker_connections 4096; }}\n\
          http {{\n  access_log off;\n  keepalive_requests 1000000000;\n{temporary}\
-         \x20 upstream backend {{ server {backend}; keepalive {KEPT}; keepalive_requests 1000000000; }}\n\
+         \x20 upstream backend {{ server {backend}; keepalive {KEEPALIVE_CONNECTIONS}; keepalive_requests 1000000000; }}\n\
          \x20 server {{\n    listen {plain};\n    listen {tls} ssl http2;\n    ssl_protocols TLSv1.3;\n\
          \x20   ssl_certificate {at}/cert.pem;\n    ssl_certificate_key {at}/key.pem;\n\
          \x20   location / {{ proxy_pass http://backend; proxy_http_version 1.1; proxy_set_header Connection \"\"; }}\n\
@@ -232,7 +232,7 @@ fn traefik(site: &Site) -> serde_json::Value {
                 "servers": [{ "url": format!("http://{}", site.backend) }],
                 "serversTransport": "kept",
             } } },
-            "serversTransports": { "kept": { "maxIdleConnsPerHost": KEPT } },
+            "serversTransports": { "kept": { "maxIdleConnsPerHost": KEEPALIVE_CONNECTIONS } },
         },
         "tls": { "certificates": [files], "stores": { "default": { "defaultCertificate": files } } },
     })
@@ -248,7 +248,7 @@ fn caddy(site: &Site, ports: Ports) -> serde_json::Value {
             "routes": [{ "handle": [{
                 "handler": "reverse_proxy",
                 "upstreams": [{ "dial": site.backend.to_string() }],
-                "transport": { "protocol": "http", "keep_alive": { "max_idle_conns_per_host": KEPT } },
+                "transport": { "protocol": "http", "keep_alive": { "max_idle_conns_per_host": KEEPALIVE_CONNECTIONS } },
             }] }],
         })
     };

@@ -18,9 +18,9 @@ use tokio_util::sync::CancellationToken;
 /// Bytes in one read or write of the stream.
 const CHUNK: usize = 256 << 10;
 /// Bytes in a request, and in its answer.
-const QUESTION: usize = 64;
+const REQUEST_BYTES: usize = 64;
 /// The time limit of each operation.
-const PATIENCE: Duration = Duration::from_secs(10);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The conditions of bulk traffic that are chosen; the kernel decides about the others.
 #[derive(Clone, Copy, Default)]
@@ -49,7 +49,7 @@ impl Conditions {
     /// Puts the calling thread, which is the sender (0) or the receiver (1), on its processor.
     fn settle(&self, end: usize) -> Result<()> {
         let Some(processors) = &self.processors else { return Ok(()) };
-        sched_setaffinity(Pid::from_raw(0), &processors[end]).context("cannot choose a processor")
+        sched_setaffinity(Pid::from_raw(0), &processors[end]).context("cannot set the CPU affinity")
     }
 }
 
@@ -67,12 +67,12 @@ impl Ends {
     fn connect(&self) -> Result<(TcpStream, TcpStream)> {
         let listener = self.to.run(|| TcpListener::bind((self.address, 0)))??;
         let to = listener.local_addr()?;
-        let client = self.from.run(|| TcpStream::connect_timeout(&to, PATIENCE))?;
+        let client = self.from.run(|| TcpStream::connect_timeout(&to, WAIT_TIMEOUT))?;
         let client = client.with_context(|| format!("cannot connect to {to}"))?;
         let (server, _) = listener.accept()?;
         for end in [&client, &server] {
-            end.set_read_timeout(Some(PATIENCE))?;
-            end.set_write_timeout(Some(PATIENCE))?;
+            end.set_read_timeout(Some(WAIT_TIMEOUT))?;
+            end.set_write_timeout(Some(WAIT_TIMEOUT))?;
             end.set_nodelay(true)?;
         }
         Ok((client, server))
@@ -87,7 +87,7 @@ impl Ends {
             conditions.apply(server)?;
         }
         thread::scope(|scope| {
-            let began = Instant::now();
+            let started_at = Instant::now();
             let start = |(mut client, mut server): (TcpStream, TcpStream)| {
                 let receiver = scope.spawn(move || -> Result<u64> {
                     conditions.settle(1)?;
@@ -104,7 +104,7 @@ impl Ends {
                 let sender = scope.spawn(move || -> Result<()> {
                     conditions.settle(0)?;
                     let chunk = vec![0x5a; CHUNK];
-                    while began.elapsed() < lasting {
+                    while started_at.elapsed() < lasting {
                         client.write_all(&chunk).context("the stream broke")?;
                     }
                     Ok(())
@@ -117,7 +117,7 @@ impl Ends {
                 sender.join().map_err(|_| anyhow!("a sender panicked"))??;
                 received += receiver.join().map_err(|_| anyhow!("a receiver panicked"))??;
             }
-            Ok((received, began.elapsed()))
+            Ok((received, started_at.elapsed()))
         })
     }
 
@@ -126,14 +126,14 @@ impl Ends {
         let (mut client, mut server) = self.connect()?;
         thread::scope(|scope| {
             scope.spawn(move || {
-                let mut buffer = [0; QUESTION];
+                let mut buffer = [0; REQUEST_BYTES];
                 // This loop ends when the client closes the connection.
                 while server.read_exact(&mut buffer).is_ok() && server.write_all(&buffer).is_ok() {}
             });
             let mut took = Vec::new();
-            let mut buffer = [0x5a; QUESTION];
-            let began = Instant::now();
-            while began.elapsed() < lasting {
+            let mut buffer = [0x5a; REQUEST_BYTES];
+            let started_at = Instant::now();
+            while started_at.elapsed() < lasting {
                 let asked = Instant::now();
                 client.write_all(&buffer).context("the connection broke")?;
                 client.read_exact(&mut buffer).context("the connection broke")?;
@@ -224,11 +224,11 @@ pub fn call(
 }
 
 async fn greeted(to: SocketAddr) -> Option<Duration> {
-    let began = Instant::now();
+    let started_at = Instant::now();
     let greeting = async {
         let mut stream = tokio::net::TcpStream::connect(to).await?;
         stream.read_u8().await
     };
-    tokio::time::timeout(PATIENCE / 2, greeting).await.ok()?.ok()?;
-    Some(began.elapsed())
+    tokio::time::timeout(WAIT_TIMEOUT / 2, greeting).await.ok()?.ok()?;
+    Some(started_at.elapsed())
 }

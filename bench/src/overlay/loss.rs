@@ -115,7 +115,7 @@ pub fn run(rounds: usize, interrupted: &AtomicBool) -> Result<Vec<Figure>> {
             let Calls { failed, took } = flow::call(from, *to, EVERY, LASTING, site.cable(false))?;
             let calls = failed + took.len();
             let took: Samples = took.into_iter().collect();
-            let worst = took.percentile(100).context("nobody was greeted")?;
+            let worst = took.percentile(100).context("no connection succeeded")?;
             note(&format!(
                 "overlay loss {}/{rounds} by {name}: {failed} of {calls} failed, the slowest took {worst:.0} ms",
                 round + 1

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 const MESHES: usize = 9;
 /// The number of endpoints in the large table.
 const ENDPOINTS: u32 = 20_000;
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Measures both, with meshes over the loopback device of a new namespace.
 pub fn run() -> Result<Vec<Figure>> {
@@ -53,7 +53,7 @@ async fn per_peer() -> Result<f64> {
     for (number, (mesh, ..)) in meshes.iter().enumerate() {
         mesh.route(Routes::new(&table, &place::id(number)));
     }
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     for (mesh, ..) in &meshes {
         while mesh.status().await.iter().filter(|peer| peer.connected).count() < MESHES - 1 {
             anyhow::ensure!(Instant::now() < deadline, "the meshes do not connect");

@@ -26,9 +26,9 @@ const PORT: u16 = 2377;
 /// The MTU of the wires between machines.
 pub const WIRE_MTU: u32 = 1500;
 /// How long certificates are valid.
-const LIFE: Duration = Duration::from_secs(24 * 3600);
+const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 /// How long nodes may take to connect to each other.
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A new network namespace, which ends with its last handle.
 pub fn fresh() -> Result<Netns> {
@@ -115,7 +115,7 @@ impl Authority {
     /// The configuration of `node`'s mesh.
     pub fn mesh(&self, node: &NodeId, listen: SocketAddr) -> Result<peer::Config> {
         let (key, csr) = ca::request()?;
-        let certificate = self.0.sign(&csr, node.as_str(), CLUSTER, SystemTime::now(), LIFE)?;
+        let certificate = self.0.sign(&csr, node.as_str(), CLUSTER, SystemTime::now(), CERTIFICATE_LIFETIME)?;
         let credentials = tls::Credentials::new(&certificate, &self.0.cert_pem, &key)?;
         let whose = |chain: &[CertificateDer<'_>]| Some(NodeId::new(ca::subject(chain.first()?)?.1));
         Ok(peer::Config {
@@ -201,7 +201,7 @@ impl Node {
     /// Waits until this node is connected to `peers` nodes.
     pub fn connected(&self, peers: usize) -> Result<()> {
         self.machine.block_on(async {
-            let deadline = Instant::now() + PATIENCE;
+            let deadline = Instant::now() + WAIT_TIMEOUT;
             loop {
                 let status = self.overlay.status().await?;
                 if status.peers.iter().filter(|peer| peer.connected).count() == peers {

@@ -1,5 +1,5 @@
-//! A wire that loses or delays packets. Many kernels lack netem, so the wire is a thread between two TUN devices,
-//! which decides as the faulty links of a lab do. It carries packets one by one, and is slower than a veth.
+//! A link with packet loss or delay. Many kernels lack netem, so a thread forwards between two TUN devices, using
+//! the same shaper as a lab's links. It forwards packets one at a time, and is slower than a veth.
 
 use super::place::{Machine, WIRE_MTU};
 use anyhow::{Context, Result};
@@ -18,11 +18,11 @@ const DEVICE: &str = "w0";
 const READS: usize = 64;
 
 /// A wire, which carries packets until this value is dropped.
-pub struct PoorWire {
+pub struct LossyLink {
     _alive: PipeWriter,
 }
 
-impl PoorWire {
+impl LossyLink {
     /// Joins two machines, which get these addresses. Both directions have the faults of `link`, but for jitter.
     pub fn lay(machines: &[Machine; 2], [one, two]: [Ipv4Addr; 2], link: Link) -> Result<Self> {
         let ends = [plug(&machines[0], one)?, plug(&machines[1], two)?];
@@ -95,7 +95,7 @@ mod tests {
         let ends = Ends { from: one.netns.clone(), to: two.netns.clone(), address: addresses[1] };
         let link = Link { delay_us: 5_000, ..Link::default() };
         let machines = [one, two];
-        let _wire = PoorWire::lay(&machines, addresses, link).unwrap();
+        let _wire = LossyLink::lay(&machines, addresses, link).unwrap();
         let trips = ends.round_trips(Duration::from_millis(50)).unwrap();
         assert!(!trips.is_empty() && trips.iter().all(|us| *us >= 10_000.0), "{trips:?}");
     }

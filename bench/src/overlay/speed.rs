@@ -4,7 +4,7 @@
 
 use super::flow::{Conditions, Ends};
 use super::place::{self, Authority, Machine, Node, Pins};
-use super::poor::PoorWire;
+use super::poor::LossyLink;
 use super::steady::{self, Pinned, Stream};
 use super::wire;
 use super::wireguard::{self, Tunnel};
@@ -26,19 +26,19 @@ const BULK: Duration = Duration::from_millis(1500);
 /// How long a stream flows before it is measured.
 const WARM: Duration = Duration::from_millis(300);
 /// How long requests are sent.
-const ASK: Duration = Duration::from_millis(700);
+const REQUEST_DURATION: Duration = Duration::from_millis(700);
 const VXLAN_MTU: u32 = 1450;
 
 /// The networks that are compared, in the order of the first round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Way {
+enum NetworkKind {
     Route,
     Vxlan,
     Overlay,
     Wireguard,
 }
 
-impl Way {
+impl NetworkKind {
     const ALL: [Self; 4] = [Self::Route, Self::Vxlan, Self::Overlay, Self::Wireguard];
 
     fn name(self) -> &'static str {
@@ -53,7 +53,7 @@ impl Way {
 
 /// The results of one network.
 #[derive(Default)]
-struct Seen {
+struct Measurements {
     mbit: Samples,
     cpu_s_per_gb: Samples,
     p50_us: Samples,
@@ -88,12 +88,12 @@ impl Overlay {
 
 /// Two machines with a wire, and on each a container for each network.
 struct Site {
-    /// In the order of [`Way::ALL`]; the last may be missing.
+    /// In the order of [`NetworkKind::ALL`]; the last may be missing.
     ends: Vec<Ends>,
     data_threads: [Pid; 2],
     tunnel: Option<Tunnel>,
     _nodes: [Node; 2],
-    _poor_wire: Option<PoorWire>,
+    _poor_wire: Option<LossyLink>,
 }
 
 fn wire_address(machine: usize) -> Ipv4Addr {
@@ -123,7 +123,7 @@ impl Site {
     /// Seconds of processor time used until now: by this process with both ends of the traffic, by the
     /// kernel's threads for packets, and by the `wireguard-go` programs.
     fn processor_time(&self) -> Result<f64> {
-        let usage = getrusage(UsageWho::RUSAGE_SELF).context("cannot ask for processor time")?;
+        let usage = getrusage(UsageWho::RUSAGE_SELF).context("cannot get the CPU time")?;
         let own = (usage.user_time() + usage.system_time()).num_microseconds() as f64 / 1e6;
         let ticks = nix::unistd::sysconf(nix::unistd::SysconfVar::CLK_TCK)?.unwrap_or(100);
         let others = self.tunnel.as_ref().map_or(Ok(0), Tunnel::ticks)? + process::soft_interrupt_ticks();
@@ -131,11 +131,11 @@ impl Site {
     }
 
     /// Speed and price of one stream by a network.
-    fn stream(&self, way: Way, conditions: &Conditions) -> Result<Stream> {
+    fn stream(&self, way: NetworkKind, conditions: &Conditions) -> Result<Stream> {
         let ends = &self.ends[way as usize];
         let data_threads: &[Pid] = match way {
-            Way::Overlay => &self.data_threads,
-            Way::Route | Way::Vxlan | Way::Wireguard => &[],
+            NetworkKind::Overlay => &self.data_threads,
+            NetworkKind::Route | NetworkKind::Vxlan | NetworkKind::Wireguard => &[],
         };
         let _pinned = Pinned::new(data_threads, conditions)?;
         ends.bulk(WARM, conditions)?;
@@ -149,17 +149,17 @@ impl Site {
     }
 
     /// The median time of a question and its answer by a network, in microseconds.
-    fn round_trip(&self, way: Way) -> Result<f64> {
-        let trips: Samples = self.ends[way as usize].round_trips(ASK)?.into_iter().collect();
-        trips.median().context("no answer came")
+    fn round_trip(&self, way: NetworkKind) -> Result<f64> {
+        let trips: Samples = self.ends[way as usize].round_trips(REQUEST_DURATION)?.into_iter().collect();
+        trips.median().context("no response was received")
     }
 }
 
 /// Two machines, and the wire between them if the kernel alone cannot be that.
-fn joined_machines(link: Link) -> Result<([Machine; 2], Option<PoorWire>)> {
+fn joined_machines(link: Link) -> Result<([Machine; 2], Option<LossyLink>)> {
     let machines = [Machine::new()?, Machine::new()?];
     if !link.is_whole() {
-        let wire = PoorWire::lay(&machines, [0, 1].map(wire_address), link)?;
+        let wire = LossyLink::lay(&machines, [0, 1].map(wire_address), link)?;
         return Ok((machines, Some(wire)));
     }
     let [one, two] = &machines;
@@ -210,7 +210,7 @@ pub fn run(rounds: usize, interrupted: &AtomicBool) -> Result<Vec<Figure>> {
     let pins = Pins::new()?;
     let build = |link| Site::build(link, &pins).context("cannot lay out two machines");
     let site = build(Link::default())?;
-    let mut seen = [(); Way::ALL.len()].map(|()| Seen::default());
+    let mut seen = [(); NetworkKind::ALL.len()].map(|()| Measurements::default());
     let mut rows = steady::rows()?;
     let own_sites = rows.iter().map(|row| (!row.link.is_whole()).then(|| build(row.link)).transpose());
     let own_sites = own_sites.collect::<Result<Vec<_>>>()?;
@@ -218,7 +218,7 @@ pub fn run(rounds: usize, interrupted: &AtomicBool) -> Result<Vec<Figure>> {
     for round in 0..rounds {
         for turn in 0..ways {
             anyhow::ensure!(!interrupted.load(Ordering::Relaxed), "interrupted");
-            let way = Way::ALL[(round + turn) % ways];
+            let way = NetworkKind::ALL[(round + turn) % ways];
             let Stream { mbit, cpu_s_per_gb } =
                 site.stream(way, &Conditions::default()).with_context(|| way.name())?;
             let p50_us = site.round_trip(way).with_context(|| way.name())?;
@@ -235,7 +235,7 @@ pub fn run(rounds: usize, interrupted: &AtomicBool) -> Result<Vec<Figure>> {
         for (row, own_site) in rows.iter_mut().zip(&own_sites) {
             let site = own_site.as_ref().unwrap_or(&site);
             anyhow::ensure!(!interrupted.load(Ordering::Relaxed), "interrupted");
-            let measure = |way: Way| {
+            let measure = |way: NetworkKind| {
                 let stream = site.stream(way, &row.conditions);
                 let stream = stream.with_context(|| format!("{}, {}", way.name(), row.name))?;
                 note(&format!(
@@ -252,7 +252,7 @@ pub fn run(rounds: usize, interrupted: &AtomicBool) -> Result<Vec<Figure>> {
             let mut streams = [None; 2];
             for turn in 0..2 {
                 let at = (round + turn) % 2;
-                streams[at] = Some(measure([Way::Vxlan, Way::Overlay][at])?);
+                streams[at] = Some(measure([NetworkKind::Vxlan, NetworkKind::Overlay][at])?);
             }
             if let [Some(vxlan), Some(overlay)] = streams {
                 row.push(overlay, vxlan);
@@ -264,7 +264,7 @@ pub fn run(rounds: usize, interrupted: &AtomicBool) -> Result<Vec<Figure>> {
     Ok(figures)
 }
 
-fn figures([route, vxlan, overlay, tunnel]: &[Seen; 4]) -> Vec<Figure> {
+fn figures([route, vxlan, overlay, tunnel]: &[Measurements; 4]) -> Vec<Figure> {
     let each = |a: &Samples, b: &Samples, of: fn(f64, f64) -> f64| -> Samples {
         a.iter().zip(b.iter()).map(|(a, b)| of(a, b)).collect()
     };

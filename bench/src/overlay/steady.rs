@@ -1,7 +1,6 @@
-//! Streams by the overlay beside the same by VXLAN, under conditions that are chosen instead of found: with every
-//! thread on a given processor, with the congestion control of most distributions, with several at once, and on
-//! wires that lose or delay packets. The kernel's choice of processors changes the speed of one and the same
-//! program by half, so a small improvement shows in the first of these rows.
+//! Compares overlay and VXLAN throughput under controlled conditions: with every thread pinned to a CPU, with the
+//! congestion control of most distributions, with parallel streams, and on links with loss or delay. The kernel's
+//! CPU placement can change the throughput of the same binary by half, so small improvements show in the first row.
 
 use super::flow::Conditions;
 use crate::figure::{Figure, Of, Samples};
@@ -16,7 +15,7 @@ use std::time::{Duration, Instant};
 /// The name of the threads that carry the overlay's packets.
 const DATA_THREAD: &str = "overlay";
 /// How long a thread may take to appear under its name.
-const PATIENCE: Duration = Duration::from_secs(5);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Speed and price of a stream.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -68,7 +67,7 @@ pub fn rows() -> Result<Vec<Row>> {
                 ("overlay.pinned.cpu.vs_vxlan", "processor time for a GB / VXLAN's, likewise"),
             ],
         )),
-        None => note("overlay: not measured with pinned threads (there is one processor)"),
+        None => note("overlay: not measured with pinned threads (there is only one CPU)"),
     }
     let cubic = Conditions { congestion_control: Some("cubic"), ..Conditions::default() };
     let has_cubic = cubic.are_possible();
@@ -87,24 +86,24 @@ pub fn rows() -> Result<Vec<Row>> {
     ];
     rows.push(Row::new("four streams", Conditions { more_streams: 3, ..Conditions::default() }, figures));
 
-    let usual = if has_cubic { cubic } else { Conditions::default() };
+    let default = if has_cubic { cubic } else { Conditions::default() };
     let figures = [
         ("overlay.loss.tcp1.vs_vxlan", "one TCP stream / VXLAN's, the wire loses 1 % of the packets"),
         ("overlay.loss.cpu.vs_vxlan", "processor time for a GB / VXLAN's, with that of the wire"),
     ];
-    rows.push(Row { link: Link { loss: 100, ..Link::default() }, ..Row::new("1 % lost", usual, figures) });
+    rows.push(Row { link: Link { loss: 100, ..Link::default() }, ..Row::new("1 % lost", default, figures) });
     let figures = [
         ("overlay.delay.tcp1.vs_vxlan", "one TCP stream / VXLAN's, the wire takes 20 ms each way"),
         ("overlay.delay.cpu.vs_vxlan", "processor time for a GB / VXLAN's, with that of the wire"),
     ];
     let link = Link { delay_us: 20_000, ..Link::default() };
-    rows.push(Row { link, ..Row::new("20 ms late", usual, figures) });
+    rows.push(Row { link, ..Row::new("20 ms late", default, figures) });
     Ok(rows)
 }
 
 /// The first two processors that this program may use.
 fn two_processors() -> Result<Option<[CpuSet; 2]>> {
-    let all = sched_getaffinity(Pid::from_raw(0)).context("cannot ask for the processors")?;
+    let all = sched_getaffinity(Pid::from_raw(0)).context("cannot get the CPU affinity")?;
     let mut numbers = (0..CpuSet::count()).filter(|number| all.is_set(*number).unwrap_or(false));
     let (Some(first), Some(second)) = (numbers.next(), numbers.next()) else { return Ok(None) };
     let (mut one, mut other) = (CpuSet::new(), CpuSet::new());
@@ -123,13 +122,13 @@ impl<'t> Pinned<'t> {
     /// Puts the threads between sender and receiver on the processors of `conditions` in turn, so that no
     /// thread shares one with the next. Without processors in the conditions, the threads are left alone.
     pub fn new(threads: &'t [Pid], conditions: &Conditions) -> Result<Self> {
-        let all = sched_getaffinity(Pid::from_raw(0)).context("cannot ask for the processors")?;
+        let all = sched_getaffinity(Pid::from_raw(0)).context("cannot get the CPU affinity")?;
         let Some([of_sender, of_receiver]) = conditions.processors else {
             return Ok(Self { threads: &[], all });
         };
         let pinned = Self { threads, all };
         for (thread, processor) in threads.iter().zip([of_receiver, of_sender].iter().cycle()) {
-            sched_setaffinity(*thread, processor).context("cannot choose a data thread's processor")?;
+            sched_setaffinity(*thread, processor).context("cannot set a data thread's CPU affinity")?;
         }
         Ok(pinned)
     }
@@ -149,7 +148,7 @@ impl Drop for Pinned<'_> {
 pub fn with_data_thread<T>(start: impl FnOnce() -> Result<T>) -> Result<(T, Pid)> {
     let before = data_threads()?;
     let started = start()?;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         // The thread sets its name itself, which may come a moment later.
         if let Some(thread) = data_threads()?.difference(&before).next() {

@@ -19,7 +19,7 @@ const PORT: u16 = 51820;
 /// The MTU inside the tunnel, for packets of 1500 bytes outside.
 const MTU: u32 = 1420;
 /// How long the program may take until it listens.
-const PATIENCE: Duration = Duration::from_secs(5);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The private and public keys (X25519) of the two machines. They need no protection, because both machines
 /// are namespaces of this one.
 const KEYS: [[&str; 2]; 2] = [
@@ -103,7 +103,7 @@ impl End {
     }
 
     fn configure(&self, lines: &str) -> Result<()> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         let mut socket = loop {
             match UnixStream::connect(self.socket()) {
                 Ok(socket) => break socket,
@@ -113,7 +113,7 @@ impl End {
                 Err(_) => std::thread::sleep(Duration::from_millis(10)),
             }
         };
-        socket.set_read_timeout(Some(PATIENCE))?;
+        socket.set_read_timeout(Some(WAIT_TIMEOUT))?;
         socket.write_all(format!("set=1\n{lines}\n").as_bytes())?;
         let mut answer = String::new();
         BufReader::new(socket).read_line(&mut answer)?;

@@ -1,4 +1,4 @@
-//! The way of a browser through the screens of the page.
+//! A browser's tour through the screens of the web UI.
 
 use crate::browser::Browser;
 use crate::figure::Samples;
@@ -88,7 +88,7 @@ impl Course {
                 }
             }
             let heap = browser.evaluate("performance.memory.usedJSHeapSize / 1e6")?;
-            frames.heap_mb.push(heap.as_f64().context("the browser does not tell the page's memory")?);
+            frames.heap_mb.push(heap.as_f64().context("the browser does not report its heap size")?);
         }
         Ok(frames)
     }
@@ -97,7 +97,7 @@ impl Course {
     fn watch(&self, browser: &mut Browser, screen: &str, frames: &mut Frames) -> Result<()> {
         ensure!(!self.interrupted.load(Ordering::Relaxed), "interrupted");
         let mut longest = || -> Result<f64> {
-            let longest = browser.evaluate(LONGEST)?.as_f64().context("the browser tells no frames")?;
+            let longest = browser.evaluate(LONGEST)?.as_f64().context("the browser does not report frame times")?;
             Ok(longest.max(SLOW_MS))
         };
         let opened = longest()?;

@@ -1,8 +1,8 @@
-//! The page of `rswarm ui` about a thousand nodes and twenty thousand tasks: the longest frames of a browser that goes
-//! through the screens, and the cost of ten viewers for the manager.
+//! The web UI with a thousand nodes and twenty thousand tasks: the longest frames as a browser visits each screen,
+//! and the cost of ten viewers to the manager.
 //!
-//! The nodes are simulated, as those of the [large cluster](super::cluster). A small service grows or shrinks every
-//! second, so that there is always news.
+//! The nodes are simulated, as in the [large cluster](super::cluster). A small service is scaled every second, so
+//! that there are always updates.
 
 mod course;
 mod viewers;

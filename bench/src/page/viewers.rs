@@ -30,7 +30,7 @@ pub(super) struct Server {
 impl Server {
     /// Starts the command on this machine, connected to a node's daemon.
     pub(super) async fn start(site: &Site, node: &str) -> Result<Self> {
-        let program = std::env::current_exe().context("cannot find the file of this program")?;
+        let program = std::env::current_exe().context("cannot find the current executable")?;
         let socket = format!("/proc/{}/root{SOCKET}", site.daemon(node)?);
         let mut command = Command::new(program);
         command.args(["ui", "--no-open", "--socket", &socket]).kill_on_drop(true);
@@ -67,8 +67,8 @@ impl Server {
         let request = Request::builder().method(method).uri(path).header(HOST, &self.host);
         let request = request.header(ORIGIN, format!("http://{}", self.host)).header(COOKIE, cookie);
         let answer = sender.send_request(request.body(Full::from(body))?).await;
-        let answer = answer.with_context(|| format!("no answer to {path}"))?;
-        ensure!(answer.status().is_success(), "{path} is answered with {}", answer.status());
+        let answer = answer.with_context(|| format!("no response to {path}"))?;
+        ensure!(answer.status().is_success(), "{path} returned {}", answer.status());
         Ok((sender, answer))
     }
 }

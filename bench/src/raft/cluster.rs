@@ -2,7 +2,7 @@
 
 use super::load::{Outcome, Window};
 use super::member::{self, CLUSTER, Papers};
-use super::order::{Order, Stand};
+use super::order::{Order, MemberStatus};
 use anyhow::{Context, Result, anyhow};
 use rcgen::{
     BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
@@ -33,11 +33,11 @@ const CONNECTIONS: usize = 8;
 /// How long the election of the first leader may take.
 const READY: Duration = Duration::from_secs(60);
 /// How long certificates are valid.
-const LIFE: Duration = Duration::from_secs(24 * 3600);
+const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 /// The software of a cluster's members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Make {
+pub enum Implementation {
     /// This program.
     Rswarm,
     /// etcd, with certificates on both sides, as in rswarm.
@@ -48,7 +48,7 @@ pub enum Make {
 
 /// A running cluster; its processes end when this value is dropped.
 pub struct Cluster {
-    make: Make,
+    make: Implementation,
     /// Signs the certificates of rswarm's members and clients.
     root: Option<Root>,
     members: Vec<Process>,
@@ -64,12 +64,12 @@ struct Process {
 
 impl Cluster {
     /// Starts a cluster below `dir`, and waits until it has a leader. `program` is etcd or this program.
-    pub async fn start(make: Make, program: &Path, dir: &Path) -> Result<Self> {
+    pub async fn start(make: Implementation, program: &Path, dir: &Path) -> Result<Self> {
         let dir = dir.join(format!("{make:?}").to_lowercase());
         fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
         let mut cluster = match make {
-            Make::Rswarm => rswarm(program, &dir)?,
-            Make::EtcdTls | Make::EtcdPlain => etcd(make, program, &dir)?,
+            Implementation::Rswarm => rswarm(program, &dir)?,
+            Implementation::EtcdTls | Implementation::EtcdPlain => etcd(make, program, &dir)?,
         };
         let deadline = Instant::now() + READY;
         while cluster.leader().await.is_err() {
@@ -78,7 +78,7 @@ impl Cluster {
                     let log = dir.join(format!("{number}.log"));
                     let text = fs::read_to_string(&log).unwrap_or_default();
                     let last = text.lines().last().unwrap_or("nothing").to_owned();
-                    return Err(anyhow!("a member ended ({status}); the last it said: {last}"));
+                    return Err(anyhow!("a member exited ({status}); last output: {last}"));
                 }
             }
             let waited = format!("no {make:?} member leads within {} s", READY.as_secs());
@@ -108,15 +108,15 @@ impl Cluster {
     /// Sends an order to a member, and waits for its answer.
     pub async fn order(&mut self, at: usize, order: &Order) -> Result<Vec<f64>> {
         let member = self.members.get_mut(at).context("there is no such member")?;
-        let (orders, answers) = member.orders.as_mut().context("etcd takes no orders")?;
+        let (orders, answers) = member.orders.as_mut().context("etcd does not accept benchmark commands")?;
         orders.write_all(format!("{order}\n").as_bytes()).await?;
-        let line = answers.next_line().await?.with_context(|| format!("the member ended at `{order}`"))?;
+        let line = answers.next_line().await?.with_context(|| format!("the member exited during `{order}`"))?;
         Ok(line.split(' ').map(|word| word.parse().unwrap_or_default()).collect())
     }
 
     /// The state of a member.
-    pub async fn stand(&mut self, at: usize) -> Result<Stand> {
-        Ok(Stand::read(&self.order(at, &Order::Stand).await?))
+    pub async fn stand(&mut self, at: usize) -> Result<MemberStatus> {
+        Ok(MemberStatus::read(&self.order(at, &Order::MemberStatus).await?))
     }
 
     /// The process id of a member, while it runs.
@@ -161,7 +161,7 @@ impl Cluster {
                 .connect_lazy());
         };
         let name = match self.make {
-            Make::Rswarm => ServerName::try_from(ca::server_name(&member::node(at + 1), CLUSTER))
+            Implementation::Rswarm => ServerName::try_from(ca::server_name(&member::node(at + 1), CLUSTER))
                 .context("not a name for a certificate")?,
             _ => ServerName::from(addr.ip()),
         };
@@ -182,8 +182,8 @@ fn spawn(command: &mut Command, dir: &Path, number: usize) -> Result<Child> {
 
 fn certify(root: &Root, node: &str, dir: &Path) -> Result<()> {
     let (key, request) = ca::request()?;
-    let cert = root.sign(&request, node, CLUSTER, SystemTime::now(), LIFE)?;
-    write_papers(dir, &cert, &key, &root.cert_pem)
+    let cert = root.sign(&request, node, CLUSTER, SystemTime::now(), CERTIFICATE_LIFETIME)?;
+    write_certificates(dir, &cert, &key, &root.cert_pem)
 }
 
 /// Starts the rswarm member with this number.
@@ -209,15 +209,15 @@ fn rswarm(program: &Path, dir: &Path) -> Result<Cluster> {
     let home = dir.join("client");
     certify(&root, "client", &home)?;
     let client = Some(tls::client(Papers::of(&home).read()?, ALPN)?);
-    Ok(Cluster { make: Make::Rswarm, root: Some(root), members, client })
+    Ok(Cluster { make: Implementation::Rswarm, root: Some(root), members, client })
 }
 
-fn etcd(make: Make, program: &Path, dir: &Path) -> Result<Cluster> {
-    let secure = make == Make::EtcdTls;
+fn etcd(make: Implementation, program: &Path, dir: &Path) -> Result<Cluster> {
+    let secure = make == Implementation::EtcdTls;
     let papers = Papers::of(dir);
     if secure {
-        let (cert, key, ca) = loopback_papers()?;
-        write_papers(dir, &cert, &key, &ca)?;
+        let (cert, key, ca) = loopback_certificates()?;
+        write_certificates(dir, &cert, &key, &ca)?;
     }
     let scheme = if secure { "https" } else { "http" };
     let url = |addr: &SocketAddr| format!("{scheme}://{addr}");
@@ -253,7 +253,7 @@ fn etcd(make: Make, program: &Path, dir: &Path) -> Result<Cluster> {
 
 /// A certificate for 127.0.0.1 on both sides of a connection, its key, and the root certificate that signed
 /// it.
-fn loopback_papers() -> Result<(String, String, String)> {
+fn loopback_certificates() -> Result<(String, String, String)> {
     let root_key = KeyPair::generate().context("cannot make a key")?;
     let mut root = CertificateParams::default();
     root.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -268,7 +268,7 @@ fn loopback_papers() -> Result<(String, String, String)> {
     Ok((cert, key.serialize_pem(), ca))
 }
 
-fn write_papers(dir: &Path, cert: &str, key: &str, ca: &str) -> Result<()> {
+fn write_certificates(dir: &Path, cert: &str, key: &str, ca: &str) -> Result<()> {
     fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
     let papers = Papers::of(dir);
     for (path, text) in [(&papers.cert, cert), (&papers.key, key), (&papers.ca, ca)] {

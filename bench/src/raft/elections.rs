@@ -1,6 +1,6 @@
 //! Whether an undisturbed cluster keeps its leader while the machine's processors are busy.
 
-use super::cluster::{Cluster, MEMBERS, Make};
+use super::cluster::{Cluster, MEMBERS, Implementation};
 use super::load::steady;
 use super::{Scratch, note};
 use crate::figure::Of::{Max, P99, Sum};
@@ -14,28 +14,28 @@ use std::time::{Duration, Instant};
 /// Writes per second during the wait.
 const RATE: u32 = 100;
 /// The pause between two checks of the members.
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Watches for `seconds`, while `hogs` threads for each processor keep it busy.
 pub async fn run(seconds: u64, hogs: usize) -> Result<Vec<Figure>> {
     let scratch = Scratch::new()?;
     let me = std::env::current_exe().context("cannot find this program")?;
-    let mut cluster = Cluster::start(Make::Rswarm, &me, &scratch.0).await?;
+    let mut cluster = Cluster::start(Implementation::Rswarm, &me, &scratch.0).await?;
     let first = terms(&mut cluster).await?;
     let _hogs = Hogs::start(hogs);
     let writes = steady(cluster.channels(8).await?, RATE);
-    let (idle, began) = (idle_ticks()?, Instant::now());
-    let end = began + Duration::from_secs(seconds);
+    let (idle, started_at) = (idle_ticks()?, Instant::now());
+    let end = started_at + Duration::from_secs(seconds);
     let mut last = first;
     while Instant::now() < end {
-        tokio::time::sleep(LOOK.min(end.saturating_duration_since(Instant::now()))).await;
+        tokio::time::sleep(POLL_INTERVAL.min(end.saturating_duration_since(Instant::now()))).await;
         let now = terms(&mut cluster).await?;
         if now != last {
-            note(&format!("after {:.0} s: term {now} instead of {last}", began.elapsed().as_secs_f64()));
+            note(&format!("after {:.0} s: term {now} instead of {last}", started_at.elapsed().as_secs_f64()));
             last = now;
         }
     }
-    let spent = began.elapsed().as_secs_f64();
+    let spent = started_at.elapsed().as_secs_f64();
     let processors = std::thread::available_parallelism().map_or(1, usize::from) as f64;
     // A tick is a hundredth of a second on every current Linux.
     let busy = 100.0 - (idle_ticks()?.saturating_sub(idle)) as f64 / (spent * processors);
@@ -50,7 +50,7 @@ pub async fn run(seconds: u64, hogs: usize) -> Result<Vec<Figure>> {
         .map(|shot| (shot.done - shot.sent).as_secs_f64() * 1000.0)
         .collect();
     let failed = shots.iter().filter(|shot| !shot.ok).count();
-    let longest = gap(&shots, began).context("nothing was written")?;
+    let longest = gap(&shots, started_at).context("nothing was written")?;
     let one = |value: f64| -> Samples { [value].into_iter().collect() };
     let (spurious, longest) = (one((last - first) as f64), one(longest.as_secs_f64() * 1000.0));
     Ok(figures([

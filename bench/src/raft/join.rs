@@ -1,9 +1,9 @@
 //! The cost of adding a manager with an empty disk, while clients go on writing: the log no longer holds the
 //! whole state, so the state is sent as a snapshot.
 
-use super::cluster::{Cluster, Make, NEWCOMER};
+use super::cluster::{Cluster, Implementation, NEWCOMER};
 use super::load::steady;
-use super::order::{Order, Stand};
+use super::order::{Order, MemberStatus};
 use super::{Scratch, note};
 use crate::figure::{Figure, Of, Samples};
 use crate::load::{Shot, gap};
@@ -18,7 +18,7 @@ const VALUE: usize = 1000;
 /// Writes per second while the newcomer joins.
 const RATE: u32 = 1000;
 /// How long clients write before the newcomer is added, for comparison, and afterwards.
-const CALM: Duration = Duration::from_secs(3);
+const BASELINE_DURATION: Duration = Duration::from_secs(3);
 /// How long the members may take until all have applied the same entries.
 const SETTLE: Duration = Duration::from_secs(20);
 
@@ -82,7 +82,7 @@ impl Found {
 
 async fn trial(dir: &std::path::Path, found: &mut Found) -> Result<()> {
     let me = std::env::current_exe().context("cannot find this program")?;
-    let mut cluster = Cluster::start(Make::Rswarm, &me, dir).await?;
+    let mut cluster = Cluster::start(Implementation::Rswarm, &me, dir).await?;
     let leader = cluster.leader().await?;
     let filled = cluster.order(leader, &Order::Fill { keys: KEYS, bytes: VALUE }).await?;
     ensure!(filled == [0.0], "the state could not be written: {filled:?}");
@@ -90,15 +90,15 @@ async fn trial(dir: &std::path::Path, found: &mut Found) -> Result<()> {
     ensure!(full.keys >= KEYS, "only {} keys are there", full.keys);
 
     let writes = steady(cluster.channels(64).await?, RATE);
-    tokio::time::sleep(CALM).await;
+    tokio::time::sleep(BASELINE_DURATION).await;
     let pid = cluster.pid(leader).context("the leader has ended")?;
     let before = (usage(pid)?.rss_bytes, peak_bytes(pid)?);
     let addr = cluster.newcomer(&me, dir)?;
-    let began = Instant::now();
+    let started_at = Instant::now();
     let took = cluster.order(leader, &Order::Add { number: NEWCOMER + 1, addr }).await?;
     let ended = Instant::now();
     let after = peak_bytes(pid)?;
-    tokio::time::sleep(CALM).await;
+    tokio::time::sleep(BASELINE_DURATION).await;
     let (shots, errors) = (writes.shots(), writes.errors());
     drop(writes);
     for (words, count) in errors {
@@ -117,8 +117,8 @@ async fn trial(dir: &std::path::Path, found: &mut Found) -> Result<()> {
     let within = |from: Instant, to: Instant| -> Vec<&Shot> {
         shots.iter().filter(|shot| shot.ok && shot.sent >= from && shot.sent < to).collect()
     };
-    let calm = millis(&within(began - CALM, began));
-    let during = millis(&within(began, ended));
+    let calm = millis(&within(started_at - BASELINE_DURATION, started_at));
+    let during = millis(&within(started_at, ended));
     let at = |samples: &Samples, percent| samples.percentile(percent).unwrap_or_default();
     let busy: Vec<Shot> = shots.iter().filter(|shot| shot.sent < ended).copied().collect();
     let failed = shots.iter().filter(|shot| !shot.ok).count();
@@ -139,7 +139,7 @@ async fn trial(dir: &std::path::Path, found: &mut Found) -> Result<()> {
     found.p50.push(at(&during, 50));
     found.p99.push(at(&during, 99));
     found.worst.push(at(&during, 100));
-    found.gap.push(gap(&busy, began).unwrap_or_default().as_secs_f64() * 1000.0);
+    found.gap.push(gap(&busy, started_at).unwrap_or_default().as_secs_f64() * 1000.0);
     found.failed.push(failed as f64);
     found.grown.push(after.saturating_sub(before.1) as f64 / 1e6);
     let pid = cluster.pid(NEWCOMER).context("the newcomer has ended")?;
@@ -148,7 +148,7 @@ async fn trial(dir: &std::path::Path, found: &mut Found) -> Result<()> {
 }
 
 /// Waits until all `members` know of each other and have applied the same entries.
-async fn settled(cluster: &mut Cluster, members: usize) -> Result<Stand> {
+async fn settled(cluster: &mut Cluster, members: usize) -> Result<MemberStatus> {
     let deadline = Instant::now() + SETTLE;
     loop {
         let mut stands = Vec::new();
@@ -156,7 +156,7 @@ async fn settled(cluster: &mut Cluster, members: usize) -> Result<Stand> {
             stands.push(cluster.stand(at).await?);
         }
         let first = stands[0];
-        let alike = |stand: &Stand| {
+        let alike = |stand: &MemberStatus| {
             stand.voters == members as u64 && stand.applied == first.applied && stand.term == first.term
         };
         if first.leader > 0 && stands.iter().all(alike) {

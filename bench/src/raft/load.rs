@@ -73,9 +73,9 @@ impl Outcome {
 }
 
 /// A random generator (xorshift), good enough for keys and for incompressible values.
-struct Noise(u64);
+struct XorShift(u64);
 
-impl Noise {
+impl XorShift {
     fn new(client: usize) -> Self {
         Self((client as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15))
     }
@@ -109,7 +109,7 @@ fn name(number: u64) -> Bytes {
 pub async fn over(channels: &[Channel], act: Act, clients: usize, window: Window) -> Result<Outcome> {
     let client = |number: usize| {
         let kv = KvClient::new(channels[number % channels.len()].clone());
-        let mut noise = Noise::new(number);
+        let mut noise = XorShift::new(number);
         move || {
             let mut kv = kv.clone();
             let (put, range) = match act {
@@ -132,7 +132,7 @@ pub async fn over(channels: &[Channel], act: Act, clients: usize, window: Window
 pub async fn within(log: &Arc<Log>, writers: usize, window: Window) -> Result<Outcome> {
     let writer = |number: usize| {
         let log = log.clone();
-        let mut noise = Noise::new(number);
+        let mut noise = XorShift::new(number);
         move || {
             let log = log.clone();
             let command = prost::Message::encode_to_vec(&noise.put()).into();
@@ -147,7 +147,7 @@ pub async fn fill(log: &Arc<Log>, keys: u64, bytes: usize) -> Result<usize> {
     let next = Arc::new(AtomicU64::new(0));
     let mut running = JoinSet::new();
     for number in 0..FILLERS {
-        let (log, next, mut noise) = (log.clone(), next.clone(), Noise::new(number));
+        let (log, next, mut noise) = (log.clone(), next.clone(), XorShift::new(number));
         running.spawn(async move {
             let mut failed = 0;
             loop {
@@ -162,14 +162,14 @@ pub async fn fill(log: &Arc<Log>, keys: u64, bytes: usize) -> Result<usize> {
     }
     let mut failures = 0;
     while let Some(failed) = running.join_next().await {
-        failures += failed.context("a writer ended badly")?;
+        failures += failed.context("a writer task failed")?;
     }
     Ok(failures)
 }
 
 /// Writes at a steady rate over these connections, whether or not earlier ones were answered.
 pub fn steady(channels: Vec<Channel>, per_second: u32) -> Stream {
-    let noise = Mutex::new(Noise::new(0));
+    let noise = Mutex::new(XorShift::new(0));
     Stream::every(Duration::from_secs(1) / per_second, move |number| {
         let mut kv = KvClient::new(channels[number % channels.len()].clone());
         let put = noise.lock().unwrap_or_else(PoisonError::into_inner).put();
@@ -196,8 +196,8 @@ where
         running.spawn(async move {
             let (mut micros, mut failed) = (Vec::new(), 0);
             loop {
-                let began = Instant::now();
-                if began >= until {
+                let started_at = Instant::now();
+                if started_at >= until {
                     return (micros, failed);
                 }
                 if !act().await {
@@ -207,14 +207,14 @@ where
                 }
                 let ended = Instant::now();
                 if ended >= from && ended < until {
-                    micros.push(u32::try_from((ended - began).as_micros()).unwrap_or(u32::MAX));
+                    micros.push(u32::try_from((ended - started_at).as_micros()).unwrap_or(u32::MAX));
                 }
             }
         });
     }
     let (mut all, mut failures) = (Vec::new(), 0);
     while let Some(ended) = running.join_next().await {
-        let (micros, failed) = ended.context("a client ended badly")?;
+        let (micros, failed) = ended.context("a client task failed")?;
         all.extend(micros);
         failures += failed;
     }

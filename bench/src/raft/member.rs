@@ -4,7 +4,7 @@
 use super::cluster::MEMBERS;
 use super::kv::{Store, View};
 use super::load;
-use super::order::{Order, Stand};
+use super::order::{Order, MemberStatus};
 use anyhow::{Context, Result};
 use futures_util::future::LocalBoxFuture;
 use prost::Message;
@@ -34,7 +34,7 @@ use tonic::{Request, Response, Status};
 /// The cluster's name in certificates.
 pub const CLUSTER: &str = "bench";
 /// How long the members may take to connect to each other.
-const FORMING: Duration = Duration::from_secs(30);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Run a member of the cluster that `bench raft` measures
 #[derive(Debug, clap::Args)]
@@ -129,7 +129,7 @@ impl MemberArgs {
         if self.number == 1 {
             log.bootstrap(self.member(1)?).await?;
             for number in 2..=MEMBERS {
-                log.add(self.member(number)?, MemberRole::Voter, FORMING).await?;
+                log.add(self.member(number)?, MemberRole::Voter, CONNECT_TIMEOUT).await?;
             }
         }
         let mut lines = BufReader::new(tokio::io::stdin()).lines();
@@ -154,14 +154,14 @@ async fn obey(order: Order, log: &Arc<Log>, view: &View) -> Result<Vec<f64>> {
         }
         Order::Fill { keys, bytes } => vec![load::fill(log, keys, bytes).await? as f64],
         Order::Add { number, addr } => {
-            let began = Instant::now();
+            let started_at = Instant::now();
             let member = Member { id: RaftId(number as u64), addr: addr.to_string(), node: node(number) };
-            log.add(member, MemberRole::Voter, FORMING).await?;
-            vec![began.elapsed().as_secs_f64() * 1000.0]
+            log.add(member, MemberRole::Voter, CONNECT_TIMEOUT).await?;
+            vec![started_at.elapsed().as_secs_f64() * 1000.0]
         }
-        Order::Stand => {
+        Order::MemberStatus => {
             let status = log.status();
-            let stand = Stand {
+            let stand = MemberStatus {
                 leader: status.leader.map_or(0, |leader| leader.id.0),
                 term: status.term,
                 applied: status.applied,

@@ -13,7 +13,7 @@ mod order;
 use super::figure::{Figure, Of, Samples};
 use super::{machine, note};
 use anyhow::{Context, Result};
-use cluster::{Cluster, Make};
+use cluster::{Cluster, Implementation};
 use load::{Act, Outcome, Window};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -22,7 +22,7 @@ use std::time::Duration;
 /// The duration of each measurement.
 const WINDOW: Window = Window { warm: Duration::from_millis(500), counted: Duration::from_secs(2) };
 /// The number of writers within the leader's process.
-const WITHIN: usize = 256;
+const IN_PROCESS_WRITERS: usize = 256;
 
 /// A measurement that is made with both clusters.
 struct Shape {
@@ -126,11 +126,11 @@ pub async fn run(rounds: usize) -> Result<Vec<Figure>> {
     let scratch = Scratch::new()?;
     let me = std::env::current_exe().context("cannot find this program")?;
     let etcd = find_etcd();
-    let mut ours = Cluster::start(Make::Rswarm, &me, &scratch.0).await?;
+    let mut ours = Cluster::start(Implementation::Rswarm, &me, &scratch.0).await?;
     let theirs = match &etcd {
         Some(etcd) => Some((
-            Cluster::start(Make::EtcdTls, etcd, &scratch.0).await?,
-            Cluster::start(Make::EtcdPlain, etcd, &scratch.0).await?,
+            Cluster::start(Implementation::EtcdTls, etcd, &scratch.0).await?,
+            Cluster::start(Implementation::EtcdPlain, etcd, &scratch.0).await?,
         )),
         None => None,
     };
@@ -154,10 +154,10 @@ pub async fn run(rounds: usize) -> Result<Vec<Figure>> {
             pair.note(&first, second.as_ref());
         }
         let second = match &theirs {
-            Some((_, plain)) => Some(measure(plain, Act::Write, WITHIN).await?),
+            Some((_, plain)) => Some(measure(plain, Act::Write, IN_PROCESS_WRITERS).await?),
             None => None,
         };
-        let first = ours.propose(WITHIN, WINDOW).await?;
+        let first = ours.propose(IN_PROCESS_WRITERS, WINDOW).await?;
         tell(
             round,
             "writes, 256 writers within the leader beside etcd in the clear",

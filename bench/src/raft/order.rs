@@ -1,4 +1,4 @@
-//! Orders of the benchmark to its members: each is one line on a member's standard input, and its answer is
+//! Commands from the benchmark to its members: each is one line on a member's standard input, and the response is
 //! one line of numbers.
 
 use super::load::Window;
@@ -18,8 +18,8 @@ pub enum Order {
     Fill { keys: u64, bytes: usize },
     /// Make the member with this number a voter. The answer: how long that took, in milliseconds.
     Add { number: usize, addr: SocketAddr },
-    /// Report the member's state. The answer: a [`Stand`].
-    Stand,
+    /// Report the member's state. The answer: a [`MemberStatus`].
+    MemberStatus,
 }
 
 impl fmt::Display for Order {
@@ -30,7 +30,7 @@ impl fmt::Display for Order {
             }
             Self::Fill { keys, bytes } => write!(f, "fill {keys} {bytes}"),
             Self::Add { number, addr } => write!(f, "add {number} {addr}"),
-            Self::Stand => f.write_str("stand"),
+            Self::MemberStatus => f.write_str("stand"),
         }
     }
 }
@@ -59,7 +59,7 @@ impl FromStr for Order {
                 number: word()?.parse().with_context(wrong)?,
                 addr: word()?.parse().with_context(wrong)?,
             },
-            Some("stand") => Self::Stand,
+            Some("stand") => Self::MemberStatus,
             _ => anyhow::bail!(wrong()),
         };
         anyhow::ensure!(words.next().is_none(), wrong());
@@ -69,7 +69,7 @@ impl FromStr for Order {
 
 /// The state of a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Stand {
+pub struct MemberStatus {
     /// The leader that the member knows of; 0 if it knows none.
     pub leader: u64,
     pub term: u64,
@@ -83,7 +83,7 @@ pub struct Stand {
     pub keys: u64,
 }
 
-impl Stand {
+impl MemberStatus {
     /// The state as an answer.
     pub fn numbers(self) -> [u64; 6] {
         [self.leader, self.term, self.applied, self.snapshot, self.voters, self.keys]
@@ -108,7 +108,7 @@ mod tests {
             Order::Propose { writers: 256, window },
             Order::Fill { keys: 200_000, bytes: 1000 },
             Order::Add { number: 4, addr },
-            Order::Stand,
+            Order::MemberStatus,
         ] {
             assert_eq!(order.to_string().parse::<Order>().unwrap(), order);
         }
@@ -117,7 +117,7 @@ mod tests {
         {
             assert!(line.parse::<Order>().is_err(), "{line}");
         }
-        let stand = Stand { leader: 1, term: 2, applied: 3, snapshot: 4, voters: 5, keys: 6 };
-        assert_eq!(Stand::read(&stand.numbers().map(|number| number as f64)), stand);
+        let stand = MemberStatus { leader: 1, term: 2, applied: 3, snapshot: 4, voters: 5, keys: 6 };
+        assert_eq!(MemberStatus::read(&stand.numbers().map(|number| number as f64)), stand);
     }
 }

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 /// Random bytes at the start of each layer.
 const NEW: usize = 32;
 /// Bytes that are sent in one piece.
-const PART: usize = 256 << 10;
+const CHUNK_SIZE: usize = 256 << 10;
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 
 type Body = UnsyncBoxBody<Bytes, Infallible>;
@@ -28,11 +28,11 @@ type Body = UnsyncBoxBody<Bytes, Infallible>;
 /// The registry. It ends with the runtime.
 pub struct Registry {
     port: u16,
-    shelves: Arc<Mutex<Shelves>>,
+    shelves: Arc<Mutex<Storage>>,
 }
 
 #[derive(Default)]
-struct Shelves {
+struct Storage {
     /// Blobs by digest.
     blobs: BTreeMap<String, Bytes>,
     manifests: BTreeMap<String, Bytes>,
@@ -47,7 +47,7 @@ struct Shelves {
 impl Registry {
     /// Listens on the loopback of each node, where all of them use the same name.
     pub fn open(site: &Site) -> Result<Self> {
-        let shelves = Arc::<Mutex<Shelves>>::default();
+        let shelves = Arc::<Mutex<Storage>>::default();
         let mut port = 0;
         for listener in site.listen(port)? {
             port = listener.local_addr()?.port();
@@ -63,7 +63,7 @@ impl Registry {
 
     /// Replaces the image by a new one of `bytes` before compression. Returns its reference.
     pub fn offer(&self, bytes: usize, layers: usize) -> Result<String> {
-        let mut shelves = Shelves { line: self.lock().line, ..Shelves::default() };
+        let mut shelves = Storage { line: self.lock().line, ..Storage::default() };
         let digest = shelves.fill(bytes, layers)?;
         *self.lock() = shelves;
         Ok(format!("127.0.0.1:{}/new@{digest}", self.port))
@@ -74,12 +74,12 @@ impl Registry {
         self.lock().sent.values().filter(|times| **times > 1).count()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Shelves> {
+    fn lock(&self) -> MutexGuard<'_, Storage> {
         self.shelves.lock().expect("nobody panics while holding it")
     }
 }
 
-impl Shelves {
+impl Storage {
     /// Makes an image of programs, which real images mostly consist of: this program, repeated. Returns the
     /// image's digest.
     fn fill(&mut self, bytes: usize, layers: usize) -> Result<Digest> {
@@ -118,7 +118,7 @@ impl Shelves {
     }
 }
 
-async fn listen(listener: tokio::net::TcpListener, shelves: Arc<Mutex<Shelves>>) {
+async fn listen(listener: tokio::net::TcpListener, shelves: Arc<Mutex<Storage>>) {
     while let Ok((stream, _)) = listener.accept().await {
         let shelves = shelves.clone();
         let answer = hyper::service::service_fn(move |request| {
@@ -132,7 +132,7 @@ async fn listen(listener: tokio::net::TcpListener, shelves: Arc<Mutex<Shelves>>)
     }
 }
 
-fn answer(request: &Request<Incoming>, shelves: &Arc<Mutex<Shelves>>) -> Response<Body> {
+fn answer(request: &Request<Incoming>, shelves: &Arc<Mutex<Storage>>) -> Response<Body> {
     let mut known = shelves.lock().expect("nobody panics while holding it");
     let last = request.uri().path().rsplit('/').next().unwrap_or_default();
     let found = match known.manifests.get(last) {
@@ -158,12 +158,12 @@ fn answer(request: &Request<Incoming>, shelves: &Arc<Mutex<Shelves>>) -> Respons
 }
 
 /// The body of an answer, sent at the speed of the line.
-fn body(bytes: Bytes, shelves: Arc<Mutex<Shelves>>) -> Body {
+fn body(bytes: Bytes, shelves: Arc<Mutex<Storage>>) -> Body {
     let parts = stream::unfold((bytes, shelves), async |(mut rest, shelves)| {
         if rest.is_empty() {
             return None;
         }
-        let part = rest.split_to(rest.len().min(PART));
+        let part = rest.split_to(rest.len().min(CHUNK_SIZE));
         let turn = {
             let mut shelves = shelves.lock().expect("nobody panics while holding it");
             shelves.line.map(|line| {

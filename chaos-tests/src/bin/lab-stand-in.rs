@@ -1,6 +1,5 @@
-//! Stands in for the `rswarm` binary where the lab itself is under test: it has the lab's hidden
-//! commands, can answer and ask over TCP, and has a daemon that writes down what it is asked to do
-//! and answers HTTP on the demonstration's port.
+//! A stub of the `rswarm` binary for testing the lab itself. It has the lab's hidden commands, a TCP client and
+//! server, and a daemon that logs its requests and serves HTTP on the demo port.
 
 use std::{
     io::{BufRead, BufReader, Read, Write},
@@ -67,13 +66,13 @@ fn answer(port: &str) -> Result<()> {
 
 /// Prints the answer of the other end, or fails within two seconds.
 fn ask(address: &str) -> Result<()> {
-    let patience = Duration::from_secs(2);
+    let timeout = Duration::from_secs(2);
     let address: SocketAddr = address.parse()?;
-    let mut stream = TcpStream::connect_timeout(&address, patience)?;
-    stream.set_read_timeout(Some(patience))?;
-    let mut said = String::new();
-    stream.read_to_string(&mut said)?;
-    print!("{said}");
+    let mut stream = TcpStream::connect_timeout(&address, timeout)?;
+    stream.set_read_timeout(Some(timeout))?;
+    let mut output = String::new();
+    stream.read_to_string(&mut output)?;
+    print!("{output}");
     Ok(())
 }
 

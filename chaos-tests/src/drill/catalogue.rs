@@ -1,10 +1,10 @@
-//! The drills: their names, their promises, and the nodes that they harm.
+//! The drill catalog: each drill's name, guarantee and target nodes.
 
 use anyhow::{Context, Result};
 
 use super::phases::Scene;
 use super::{
-    Drill, USUAL, clocks, containers, disks, http_updates, joins, machines, operations, overlap, roots,
+    Drill, DEFAULT_LOAD, clocks, containers, disks, http_updates, joins, machines, operations, overlap, roots,
     stalls, updates, volumes,
 };
 
@@ -23,7 +23,7 @@ const fn drill(
         disk: None,
         for_clusters: false,
         needs_namespaces: None,
-        load: USUAL,
+        load: DEFAULT_LOAD,
         victims,
         act,
     }
@@ -47,7 +47,7 @@ impl Drill {
 pub const ALL: &[Drill] = &[
     drill(
         "leader-kill",
-        "When the leader's daemon is killed, writes succeed again within a second, and no container notices.",
+        "When the leader's daemon is killed, writes succeed again within a second, and containers are unaffected.",
         the_leader,
         machines::leader_kill,
     ),
@@ -59,31 +59,31 @@ pub const ALL: &[Drill] = &[
     ),
     drill(
         "leader-pause",
-        "A leader that stands still is replaced, and when it goes on it answers nothing that is no longer so.",
+        "A frozen leader is replaced, and serves no stale reads when it resumes.",
         the_leader,
         machines::leader_pause,
     ),
     drill(
         "partition-minority",
-        "A manager cut off with a worker acknowledges no write, and the others go on.",
+        "A manager partitioned off with a worker acknowledges no writes, and the majority keeps working.",
         a_minority,
         machines::partition_minority,
     ),
     drill(
         "partition-leader-from-majority",
-        "A leader that is cut off acknowledges no write, and the others have a new one within a second.",
+        "A partitioned leader acknowledges no writes, and the majority elects a new leader within a second.",
         the_leader,
         machines::partition_leader,
     ),
     drill(
         "partition-one-way",
-        "A leader that is heard and hears nobody does not keep the cluster from another one.",
+        "A leader that can send but not receive does not prevent the election of a new leader.",
         the_leader,
         machines::partition_one_way,
     ),
     drill(
         "packet-loss",
-        "Where one packet in twenty is lost, no node is given up and no task moves.",
+        "With 5% packet loss, no node is marked down and no task is rescheduled.",
         nobody,
         machines::packet_loss,
     ),
@@ -95,7 +95,7 @@ pub const ALL: &[Drill] = &[
     ),
     drill(
         "node-flap",
-        "A node that is silent for less than a second, again and again, keeps its tasks.",
+        "A node that is repeatedly unreachable for less than a second keeps its tasks.",
         a_worker,
         machines::node_flap,
     ),
@@ -108,11 +108,11 @@ pub const ALL: &[Drill] = &[
             nobody,
             stalls::random_stalls,
         )
-        .needs_namespaces("it signals the daemons to the millisecond")
+        .needs_namespaces("it signals the daemons with millisecond precision")
     },
     drill(
         "mass-failure-brake",
-        "When most nodes fall silent at once, the cluster moves nothing, and finds all as it was.",
+        "When most nodes become unreachable at once, no task is rescheduled, and the cluster recovers unchanged.",
         most_nodes,
         machines::mass_failure,
     ),
@@ -132,19 +132,19 @@ pub const ALL: &[Drill] = &[
     .needs_namespaces("it adds a machine, which would take minutes to boot"),
     drill(
         "whole-cluster-power-loss",
-        "When all nodes lose power, the cluster takes writes again three seconds after they are on, and has lost none.",
+        "When all nodes lose power, writes resume within three seconds of power-on, and none is lost.",
         nobody,
         machines::whole_power_loss,
     ),
     drill(
         "quorum-loss-and-recover",
-        "Without a quorum nothing is acknowledged and containers go on; one manager more, and writes do too.",
+        "Without a quorum, no write is acknowledged and containers keep running; writes resume with the quorum.",
         two_managers,
         machines::quorum_loss,
     ),
     drill(
         "daemon-crash",
-        "A killed daemon finds all its containers again, and none of them notices.",
+        "A killed daemon reattaches to all of its containers without disrupting them.",
         nobody,
         machines::daemon_crash,
     ),
@@ -156,92 +156,92 @@ pub const ALL: &[Drill] = &[
     ),
     drill(
         "disk-corrupt",
-        "A manager whose log was damaged does not speak for it, and the others lose nothing.",
+        "A manager with a corrupt log does not serve from it, and the other managers lose no data.",
         a_follower,
         disks::disk_corrupt,
     )
-    .needs_namespaces("it damages a file on a node's disk"),
+    .needs_namespaces("it corrupts a file on a node's disk"),
     Drill {
         disk: Some(1 << 30),
         ..drill(
             "disk-full",
-            "A leader without room on its disk says so and hands over, its containers go on, and so do writes.",
+            "A leader with a full disk reports it and transfers leadership; its containers keep running and writes continue.",
             the_leader,
             disks::disk_full,
         )
-        .needs_namespaces("it takes the room on a node's disk")
+        .needs_namespaces("it fills a node's disk")
     },
     drill(
         "disk-slow",
-        "A leader whose disk becomes slow hands over within three seconds, and as a follower holds nobody up.",
+        "A leader with a slow disk transfers leadership within three seconds, and does not delay writes as a follower.",
         the_leader,
         disks::disk_slow,
     ),
     drill(
         "clock-jump",
-        "When the clocks of the leader and a worker jump by 45 minutes, nobody is given up and no task moves.",
+        "When the clocks of the leader and a worker jump by 45 minutes, no node is marked down and no task moves.",
         the_leader_and_a_worker,
         clocks::clock_jump,
     ),
     drill(
         "certificate-expiry",
-        "Certificates are renewed before they end, and when the first ones have ended nobody notices.",
+        "Certificates are renewed before they expire, and the expiry of the old ones causes no disruption.",
         nobody,
         clocks::certificate_expiry,
     )
     .needs_namespaces("it reads the certificates on the nodes' disks"),
     drill(
         "ca-rotation",
-        "Another root certificate takes the place of the old one, and neither a request nor a container notices.",
+        "Rotating the root certificate disrupts no request and no container.",
         the_leader_and_a_worker,
         roots::ca_rotation,
     )
     .needs_namespaces("it reads the certificates on the nodes' disks"),
     drill(
         "join-storm",
-        "Eight machines that join at once are ready within five seconds, and nobody else notices.",
+        "Eight nodes that join at once are ready within five seconds, without disrupting the cluster.",
         nobody,
         joins::join_storm,
     )
-    .needs_namespaces("eight machines more would take minutes to boot"),
+    .needs_namespaces("eight more VMs would take minutes to boot"),
     drill(
         "fenced-node-cut",
-        "A fenced task ends on a node that is cut off before its replacement begins elsewhere.",
+        "A fenced task on a partitioned node stops before its replacement starts elsewhere.",
         all_workers,
         containers::fenced_node_cut,
     )
-    .needs_namespaces("it takes the time of a container's process to a hundredth of a second"),
+    .needs_namespaces("it times a container's process to within 10 ms"),
     drill(
         "crash-loop",
-        "Tasks that fail at once are started again with pauses, and their neighbours do not notice.",
+        "Crash-looping tasks are restarted with backoff, without affecting other tasks.",
         nobody,
         containers::crash_loop,
     )
     .for_clusters(),
     drill(
         "container-oom",
-        "A container that takes more memory than its limit is ended alone, and replaced.",
+        "A container that exceeds its memory limit is killed and replaced, without affecting other containers.",
         nobody,
         containers::container_oom,
     )
     .for_clusters(),
     drill(
         "fork-bomb",
-        "A container that starts threads without end gets a limited number, and its neighbours do not notice.",
+        "A fork bomb is stopped by the PID limit, without affecting other containers.",
         nobody,
         containers::fork_bomb,
     )
     .for_clusters(),
     drill(
         "log-flood",
-        "A container that writes without end fills no disk, and its neighbours do not notice.",
+        "A container that floods its log does not fill the disk or affect other containers.",
         nobody,
         containers::log_flood,
     )
-    .needs_namespaces("it looks how much a container's log takes of the disk"),
+    .needs_namespaces("it measures the disk usage of a container's log"),
     drill(
         "registry-down",
-        "Without a registry, running tasks go on, present images start, and tasks whose image is missing say why.",
+        "With the registry down, tasks keep running, local images start, and tasks with a missing image report why.",
         nobody,
         containers::registry_down,
     )
@@ -250,27 +250,27 @@ pub const ALL: &[Drill] = &[
         load: updates::LOAD,
         ..drill(
             "rolling-update-under-load",
-            "An update of ten tasks under 500 requests a second costs none of them, whichever of old and new comes first.",
+            "An update of ten tasks under 500 requests per second drops no request, with start-first or stop-first order.",
             nobody,
             updates::undisturbed,
         )
-        .needs_namespaces("it asks 500 times a second from within a container")
+        .needs_namespaces("it sends 500 requests per second from inside a container")
     },
     Drill {
         load: updates::LOAD,
         ..drill(
             "update-with-node-loss",
-            "A node that loses power in the middle of an update costs the connections to its tasks and no others.",
+            "When a node loses power during an update, only the connections to its own tasks fail.",
             any_node,
             updates::with_a_loss,
         )
-        .needs_namespaces("it asks 500 times a second from within a container")
+        .needs_namespaces("it sends 500 requests per second from inside a container")
     },
     Drill {
         load: http_updates::LOAD,
         ..drill(
             "http-update-under-load",
-            "Twenty updates under 500 requests a second to a route cost none, while the leader is killed and nodes are upgraded.",
+            "Twenty updates at 500 requests per second to a route drop none, while the leader is killed and nodes are upgraded.",
             the_leader,
             http_updates::updates,
         )
@@ -280,7 +280,7 @@ pub const ALL: &[Drill] = &[
         load: volumes::LOAD,
         ..drill(
             "volume-move-under-load",
-            "Ten moves of a volume lose no acknowledged row, though the source, the target and the leader are each killed in one.",
+            "Ten volume moves lose no acknowledged row, even though the source, the target and the leader are each killed once.",
             nobody,
             volumes::move_under_load,
         )
@@ -311,7 +311,7 @@ fn a_worker(scene: &mut Scene<'_>) -> Result<Vec<String>> {
     Ok(vec![
         workers
             .get(chosen)
-            .context("the lab has no worker; make one with fewer managers than nodes")?
+            .context("the lab has no worker; create one with fewer managers than nodes")?
             .clone(),
     ])
 }
@@ -349,7 +349,7 @@ fn followers(scene: &mut Scene<'_>) -> Result<Vec<String>> {
 fn a_follower(scene: &mut Scene<'_>) -> Result<Vec<String>> {
     let followers = followers(scene)?;
     let chosen = scene.chance(followers.len());
-    Ok(vec![followers.get(chosen).context("there is one manager only")?.clone()])
+    Ok(vec![followers.get(chosen).context("the lab has only one manager")?.clone()])
 }
 
 fn a_minority(scene: &mut Scene<'_>) -> Result<Vec<String>> {

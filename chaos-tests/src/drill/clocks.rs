@@ -1,4 +1,4 @@
-//! Drills on clocks: set wrong while they are in use, and set past the end of certificates.
+//! Clock drills: clock jumps, and clocks set past certificate expiry.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -16,19 +16,19 @@ const DAY: i64 = 24 * 60 * MINUTE;
 pub fn clock_jump(scene: &mut Scene<'_>) -> Result<()> {
     // Certificates are valid from an hour before they were made.
     const JUMP: i64 = 45 * MINUTE;
-    const WATCHED: Duration = Duration::from_secs(5);
+    const OBSERVATION_PERIOD: Duration = Duration::from_secs(5);
     let wrong = scene.victims.clone();
     expect_lead(scene, &wrong[0])?;
     let (site, before, nodes) = (scene.site, wanted(scene)?, scene.site.nodes()?.len());
     let term = site.account(&scene.manager()?)?.term;
     let (mut given_up, mut first) = (0, None);
     for (ahead, words) in [(JUMP, "forward"), (-JUMP, "back")] {
-        let since = scene.harm(&format!("the clocks of {} go 45 minutes {words}", wrong.join(" and ")));
+        let since = scene.harm(&format!("the clocks of {} jump 45 minutes {words}", wrong.join(" and ")));
         first = first.or(Some(since));
         for node in &wrong {
             site.lab()?.set_clock(node, ahead)?;
         }
-        while scene.now() - since < WATCHED {
+        while scene.now() - since < OBSERVATION_PERIOD {
             if let Ok(account) = site.account(&scene.manager()?) {
                 given_up += nodes.saturating_sub(account.ready.len());
             }
@@ -38,7 +38,7 @@ pub fn clock_jump(scene: &mut Scene<'_>) -> Result<()> {
             site.act(&scene.manager()?, &["network", "doctor"]).unwrap_or_else(|error| format!("{error:#}"));
         scene.expect(
             told.contains("its clock is"),
-            format!("no clock is found wrong: the fault was not injected: {told}"),
+            format!("no clock skew was detected: the fault was not injected: {told}"),
         );
         // The restarted daemon makes new connections between clocks that disagree, and finds its containers
         // again.
@@ -92,14 +92,14 @@ fn renewed(scene: &Scene<'_>, before: &BTreeMap<String, String>) -> Result<BTree
         now = scene.site.identities("cert_pem")?;
         let old = before.iter().filter(|(node, cert)| now.get(*node) == Some(cert));
         let old: Vec<&String> = old.map(|(node, _)| node).collect();
-        ensure!(old.is_empty(), "those of {old:?} are not");
+        ensure!(old.is_empty(), "not yet renewed on {old:?}");
         Ok(())
     })?;
     Ok(now)
 }
 
 fn set_all(scene: &mut Scene<'_>, ahead: i64, words: &str) -> Result<()> {
-    scene.harm(&format!("all clocks say that it is {words}"));
+    scene.harm(&format!("all clocks are set to {words}"));
     scene.site.nodes()?.iter().try_for_each(|node| scene.site.lab()?.set_clock(node, ahead))
 }
 

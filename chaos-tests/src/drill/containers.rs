@@ -1,4 +1,4 @@
-//! Drills on containers that harm themselves or their node, and on tasks that must not run twice.
+//! Drills for misbehaving containers, and for tasks that must not run twice.
 
 use std::fs;
 use std::path::Path;
@@ -15,12 +15,12 @@ const LONG: Duration = Duration::from_secs(40);
 /// Runs tasks that fail at once.
 pub fn crash_loop(scene: &mut Scene<'_>) -> Result<()> {
     const NAME: &str = "drill-loop";
-    const WATCHED: Duration = Duration::from_secs(12);
+    const OBSERVATION_PERIOD: Duration = Duration::from_secs(12);
     let manager = scene.manager()?;
-    let since = scene.harm("a service of four tasks begins, all of which fail at once");
+    let since = scene.harm("a service with four crash-looping tasks is created");
     let create = format!("service create --detach --name {NAME} --replicas 4 rswarm/demo --fail-at-start");
     scene.site.act_line(&manager, &create)?;
-    thread::sleep(WATCHED);
+    thread::sleep(OBSERVATION_PERIOD);
     let tasks = scene.site.tasks(&scene.askable, NAME)?;
     let failed = tasks.iter().filter(|task| task.current_state.starts_with("Failed")).count();
     scene.expect(failed >= 4, format!("{failed} tasks have failed; the fault was not injected"));
@@ -35,12 +35,12 @@ pub fn container_oom(scene: &mut Scene<'_>) -> Result<()> {
     const NAME: &str = "drill-oom";
     const PORT: u16 = 8091;
     let address = serve(scene, NAME, PORT, &["--limit-memory", "48m"])?;
-    let since = scene.harm("a container takes more memory than its limit");
+    let since = scene.harm("a container exceeds its memory limit");
     // The container is killed, so no answer is awaited.
     let _ = load::get_path(address, PORT, "/burn?mem=256m");
     let (site, askable) = (scene.site, scene.askable.clone());
     let mut told = String::new();
-    scene.site.until("its task has failed for want of memory", Duration::from_secs(20), || {
+    scene.site.until("the task is OOM-killed", Duration::from_secs(20), || {
         let tasks = site.tasks(&askable, NAME)?;
         let failed = tasks.iter().find(|task| task.current_state.starts_with("Failed"));
         told.clone_from(&failed.context("no task has failed")?.error);
@@ -49,10 +49,10 @@ pub fn container_oom(scene: &mut Scene<'_>) -> Result<()> {
     let says = told.to_lowercase();
     scene.expect(
         says.contains("memory") || says.contains("oom"),
-        format!("the task's error does not say why: {told}"),
+        format!("the task's error does not state the cause: {told}"),
     );
-    scene.site.until("it answers again", Duration::from_secs(40), || load::get(address, PORT).map(drop))?;
-    scene.note("its successor answers");
+    scene.site.until("the service responds again", Duration::from_secs(40), || load::get(address, PORT).map(drop))?;
+    scene.note("the replacement task responds");
     scene.failures(since, 0.0, 1.0);
     scene.restarts(&[])
 }
@@ -67,7 +67,7 @@ fn serve(scene: &Scene<'_>, name: &str, port: u16, options: &[&str]) -> Result<s
     ];
     scene.site.act(&manager, &words.concat())?;
     let address = scene.site.address(&scene.steady[0])?.into();
-    scene.site.until("it answers", LONG, || load::get(address, port).map(drop))?;
+    scene.site.until("the service responds", LONG, || load::get(address, port).map(drop))?;
     Ok(address)
 }
 
@@ -76,14 +76,14 @@ pub fn fork_bomb(scene: &mut Scene<'_>) -> Result<()> {
     const PORT: u16 = 8092;
     const WANTED: u64 = 20_000;
     let address = serve(scene, "drill-bomb", PORT, &[])?;
-    let since = scene.harm("a container starts threads without end");
+    let since = scene.harm("a container starts a fork bomb");
     let answer = load::get_path(address, PORT, &format!("/threads?count={WANTED}"))?;
     let started: u64 = answer
         .lines()
         .rev()
         .find_map(|line| line.strip_prefix("threads: ")?.trim().parse().ok())
-        .with_context(|| format!("it does not say how many it got: {answer}"))?;
-    scene.expect(started > 100, format!("it got {started} threads: the fault was not injected"));
+        .with_context(|| format!("the response has no thread count: {answer}"))?;
+    scene.expect(started > 100, format!("only {started} threads started: the fault was not injected"));
     scene.measure("threads", started as f64, "count", Some(2_000.0), Some((WANTED - 1) as f64));
     // The threads stay, and everything else has to go on beside them.
     scene.flows(20)?;
@@ -96,17 +96,17 @@ pub fn fork_bomb(scene: &mut Scene<'_>) -> Result<()> {
 pub fn log_flood(scene: &mut Scene<'_>) -> Result<()> {
     const PORT: u16 = 8093;
     const FLOOD: u64 = 256 << 20;
-    const WHISPER: &str = "drill-whisper";
+    const QUIET_SERVICE: &str = "drill-whisper";
     let address = serve(scene, "drill-flood", PORT, &[])?;
     let node = scene.site.runs(&scene.askable, "drill-flood", 1, LONG)?.remove(0).node;
     let (manager, place) = (scene.manager()?, format!("node.hostname=={node}"));
-    let words = ["service", "create", "--detach", "--name", WHISPER, "--constraint", &place, "rswarm/demo"];
+    let words = ["service", "create", "--detach", "--name", QUIET_SERVICE, "--constraint", &place, "rswarm/demo"];
     scene.site.act(&manager, &[&words[..], &["--print-every", "100ms"]].concat())?;
     let (site, askable) = (scene.site, scene.askable.clone());
     let heard = || -> Result<Vec<(u64, u64)>> {
-        Ok(lines_of(&site.ask_any(&askable, &["service", "logs", WHISPER])?))
+        Ok(lines_of(&site.ask_any(&askable, &["service", "logs", QUIET_SERVICE])?))
     };
-    scene.site.until("its neighbour is heard", LONG, || {
+    scene.site.until("the neighboring task logs output", LONG, || {
         ensure!(heard()?.len() >= 5, "too few lines");
         Ok(())
     })?;
@@ -116,17 +116,17 @@ pub fn log_flood(scene: &mut Scene<'_>) -> Result<()> {
     let since = scene.harm(&format!("a container on {node} writes 256 MiB to its log"));
     load::get_path(address, PORT, &format!("/shout?mem={FLOOD}"))?;
     let (mut most, mut silent) = (0, 0);
-    scene.site.until("it has said all", Duration::from_secs(120), || {
+    scene.site.until("the log flood finishes", Duration::from_secs(120), || {
         most = most.max(size_of(&state).saturating_sub(before));
         let answer = load::get_path(address, PORT, "/shouted").inspect_err(|_| silent += 1)?;
-        ensure!(answer.ends_with("done\n"), "it is still shouting");
+        ensure!(answer.ends_with("done\n"), "the container is still writing");
         Ok(())
     })?;
     let took = scene.now() - since;
     // When the neighbour's next lines arrive, the lines from during the flood have arrived as well.
     let mut lines = Vec::new();
     let wanted = said_before + 5;
-    scene.site.until("its neighbour is heard again", LONG, || {
+    scene.site.until("the neighboring task logs output again", LONG, || {
         lines = heard()?;
         ensure!(lines.len() >= wanted, "{} of {wanted} lines", lines.len());
         Ok(())
@@ -134,7 +134,7 @@ pub fn log_flood(scene: &mut Scene<'_>) -> Result<()> {
     scene.expect(most > 0, "nothing was written: the fault was not injected");
     scene.expect(
         silent == 0,
-        format!("the container that floods did not answer {silent} times: it is held up"),
+        format!("the flooding container is blocked: it failed to respond {silent} times"),
     );
     scene.measure_time("said_after", took, 15_000.0, 100_000.0);
     let mib = most as f64 / f64::from(1 << 20);
@@ -172,21 +172,21 @@ fn size_of(directory: &Path) -> u64 {
 pub fn registry_down(scene: &mut Scene<'_>) -> Result<()> {
     const IMAGE: &str = "127.0.0.1:5999/drill:1";
     let manager = scene.manager()?;
-    let since = scene.harm("an image is asked for of a registry that is down");
+    let since = scene.harm("an image is pulled from a registry that is down");
     let words = ["service", "create", "--detach", "--name", "drill-missing", IMAGE];
     let asked = scene.site.caller(&manager)?.call(&words, LONG)?;
     let (site, askable, mut told) = (scene.site, scene.askable.clone(), asked.stderr.clone());
     if asked.code == 0 {
-        scene.site.until("its tasks say what is missing", LONG, || {
+        scene.site.until("the tasks report the missing image", LONG, || {
             let tasks = site.tasks(&askable, "drill-missing")?;
-            let why = tasks.iter().find(|task| !task.error.is_empty()).context("no task says anything")?;
+            let why = tasks.iter().find(|task| !task.error.is_empty()).context("no task reports an error")?;
             told.clone_from(&why.error);
             Ok(())
         })?;
     }
     scene.expect(told.contains("127.0.0.1:5999"), format!("the missing image is not named: {told}"));
     serve(scene, "drill-present", 8094, &[])?;
-    scene.note("images that are present start all the same");
+    scene.note("local images still start");
     scene.failures(since, 0.0, 1.0);
     scene.restarts(&[])
 }
@@ -200,7 +200,7 @@ fn uptime_ms() -> Result<f64> {
 }
 
 /// The start of a process, on the same clock; `None` if it is gone.
-fn begun_ms(pid: i32) -> Option<f64> {
+fn process_start_ms(pid: i32) -> Option<f64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
     // A dead process stays in the list for a while.
@@ -217,15 +217,15 @@ pub fn fenced_node_cut(scene: &mut Scene<'_>) -> Result<()> {
     scene.site.act_line(&manager, &format!("service create --detach --name {NAME} {options} rswarm/demo"))?;
     let first = scene.site.runs(&scene.askable, NAME, 1, LONG)?.remove(0);
     let old = *scene.site.containers()?.get(&first.id).context("the fenced task has no process")?;
-    ensure!(begun_ms(old).is_some(), "the fenced task does not run");
+    ensure!(process_start_ms(old).is_some(), "the fenced task does not run");
     let since = scene.harm(&format!("{}, with the fenced task, is cut off", first.node));
     scene.site.lab()?.partition(&[vec![first.node.clone()]])?;
     let ended = thread::spawn(move || -> Result<f64> {
         let mut last = uptime_ms()?;
         let mut waited = Duration::ZERO;
-        while begun_ms(old).is_some() {
+        while process_start_ms(old).is_some() {
             if waited > Duration::from_secs(60) {
-                bail!("the fenced task goes on although its node is cut off");
+                bail!("the fenced task keeps running although its node is partitioned");
             }
             last = uptime_ms()?;
             thread::sleep(Duration::from_millis(2));
@@ -235,18 +235,18 @@ pub fn fenced_node_cut(scene: &mut Scene<'_>) -> Result<()> {
     });
     let (site, askable) = (scene.site, scene.askable.clone());
     let mut next = None;
-    scene.site.until("it runs elsewhere", Duration::from_secs(60), || {
+    scene.site.until("the task runs on another node", Duration::from_secs(60), || {
         let tasks = site.tasks(&askable, NAME)?;
-        let other = tasks.iter().find(|task| task.runs() && task.id != first.id).context("it does not")?;
-        next = site.containers()?.get(&other.id).and_then(|pid| begun_ms(*pid));
-        next.map(drop).context("its process is not there")
+        let other = tasks.iter().find(|task| task.runs() && task.id != first.id).context("no replacement task is running")?;
+        next = site.containers()?.get(&other.id).and_then(|pid| process_start_ms(*pid));
+        next.map(drop).context("the replacement task has no process")
     })?;
     let took = scene.now() - since;
-    let ended = ended.join().map_err(|_| anyhow::anyhow!("the watch has panicked"))??;
-    let overlap = (ended - next.context("it runs nowhere")?).max(0.0);
+    let ended = ended.join().map_err(|_| anyhow::anyhow!("the watcher thread panicked"))??;
+    let overlap = (ended - next.context("no replacement task is running")?).max(0.0);
     scene.measure("overlap", overlap, "ms", Some(0.0), Some(0.0));
     scene.measure_time("replaced_after", took, 15_000.0, 60_000.0);
-    scene.note(&format!("it runs elsewhere after {took:.1?}; both ran for {overlap} ms"));
+    scene.note(&format!("replaced after {took:.1?}; the two tasks overlapped for {overlap} ms"));
     let workers = scene.victims.clone();
     scene.restarts(&workers)
 }

@@ -1,6 +1,6 @@
-//! The daily work of a cluster's users, for the drill on operations and faults: a config and a secret get new
-//! versions, and a stack is deployed, changed and rolled back. The tasks stay until all operations are over, so
-//! that drains and restarts concern their files, too.
+//! Routine deployments for the `operations-and-faults` drill: a config and a secret get new versions, and a stack
+//! is deployed, updated and rolled back. The tasks keep running until all operations finish, so that drains and
+//! restarts also exercise their files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -73,7 +73,7 @@ pub(super) fn new_versions(site: Site<'_>, managers: &[String], troubled: &str) 
     have(site, managers, &[old_config, old_secret])?;
 
     let update = |kind: &str, name: &str, file: File| {
-        with_file(site, file.text, |path| insist(site, managers, &[kind, "update", name, path], || false))
+        with_file(site, file.text, |path| retry_command(site, managers, &[kind, "update", name, path], || false))
     };
     update("config", CONFIG, config)?;
     have(site, managers, &[config, old_secret])?;
@@ -91,14 +91,14 @@ pub(super) fn stack(site: Site<'_>, managers: &[String]) -> Result<()> {
     let [first] = DEPLOYED;
     for file in [first, File { text: "drill text, stack 2", ..first }] {
         with_file(site, &COMPOSE.replace("TEXT", file.text), |path| {
-            insist(site, managers, &["stack", "deploy", "--compose-file", path, STACK], || false)
+            retry_command(site, managers, &["stack", "deploy", "--compose-file", path, STACK], || false)
         })?;
         have(site, managers, &[file])?;
         let setup = site.tasks(managers, "drill-shop_setup")?;
         let is_done = setup.iter().any(|task| task.current_state.starts_with("Complete"));
         ensure!(is_done, "the web servers did not wait for the job: {setup:?}");
     }
-    insist(site, managers, &["stack", "rollback", "--to", "1", STACK], || false)?;
+    retry_command(site, managers, &["stack", "rollback", "--to", "1", STACK], || false)?;
     have(site, managers, &DEPLOYED)
 }
 
@@ -109,7 +109,7 @@ pub(super) fn hold(site: Site<'_>, managers: &[String], files: &[File]) -> Resul
         let releases = site.ask_any(managers, &["stack", "history", "--format", "{{.Origin}}", STACK])?;
         ensure!(releases.lines().next() == Some("release 1"), "the releases come from {releases:?}");
     }
-    site.until("each node has the bytes for its tasks and no others", LONG, || {
+    site.until("each node has only the secrets and configs of its tasks", LONG, || {
         let needed = texts(site, managers, files)?;
         for node in site.nodes()? {
             let held = held_by(site, &node)?;
@@ -125,7 +125,7 @@ pub(super) fn clear(site: Site<'_>, managers: &[String]) -> Result<()> {
     // Secrets and configs can be removed when no service uses them.
     for (kind, name) in [("stack", STACK), ("service", SERVICE), ("config", CONFIG), ("secret", SECRET)] {
         if is_listed(site, managers, kind, name)? {
-            insist(site, managers, &[kind, "rm", name], || {
+            retry_command(site, managers, &[kind, "rm", name], || {
                 is_listed(site, managers, kind, name).is_ok_and(|is_there| !is_there)
             })?;
         }
@@ -162,7 +162,7 @@ fn held_by(site: Site<'_>, node: &str) -> Result<BTreeSet<String>> {
     let Ok(root) = site.lab()?.node(node).root() else { return Ok(BTreeSet::new()) };
     let entries = match fs::read_dir(root.join("run/rswarm/payloads")) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(BTreeSet::new()),
-        entries => entries.with_context(|| format!("cannot read the bytes that {node} has"))?,
+        entries => entries.with_context(|| format!("cannot read the secrets and configs on {node}"))?,
     };
     // Some may go meanwhile.
     let texts = entries.flatten().filter_map(|entry| fs::read_to_string(entry.path()).ok());
@@ -173,18 +173,18 @@ fn held_by(site: Site<'_>, node: &str) -> Result<BTreeSet<String>> {
 fn with_file(site: Site<'_>, text: &str, act: impl FnOnce(&str) -> Result<()>) -> Result<()> {
     let path = site.lab()?.directory().join("drill.text");
     fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
-    let done = act(path.to_str().context("the lab lies in an odd place")?);
+    let done = act(path.to_str().context("the lab's path is not valid UTF-8")?);
     fs::remove_file(&path).with_context(|| format!("cannot remove {}", path.display()))?;
     done
 }
 
 /// Runs a command that makes an object of this kind and name.
 fn create(site: Site<'_>, managers: &[String], kind: &str, name: &str, words: &[&str]) -> Result<()> {
-    insist(site, managers, words, || is_listed(site, managers, kind, name).unwrap_or(false))
+    retry_command(site, managers, words, || is_listed(site, managers, kind, name).unwrap_or(false))
 }
 
 /// Runs a command until it succeeds, or until it `is_done`: the answer to an earlier attempt may be lost.
-fn insist(site: Site<'_>, managers: &[String], words: &[&str], is_done: impl Fn() -> bool) -> Result<()> {
+fn retry_command(site: Site<'_>, managers: &[String], words: &[&str], is_done: impl Fn() -> bool) -> Result<()> {
     let mut turn = managers.iter().cycle();
     site.until(&format!("`rswarm {}` succeeds", words.join(" ")), LONG, || {
         let answer = site.act(turn.next().context("there is no manager")?, words);

@@ -1,4 +1,4 @@
-//! Drills on a manager's disk: damaged, full, slow.
+//! Drills for a manager's disk: corrupt, full or slow.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ pub fn disk_full(scene: &mut Scene<'_>) -> Result<()> {
     // The log always has a spare segment. That one is written full, with large entries.
     let wide: Vec<String> = ('A'..='H').map(|name| format!("{name}={}", "x".repeat(100_000))).collect();
     let mut number = 0;
-    scene.site.until("another leads", LONG, || {
+    scene.site.until("a new leader is elected", LONG, || {
         number += 1;
         let number = format!("number={number}");
         let mut words = vec!["service", "update", "--detach", "--label-add", &number];
@@ -34,23 +34,23 @@ pub fn disk_full(scene: &mut Scene<'_>) -> Result<()> {
         Ok(())
     })?;
     let took = scene.now() - since;
-    scene.note(&format!("another leads after {took:.1?}"));
+    scene.note(&format!("new leader after {took:.1?}"));
     scene.writable(since, 3_000.0, 15_000.0)?;
     let (told, tells) = (site.ask(&manager, &["status"])?, site.ask(&leader, &["status"])?);
     scene.expect(
         told.contains(&leader) && told.contains("no room"),
-        format!("the status of {manager} does not say that {leader} has no room"),
+        format!("the status on {manager} does not report the full disk of {leader}"),
     );
-    scene.expect(tells.contains("no room for its log"), format!("{leader} does not say that it has no room"));
+    scene.expect(tells.contains("no room for its log"), format!("{leader} does not report its full disk"));
     scene.failures(since, 0.0, 1.0);
     scene.restarts(&[])?;
 
     site.lab()?.set_disk(&leader, Disk::Well)?;
     let since = scene.now();
-    scene.note("there is room again");
-    scene.site.until(&format!("{leader} takes part again"), LONG, || {
+    scene.note("disk space is freed");
+    scene.site.until(&format!("{leader} recovers"), LONG, || {
         let status = site.ask(&leader, &["status"])?;
-        ensure!(!status.contains("no room"), "it has no room yet");
+        ensure!(!status.contains("no room"), "it still reports a full disk");
         Ok(())
     })?;
     site.whole(LONG)?;
@@ -65,16 +65,16 @@ pub fn disk_slow(scene: &mut Scene<'_>) -> Result<()> {
     let leader = scene.victims[0].clone();
     expect_lead(scene, &leader)?;
     let (site, askable) = (scene.site, scene.askable.clone());
-    let since = scene.harm(&format!("the disk of {leader}, the leader, takes {WRITES} write a second"));
+    let since = scene.harm(&format!("the disk of {leader}, the leader, is limited to {WRITES} write per second"));
     site.lab()?.set_disk(&leader, Disk::Slow(WRITES))?;
-    scene.site.until("another leads", LONG, || {
+    scene.site.until("a new leader is elected", LONG, || {
         let now = site.leader(&askable)?;
         ensure!(now != leader, "{leader} still leads");
         Ok(())
     })?;
     let took = scene.now() - since;
     scene.measure_time("other_leads_after", took, 3_000.0, 30_000.0);
-    scene.note(&format!("another leads after {took:.1?}"));
+    scene.note(&format!("new leader after {took:.1?}"));
     scene.writable(since, 3_000.0, 15_000.0)?;
     // A slow follower must not delay the others.
     let since = scene.now();
@@ -103,10 +103,10 @@ pub fn disk_corrupt(scene: &mut Scene<'_>) -> Result<()> {
     // The manager may refuse to start, or find that it can do without the damaged part; either way the others
     // go on.
     let site = scene.site;
-    let told = scene.site.until(&format!("{node} tells of the damage in its log"), LONG, || {
-        let said = fs::read(&log).with_context(|| format!("cannot read {}", log.display()))?;
-        let said = String::from_utf8_lossy(said.get(said_before..).unwrap_or_default()).into_owned();
-        ensure!(said.contains("damaged"), "it says nothing of it");
+    let told = scene.site.until(&format!("{node} reports its corrupt log"), LONG, || {
+        let output = fs::read(&log).with_context(|| format!("cannot read {}", log.display()))?;
+        let output = String::from_utf8_lossy(output.get(said_before..).unwrap_or_default()).into_owned();
+        ensure!(output.contains("damaged"), "it has not logged the corruption");
         Ok(())
     });
     if let Err(error) = told {

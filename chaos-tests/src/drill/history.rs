@@ -1,4 +1,4 @@
-//! Writes to a set that only grows, and reads of it, checked against each other.
+//! A consistency check of the writes to and reads of a grow-only set.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,5 +1,5 @@
-//! Reports as one self-contained page: a verdict, the figures, the course of events, and charts in which the
-//! harm is marked.
+//! Renders reports as one self-contained HTML page: the verdict, measurements, a timeline, and charts that mark
+//! the faults.
 
 use std::fmt::Write as _;
 
@@ -10,11 +10,11 @@ const WIDTH: f64 = 860.0;
 /// See [`WIDTH`].
 const HEIGHT: f64 = 150.0;
 /// Room for the numbers at the left.
-const LEFT: f64 = 56.0;
+const MARGIN_LEFT: f64 = 56.0;
 /// The time that one point of a chart sums up, in milliseconds.
 const BIN_MS: u64 = 250;
 
-const COLOURS: [&str; 8] =
+const COLORS: [&str; 8] =
     ["#2563eb", "#059669", "#d97706", "#7c3aed", "#db2777", "#0891b2", "#65a30d", "#475569"];
 
 const STYLE: &str = "body{font:15px/1.45 system-ui,sans-serif;max-width:940px;margin:2em auto;padding:0 1em;color:#1e293b}\
@@ -136,8 +136,8 @@ fn charts(report: &Report, html: &mut String) {
     }
     failed.iter_mut().enumerate().for_each(|(bin, point)| point.0 = bin as u64 * BIN_MS);
     rate.push(("failed".to_owned(), failed));
-    chart("Requests answered in a second", &rate, &report.timeline, end, html);
-    chart("Slowest answer, in ms", &latency, &report.timeline, end, html);
+    chart("Responses per second", &rate, &report.timeline, end, html);
+    chart("Maximum latency (ms)", &latency, &report.timeline, end, html);
 
     let mut nodes: Vec<&String> = report.samples.iter().flat_map(|sample| sample.tasks.keys()).collect();
     nodes.sort();
@@ -149,16 +149,16 @@ fn charts(report: &Report, html: &mut String) {
     let tasks: Vec<Series> = nodes.into_iter().map(of).collect();
     chart("Tasks running on each node", &tasks, &report.timeline, end, html);
     let terms = report.samples.iter().map(|sample| (sample.at_ms, sample.term as f64)).collect();
-    chart("Term of the replicated log", &[("term".to_owned(), terms)], &report.timeline, end, html);
+    chart("Raft term", &[("term".to_owned(), terms)], &report.timeline, end, html);
 }
 
 fn chart(title: &str, series: &[Series], marks: &[Mark], end: u64, html: &mut String) {
     let top = series.iter().flat_map(|(_, points)| points).map(|(_, value)| *value).fold(1.0, f64::max);
-    let x = |at: u64| LEFT + (WIDTH - LEFT - 8.0) * at.min(end) as f64 / end as f64;
+    let x = |at: u64| MARGIN_LEFT + (WIDTH - MARGIN_LEFT - 8.0) * at.min(end) as f64 / end as f64;
     let y = |value: f64| HEIGHT - 18.0 - (HEIGHT - 30.0) * value / top;
     let _ = write!(html, "<h3>{}</h3><div class=\"key\">", escaped(title));
     let colour = |number: usize, name: &str| {
-        if name == "failed" { "#dc2626" } else { COLOURS[number % COLOURS.len()] }
+        if name == "failed" { "#dc2626" } else { COLORS[number % COLORS.len()] }
     };
     for (number, (name, _)) in series.iter().enumerate() {
         let _ = write!(html, "<span style=\"color:{}\">{}</span>", colour(number, name), escaped(name));
@@ -169,10 +169,10 @@ fn chart(title: &str, series: &[Series], marks: &[Mark], end: u64, html: &mut St
         let shown = if top < 10.0 { format!("{value:.1}") } else { format!("{value:.0}") };
         let _ = write!(
             html,
-            "<line x1=\"{LEFT}\" x2=\"{}\" y1=\"{at:.1}\" y2=\"{at:.1}\" stroke=\"#e2e8f0\"/>\
+            "<line x1=\"{MARGIN_LEFT}\" x2=\"{}\" y1=\"{at:.1}\" y2=\"{at:.1}\" stroke=\"#e2e8f0\"/>\
              <text x=\"{}\" y=\"{:.1}\" font-size=\"11\" text-anchor=\"end\" fill=\"#64748b\">{shown}</text>",
             WIDTH - 8.0,
-            LEFT - 6.0,
+            MARGIN_LEFT - 6.0,
             at + 4.0
         );
     }

@@ -1,5 +1,5 @@
-//! Updates behind the gateways: each node answers for the service's route, while tasks are replaced, the leader's daemon is
-//! killed, and all daemons and gateways are replaced by those of another build. Not one request may fail.
+//! Rolling updates behind the gateways: every node serves the service's route while tasks are replaced, the leader's
+//! daemon is killed, and all daemons and gateways are upgraded to another build. No request may fail.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -43,7 +43,7 @@ pub fn updates(scene: &mut Scene<'_>) -> Result<()> {
         match number {
             LEADER_KILLED => {
                 let leader = scene.victims[0].clone();
-                scene.harm(&format!("the daemon of {leader}, which led, is killed"));
+                scene.harm(&format!("the daemon of {leader}, the leader, is killed"));
                 scene.site.lab()?.daemon_kill(&leader)?;
                 scene.site.lab()?.daemon_start(&leader)?;
                 scene.site.whole(LONG)?;

@@ -1,4 +1,4 @@
-//! A drill on many machines that join at once.
+//! A drill in which many nodes join at once.
 
 use std::time::Duration;
 
@@ -7,20 +7,20 @@ use anyhow::{Context, Result, ensure};
 use super::phases::Scene;
 
 /// The number of new nodes.
-const NEW: u8 = 8;
+const NEW_NODES: u8 = 8;
 const LONG: Duration = Duration::from_secs(90);
 
 /// Lets new nodes join all at once, gives them tasks, and removes them again.
 pub fn join_storm(scene: &mut Scene<'_>) -> Result<()> {
     let (site, askable) = (scene.site, scene.askable.clone());
     let there = site.nodes()?.len();
-    let names = site.lab()?.grow(NEW)?;
+    let names = site.lab()?.grow(NEW_NODES)?;
     let done = storm(scene, there, &names);
     scene.note(&format!("{} leave", names.join(", ")));
     let gone = names.iter().try_for_each(|name| -> Result<()> {
         // A node that has not joined cannot leave.
         let _ = site.act(name, &["leave", "--force"]);
-        scene.site.until(&format!("{name} is no node any more"), LONG, || {
+        scene.site.until(&format!("{name} is removed from the cluster"), LONG, || {
             let known = site.ask_any(&askable, &["node", "ls", "--format", "{{.Hostname}}"])?;
             if known.lines().any(|node| node == name) {
                 site.act(&askable[0], &["node", "rm", "--force", name])?;
@@ -57,7 +57,7 @@ fn storm(scene: &mut Scene<'_>, there: usize, names: &[String]) -> Result<()> {
         &["service", "create", "--detach", "--name", NAME, "--mode", "global", "rswarm/demo"],
     )?;
     site.runs(&askable, NAME, all, LONG)?;
-    scene.note(&format!("they have work {:.1?} later", scene.now() - since));
+    scene.note(&format!("the new nodes run tasks {:.1?} later", scene.now() - since));
     site.act(&manager, &["service", "rm", NAME])?;
     scene.failures_while("first_work", since, 0.0, 1.0);
     scene.restarts(&[])

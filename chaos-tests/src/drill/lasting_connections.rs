@@ -1,5 +1,5 @@
-//! Connections that stay: on each, a task is asked for its name again and again, and must be the same one each
-//! time. This notices faults that new requests miss: a connection that was forgotten, or led to another task.
+//! Long-lived connections: each repeatedly requests the task's name, which must never change. This detects faults
+//! that new connections miss: a connection that was dropped or redirected to another task.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -21,8 +21,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// Time for an answer: a link that is cut for a while must not end a connection.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 /// The interval between checks whether to go on.
-const LOOK: Duration = Duration::from_millis(200);
-const ANSWER_MAX: usize = 64 << 10;
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const RESPONSE_MAX: usize = 64 << 10;
 
 /// A connection that has ended unasked.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,7 +77,7 @@ impl LastingConnections {
     }
 
     /// Whether all connections were answered after `since`, perhaps after they were cut and made again.
-    pub fn are_heard(&self, since: Duration) -> bool {
+    pub fn all_responded(&self, since: Duration) -> bool {
         held(&self.kept.heard).iter().all(|heard| *heard >= since)
     }
 
@@ -113,17 +113,17 @@ impl Connection {
         heard: &mut dyn FnMut(),
     ) -> Result<()> {
         let mut stream = inside.run(|| TcpStream::connect_timeout(&target, PATIENCE))??;
-        stream.set_read_timeout(Some(LOOK))?;
+        stream.set_read_timeout(Some(POLL_INTERVAL))?;
         stream.set_nodelay(true)?;
         let goes_on = || {
             let now = held(place).clone();
             !self.stop.load(Ordering::Relaxed) && now.is_some_and(|now| now.is_same(inside))
         };
         while goes_on() {
-            stream.write_all(b"GET / HTTP/1.1\r\nHost: drill\r\n\r\n").context("cannot ask")?;
+            stream.write_all(b"GET / HTTP/1.1\r\nHost: drill\r\n\r\n").context("cannot send the request")?;
             let Some(answer) = answer(&mut stream, goes_on)? else { return Ok(()) };
             let name = answer.lines().find_map(|line| line.strip_prefix("task: "));
-            let name = name.context("the answer does not say whose it is")?;
+            let name = name.context("the response does not name its task")?;
             let known = task.get_or_insert_with(|| name.to_owned());
             ensure!(known == name, "{name} answers in its place");
             heard();
@@ -135,35 +135,35 @@ impl Connection {
 
 /// Reads one answer by its declared length; `None` if it is no longer awaited.
 fn answer(stream: &mut impl Read, goes_on: impl Fn() -> bool) -> Result<Option<String>> {
-    let (began, mut bytes, mut piece) = (Instant::now(), Vec::new(), [0; 4096]);
+    let (started_at, mut bytes, mut chunk) = (Instant::now(), Vec::new(), [0; 4096]);
     loop {
         if let Some(text) = whole(&bytes)? {
             return Ok(Some(text));
         }
-        match stream.read(&mut piece) {
-            Ok(0) => bail!("it was ended"),
-            Ok(length) => bytes.extend(&piece[..length]),
+        match stream.read(&mut chunk) {
+            Ok(0) => bail!("connection closed by peer"),
+            Ok(length) => bytes.extend(&chunk[..length]),
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
                 if !goes_on() {
                     return Ok(None);
                 }
-                ensure!(began.elapsed() < PATIENCE, "no answer within {} s", PATIENCE.as_secs());
+                ensure!(started_at.elapsed() < PATIENCE, "no response within {} s", PATIENCE.as_secs());
             }
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            Err(error) => return Err(error).context("it broke off"),
+            Err(error) => return Err(error).context("cannot read the response"),
         }
     }
 }
 
 /// The body, once it has arrived completely.
 fn whole(bytes: &[u8]) -> Result<Option<String>> {
-    ensure!(bytes.len() <= ANSWER_MAX, "the answer has no end");
+    ensure!(bytes.len() <= RESPONSE_MAX, "the response is too large");
     let text = String::from_utf8_lossy(bytes);
     let Some((head, body)) = text.split_once("\r\n\r\n") else { return Ok(None) };
-    ensure!(head.starts_with("HTTP/1.1 200"), "it answers {}", head.lines().next().unwrap_or("nothing"));
+    ensure!(head.starts_with("HTTP/1.1 200"), "unexpected response: {}", head.lines().next().unwrap_or("nothing"));
     let mut fields = head.lines().filter_map(|line| line.split_once(':'));
     let length = fields.find(|(name, _)| name.eq_ignore_ascii_case("content-length"));
-    let length: usize = length.context("the answer does not say how long it is")?.1.trim().parse()?;
+    let length: usize = length.context("the response has no Content-Length")?.1.trim().parse()?;
     Ok((body.len() >= length).then(|| body.to_owned()))
 }
 
@@ -217,6 +217,6 @@ mod tests {
         assert_eq!(whole(&text.as_bytes()[..text.len() - 1]).unwrap(), None);
         assert!(whole(text.as_bytes()).unwrap().unwrap().ends_with("task: t1\n"));
         assert!(whole(b"HTTP/1.1 500 No\r\n\r\n").is_err() && whole(b"HTTP/1.1 200 OK\r\n\r\n").is_err());
-        assert!(whole(&vec![b'x'; ANSWER_MAX + 1]).is_err());
+        assert!(whole(&vec![b'x'; RESPONSE_MAX + 1]).is_err());
     }
 }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
-use super::requests::Aim;
+use super::requests::RequestPlan;
 
 /// The time after which a request has failed. By then a lost packet has been repeated even for the fourth
 /// time, which comes after three seconds.
@@ -90,7 +90,7 @@ impl Account {
             .wait_timeout_while(held(&self.open), bound, is_open)
             .unwrap_or_else(PoisonError::into_inner);
         let left = open.iter().filter(|(sent, _)| *sent <= at).count();
-        ensure!(left == 0, "{left} requests have neither an answer nor an error after {} s", bound.as_secs());
+        ensure!(left == 0, "{left} requests are still pending after {} s", bound.as_secs());
         Ok(())
     }
 
@@ -137,11 +137,11 @@ impl Stream {
             let (account, request) = (account.clone(), request.clone());
             thread::spawn(move || {
                 while !account.is_closed() {
-                    let began = Instant::now();
-                    let open = account.open(began - zero);
+                    let started_at = Instant::now();
+                    let open = account.open(started_at - zero);
                     let answer = request(open.key.1);
-                    let took = began.elapsed();
-                    let shot = Shot { at: began - zero, took, ok: answer.is_ok(), opened: None, port: 0 };
+                    let took = started_at.elapsed();
+                    let shot = Shot { at: started_at - zero, took, ok: answer.is_ok(), opened: None, port: 0 };
                     account.note(shot, answer.err().map(|error| format!("{error:#}")).as_deref());
                     drop(open);
                     thread::sleep(pace.saturating_sub(took));
@@ -153,7 +153,7 @@ impl Stream {
     }
 
     /// Starts requests over HTTP.
-    pub fn requests(zero: Instant, aim: Aim) -> Self {
+    pub fn requests(zero: Instant, aim: RequestPlan) -> Self {
         let account = Arc::new(Account::default());
         let kept = account.clone();
         Self { zero, account, threads: vec![thread::spawn(move || aim.shoot(zero, &kept))] }
@@ -226,8 +226,8 @@ pub fn get_path(address: IpAddr, port: u16, path: &str) -> Result<String> {
     write!(stream, "GET {path} HTTP/1.1\r\nHost: drill\r\nConnection: close\r\n\r\n")
         .context("cannot ask")?;
     let mut answer = String::new();
-    stream.take(1 << 20).read_to_string(&mut answer).context("the answer breaks off")?;
-    ensure!(answer.starts_with("HTTP/1.1 200"), "it answers {}", answer.lines().next().unwrap_or("nothing"));
+    stream.take(1 << 20).read_to_string(&mut answer).context("cannot read the response")?;
+    ensure!(answer.starts_with("HTTP/1.1 200"), "unexpected response: {}", answer.lines().next().unwrap_or("nothing"));
     Ok(answer)
 }
 

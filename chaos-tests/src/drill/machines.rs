@@ -1,4 +1,4 @@
-//! Drills on nodes, their links and their daemons.
+//! Drills for node, network and daemon failures.
 
 use std::collections::BTreeSet;
 use std::thread;
@@ -17,7 +17,7 @@ pub(super) fn expect_lead(scene: &Scene<'_>, chosen: &str) -> Result<()> {
     let leader = scene.leader()?;
     ensure!(
         leader == chosen,
-        "{chosen} led when the drill began, {leader} does now: this machine is too busy, run the drill again"
+        "the leader changed from {chosen} to {leader} during setup: this machine is too busy, run the drill again"
     );
     Ok(())
 }
@@ -47,10 +47,10 @@ pub fn power_off(scene: &mut Scene<'_>) -> Result<()> {
 /// Freezes the leader.
 pub fn leader_pause(scene: &mut Scene<'_>) -> Result<()> {
     // Longer than any lease, so that it wakes up as the leader of a past term.
-    const STILL: Duration = Duration::from_secs(3);
+    const FREEZE_DURATION: Duration = Duration::from_secs(3);
     let leader = scene.victims[0].clone();
     expect_lead(scene, &leader)?;
-    let since = scene.harm(&format!("{leader}, the leader, stands still"));
+    let since = scene.harm(&format!("{leader}, the leader, is frozen"));
     scene.site.lab()?.pause(&leader)?;
     let stands = scene
         .site
@@ -59,19 +59,19 @@ pub fn leader_pause(scene: &mut Scene<'_>) -> Result<()> {
         .nodes
         .iter()
         .any(|node| node.name == leader && node.power == Power::Paused);
-    scene.expect(stands, format!("{leader} does not stand still: the fault was not injected"));
+    scene.expect(stands, format!("{leader} is not frozen: the fault was not injected"));
     scene.writable(since, 1_000.0, 10_000.0)?;
     let successor = scene.leader()?;
-    scene.expect(successor != leader, format!("{leader} still leads although it stands still"));
-    thread::sleep(STILL.saturating_sub(scene.now() - since));
-    scene.note(&format!("{leader} goes on"));
+    scene.expect(successor != leader, format!("{leader} is still the leader although it is frozen"));
+    thread::sleep(FREEZE_DURATION.saturating_sub(scene.now() - since));
+    scene.note(&format!("{leader} resumes"));
     scene.site.lab()?.resume(&leader)?;
     // Reads through this manager are checked from its first moment on, so what it answers must be true.
     let site = scene.site;
-    scene.site.until(&format!("{leader} knows who leads"), LONG, || {
+    scene.site.until(&format!("{leader} learns of the new leader"), LONG, || {
         let _ = scene.read_through(&leader);
         let known = site.account(&leader)?.leader;
-        ensure!(known.as_ref().is_some_and(|known| *known != leader), "it says {known:?}");
+        ensure!(known.as_ref().is_some_and(|known| *known != leader), "it reports {known:?}");
         Ok(())
     })?;
     scene.read_through(&leader)?;
@@ -82,7 +82,7 @@ pub fn leader_pause(scene: &mut Scene<'_>) -> Result<()> {
 pub fn partition_one_way(scene: &mut Scene<'_>) -> Result<()> {
     let leader = scene.victims[0].clone();
     expect_lead(scene, &leader)?;
-    let since = scene.harm(&format!("{leader}, the leader, hears nobody and is heard"));
+    let since = scene.harm(&format!("{leader}, the leader, can send but not receive"));
     for node in scene.site.nodes()?.iter().filter(|node| **node != leader) {
         scene.site.lab()?.cut(node, &leader)?;
     }
@@ -95,20 +95,20 @@ pub fn partition_one_way(scene: &mut Scene<'_>) -> Result<()> {
 
 /// Cuts a worker off for a moment, several times.
 pub fn node_flap(scene: &mut Scene<'_>) -> Result<()> {
-    const SILENCE: Duration = Duration::from_millis(800);
+    const OUTAGE_DURATION: Duration = Duration::from_millis(800);
     let (worker, other) = (scene.victims[0].clone(), scene.steady[0].clone());
     let before = scene.site.tasks(&scene.askable, SERVICE)?;
     let mut longest = Duration::ZERO;
     for _ in 0..5 {
-        let since = scene.harm(&format!("{worker} falls silent"));
+        let since = scene.harm(&format!("{worker} becomes unreachable"));
         scene.site.lab()?.partition(&[vec![worker.clone()]])?;
         scene.expect_cut(&other, &worker)?;
-        thread::sleep(SILENCE.saturating_sub(scene.now() - since));
+        thread::sleep(OUTAGE_DURATION.saturating_sub(scene.now() - since));
         scene.site.lab()?.heal()?;
         longest = longest.max(scene.now() - since);
         let heard = scene.site.lab()?.node(&other).reaches(&worker, LONG)?;
-        scene.expect(heard, format!("{other} does not reach {worker} although the link is whole again"));
-        thread::sleep((SILENCE * 3).saturating_sub(scene.now() - since));
+        scene.expect(heard, format!("{other} cannot reach {worker} although the link was restored"));
+        thread::sleep((OUTAGE_DURATION * 3).saturating_sub(scene.now() - since));
     }
     let after = scene.site.tasks(&scene.askable, SERVICE)?;
     let moved = after.iter().filter(|task| !before.iter().any(|known| known.id == task.id)).count();
@@ -184,7 +184,7 @@ pub(super) fn wanted(scene: &Scene<'_>) -> Result<BTreeSet<String>> {
 
 /// Loses one packet in twenty on every link.
 pub fn packet_loss(scene: &mut Scene<'_>) -> Result<()> {
-    const WATCHED: Duration = Duration::from_secs(20);
+    const OBSERVATION_PERIOD: Duration = Duration::from_secs(20);
     let before = wanted(scene)?;
     let term = scene.site.account(&scene.manager()?)?.term;
     let nodes = scene.site.nodes()?;
@@ -193,10 +193,10 @@ pub fn packet_loss(scene: &mut Scene<'_>) -> Result<()> {
         .flat_map(|from| nodes.iter().filter(move |to| *to != from).map(move |to| (from.clone(), to.clone())))
         .collect();
     let known = scene.site.lab()?.carried()?;
-    let since = scene.harm("one packet in twenty is lost on every link");
+    let since = scene.harm("every link loses 5% of its packets");
     scene.site.lab()?.links(&pairs, Link { loss: 500, ..Link::default() })?;
     let mut given_up = 0;
-    while scene.now() - since < WATCHED {
+    while scene.now() - since < OBSERVATION_PERIOD {
         if let Ok(account) = scene.site.account(&scene.manager()?) {
             given_up += nodes.len().saturating_sub(account.ready.len());
         }
@@ -225,13 +225,13 @@ pub fn packet_loss(scene: &mut Scene<'_>) -> Result<()> {
 
 /// Cuts off most nodes, each by itself.
 pub fn mass_failure(scene: &mut Scene<'_>) -> Result<()> {
-    const WATCHED: Duration = Duration::from_secs(8);
-    ensure!(scene.site.nodes()?.len() >= 5, "clusters of fewer than five nodes have no brake");
+    const OBSERVATION_PERIOD: Duration = Duration::from_secs(8);
+    ensure!(scene.site.nodes()?.len() >= 5, "mass-failure protection needs at least five nodes");
     let (lost, before) = (scene.victims.clone(), wanted(scene)?);
-    let since = scene.harm(&format!("{} fall silent at once", lost.join(", ")));
+    let since = scene.harm(&format!("{} become unreachable at once", lost.join(", ")));
     let alone: Vec<Vec<String>> = lost.iter().map(|node| vec![node.clone()]).collect();
     scene.site.lab()?.partition(&alone)?;
-    thread::sleep(WATCHED.saturating_sub(scene.now() - since));
+    thread::sleep(OBSERVATION_PERIOD.saturating_sub(scene.now() - since));
     let ready = scene.site.account(&scene.manager()?)?.ready.len();
     scene.expect(
         ready <= scene.steady.len(),
@@ -239,7 +239,7 @@ pub fn mass_failure(scene: &mut Scene<'_>) -> Result<()> {
     );
     let moved = moved(scene, &before)?;
     scene.measure("tasks_replaced", moved as f64, "count", Some(0.0), Some(0.0));
-    scene.note("the links are joined");
+    scene.note("the links are restored");
     scene.site.lab()?.heal()?;
     scene.site.whole(LONG)?;
     scene.restarts(&[])
@@ -266,7 +266,7 @@ fn written_after(scene: &mut Scene<'_>, since: Duration) -> Result<()> {
         let shots = scene.shots("write").into_iter().filter(|shot| shot.ok && shot.at > since);
         shots.map(|shot| shot.at + shot.took).min()
     };
-    scene.site.until("a write is acknowledged", LONG, || first(scene).map(drop).context("none is"))?;
+    scene.site.until("a write is acknowledged", LONG, || first(scene).map(drop).context("no write has succeeded"))?;
     let took = first(scene).unwrap_or(since).saturating_sub(since);
     scene.measure_time("writable_after_start", took, 3_000.0, 30_000.0);
     scene.note(&format!("writable {took:.2?} later"));
@@ -277,7 +277,7 @@ fn written_after(scene: &mut Scene<'_>, since: Duration) -> Result<()> {
 pub fn quorum_loss(scene: &mut Scene<'_>) -> Result<()> {
     const WITHOUT: Duration = Duration::from_secs(6);
     let lost = scene.victims.clone();
-    let harmed = scene.harm(&format!("{} lose power, and the quorum with them", lost.join(" and ")));
+    let harmed = scene.harm(&format!("{} lose power, so the quorum is lost", lost.join(" and ")));
     for node in &lost {
         scene.site.lab()?.kill(node)?;
     }
@@ -300,9 +300,9 @@ fn each_daemon(scene: &mut Scene<'_>, words: &str, end: fn(&Scene<'_>, &str) -> 
         scene.harm(&format!("the daemon of {node} {words}"));
         end(scene, &node)?;
         scene.site.lab()?.daemon_start(&node)?;
-        let began = Instant::now();
+        let started_at = Instant::now();
         scene.site.whole(LONG)?;
-        slowest = slowest.max(began.elapsed());
+        slowest = slowest.max(started_at.elapsed());
     }
     scene.measure_time("whole_after", slowest, 2_000.0, 30_000.0);
     scene.restarts(&[])

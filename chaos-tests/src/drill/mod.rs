@@ -1,8 +1,7 @@
-//! Drills: each states a promise, puts load on a cluster, does harm, measures, repairs, and checks that the
-//! cluster recovers, that no acknowledged write was lost and that nothing is left over.
+//! Drills: each states a guarantee, puts a cluster under load, injects a fault, measures, repairs, and checks that
+//! the cluster recovers, that no acknowledged write was lost and that nothing leaked.
 //!
-//! A drill without load proves nothing: load must flow before the fault and again after it, or the drill
-//! fails.
+//! A drill without load proves nothing, so it fails unless requests succeed both before and after the fault.
 
 mod catalogue;
 mod clocks;
@@ -87,7 +86,7 @@ pub struct Load {
 }
 
 /// The load of most drills.
-const USUAL: Load = Load {
+const DEFAULT_LOAD: Load = Load {
     replicas: 6,
     // A program that has just started may not listen yet.
     options: "--ready-tcp 80",

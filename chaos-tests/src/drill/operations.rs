@@ -1,5 +1,5 @@
-//! The ordinary operations of a cluster, one after the other, while a manager is in trouble again and again. When
-//! all has said that it is done, each container must have its files. Then that manager is lost, and writes must go on.
+//! Runs routine operations in sequence while one manager fails repeatedly. Once all have completed, each container
+//! must have its secrets and configs. Then that manager is powered off, and writes must continue.
 
 use std::fs;
 use std::thread;
@@ -45,8 +45,8 @@ impl std::fmt::Display for Operation {
         match self {
             Self::Rotate => f.write_str("the root certificate is rotated"),
             Self::Restart(nodes) => write!(f, "the daemons of {} are restarted", nodes.join(", ")),
-            Self::PromoteForAWhile(node) => write!(f, "{node} becomes a manager for a while"),
-            Self::DemoteForAWhile(node) => write!(f, "{node} is no manager for a while"),
+            Self::PromoteForAWhile(node) => write!(f, "{node} is temporarily promoted"),
+            Self::DemoteForAWhile(node) => write!(f, "{node} is temporarily demoted"),
             Self::Service(node) => write!(f, "{node} is drained, switched off and on, and activated"),
             Self::Backup => f.write_str("a backup is made"),
             Self::Guest => f.write_str("a machine joins and leaves"),
@@ -73,7 +73,7 @@ fn course(scene: &mut Scene<'_>) -> Result<()> {
     let (site, victim) = (scene.site, scene.victims[0].clone());
     let mut left = draw(scene, &victim)?;
     let mut files = Vec::<File>::new();
-    let began = scene.now();
+    let started_at = scene.now();
     while let Some(operation) = left.pop() {
         let fault = (scene.chance(2) == 0).then(|| FAULTS[scene.chance(FAULTS.len())]);
         let before = Duration::from_millis(scene.chance(1_500) as u64);
@@ -81,14 +81,14 @@ fn course(scene: &mut Scene<'_>) -> Result<()> {
         let managers = scene.askable.clone();
         scene.harm(&operation.to_string());
         thread::scope(|scope| {
-            let done = scope.spawn(|| operation.carry_out(site, &managers));
+            let done = scope.spawn(|| operation.execute(site, &managers));
             let troubled = match fault {
                 Some(fault) => {
                     thread::sleep(before);
                     scene.harm(&format!("{victim} {}", fault.words()));
-                    let befallen = fault.befall(scene, &victim);
+                    let befallen = fault.inject(scene, &victim);
                     thread::sleep(lasting);
-                    scene.note(&format!("{victim} is well again"));
+                    scene.note(&format!("{victim} has recovered"));
                     befallen.and_then(|()| undo(fault, site, &victim))
                 }
                 None => Ok(()),
@@ -100,7 +100,7 @@ fn course(scene: &mut Scene<'_>) -> Result<()> {
         site.whole(LONG).with_context(|| format!("after this: {operation}"))?;
         files.extend(operation.files());
     }
-    let took = scene.now() - began;
+    let took = scene.now() - started_at;
     scene.measure("operations_done_after", took.as_secs_f64() * 1e3, "ms", None, None);
     let managers = scene.askable.clone();
     deployments::hold(site, &managers, &files).context("after all operations")?;
@@ -169,7 +169,7 @@ fn undo(fault: Fault, site: Site<'_>, node: &str) -> Result<()> {
 impl Operation {
     /// Does it, by the commands that people type, and returns when they have said that it is done. What is refused for the
     /// moment, as there is no leader, is asked for again.
-    fn carry_out(&self, site: Site<'_>, managers: &[String]) -> Result<()> {
+    fn execute(&self, site: Site<'_>, managers: &[String]) -> Result<()> {
         let insist = |words: &[&str]| {
             let mut turn = managers.iter().cycle();
             site.until(&format!("`rswarm {}` succeeds", words.join(" ")), LONG, || {
@@ -197,7 +197,7 @@ impl Operation {
             }
             Self::Service(node) => {
                 insist(&["node", "update", "--availability", "drain", node])?;
-                site.until(&format!("{node} is empty"), LONG, || {
+                site.until(&format!("{node} is drained"), LONG, || {
                     let words = ["node", "ps", node, "--filter", "desired-state=running", "-q"];
                     let left = site.ask_any(managers, &words)?;
                     ensure!(left.trim().is_empty(), "it has {} tasks", left.lines().count());
@@ -209,7 +209,7 @@ impl Operation {
             }
             Self::Backup => {
                 let file = site.lab()?.directory().join("drill.backup");
-                insist(&["backup", "--output", file.to_str().context("the lab lies in an odd place")?])?;
+                insist(&["backup", "--output", file.to_str().context("the lab's path is not valid UTF-8")?])?;
                 fs::remove_file(&file).with_context(|| format!("there is no {}", file.display()))
             }
             Self::Guest => guest(site, managers),
@@ -235,14 +235,14 @@ fn is_ready(site: Site<'_>, managers: &[String], node: &str) -> Result<()> {
         ensure!(!manages || site.account(node)?.leader.is_some(), "it knows no leader");
         let words = ["node", "ls", "--filter", "status=ready", "--format", "{{.Hostname}}"];
         let ready = site.ask_any(managers, &words)?;
-        ensure!(ready.lines().any(|name| name == node), "ready are {ready:?}");
+        ensure!(ready.lines().any(|name| name == node), "ready nodes: {ready:?}");
         Ok(())
     })
 }
 
 /// Waits until a node has a vote, or none.
 fn votes(site: Site<'_>, managers: &[String], node: &str, wanted: bool) -> Result<()> {
-    site.until(&format!("{node} {}", if wanted { "has a vote" } else { "has no vote" }), LONG, || {
+    site.until(&format!("{node} {}", if wanted { "is a voter" } else { "is not a voter" }), LONG, || {
         let printed = site.ask_any(managers, &["status", "--format", "json"])?;
         let status: serde_json::Value = serde_json::from_str(&printed).context("status is not JSON")?;
         let all = status["Managers"].as_array().cloned().unwrap_or_default();
@@ -269,7 +269,7 @@ fn guest(site: Site<'_>, managers: &[String]) -> Result<()> {
     });
     let visited = visited.and_then(|()| is_ready(site, managers, name));
     let gone = site.act(name, &["leave", "--force"]).map(drop).and_then(|()| {
-        site.until(&format!("{name} is no node any more"), LONG, || {
+        site.until(&format!("{name} is removed from the cluster"), LONG, || {
             let known = site.ask_any(managers, &["node", "ls", "--format", "{{.Hostname}}"])?;
             if known.lines().any(|node| node == name) {
                 site.act(&managers[0], &["node", "rm", "--force", name])?;

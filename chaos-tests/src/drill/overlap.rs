@@ -1,4 +1,4 @@
-//! A drill on two faults at once, on two nodes: a failing machine seldom waits until the others are repaired.
+//! A drill with simultaneous faults on two nodes, because real failures often overlap.
 
 use std::thread;
 use std::time::Duration;
@@ -40,9 +40,9 @@ impl Fault {
             Self::PowerOff => "loses power",
             Self::StandStill => "stands still",
             Self::CutOff => "is cut off",
-            Self::Deaf => "is heard and hears nobody",
-            Self::BadLinks => "loses one packet in ten, and the others come late",
-            Self::SlowDisk => "has a disk that takes two writes a second",
+            Self::Deaf => "can send but not receive",
+            Self::BadLinks => "has 10% packet loss and added latency",
+            Self::SlowDisk => "has a disk limited to two writes per second",
             Self::WrongClock => "has a clock that is 40 minutes ahead",
         }
     }
@@ -55,7 +55,7 @@ impl Fault {
         }
     }
 
-    pub(super) fn befall(self, scene: &Scene<'_>, node: &str) -> Result<()> {
+    pub(super) fn inject(self, scene: &Scene<'_>, node: &str) -> Result<()> {
         let lab = scene.site.lab()?;
         let others = || -> Result<Vec<String>> {
             Ok(scene.site.nodes()?.into_iter().filter(|other| other != node).collect())
@@ -93,7 +93,7 @@ pub fn overlapping_faults(scene: &mut Scene<'_>) -> Result<()> {
     for node in &victims {
         let fault = Fault::ALL[scene.chance(Fault::ALL.len())];
         scene.harm(&format!("{node} {}", fault.words()));
-        fault.befall(scene, node)?;
+        fault.inject(scene, node)?;
         harmed += usize::from(managers.contains(node));
         silent += usize::from(fault.silences() && managers.contains(node));
     }

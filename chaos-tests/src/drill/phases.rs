@@ -1,4 +1,4 @@
-//! The phases of every drill: load, calm, harm, repair, rest, and the checks.
+//! The phases of every drill: load, baseline, fault, repair, recovery and checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -15,7 +15,7 @@ use rswarm_netoverlay::device::{conntrack::Conntrack, netns::Netns};
 use super::history::History;
 use super::lasting_connections::{self, LastingConnections};
 use super::load::{self, Shot, Stream, held};
-use super::requests::{Aim, SourceNetwork, Targets};
+use super::requests::{RequestPlan, SourceNetwork, Targets};
 use super::result::{self, Line, Mark, Report, Sample, Verdict, millis};
 use super::site::{Ground, Site, Task};
 use super::{Drill, Load};
@@ -35,23 +35,23 @@ const GATEWAY: u16 = 80;
 const WRITES: &str = "drill-kept-";
 
 /// The number of successes that prove that load flows.
-const FLOWING: usize = 10;
+const SUCCESSES_MIN: usize = 10;
 /// Time for these.
-const FLOW_PATIENCE: Duration = Duration::from_secs(30);
+const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for a repaired cluster to recover completely.
-const REST: Duration = Duration::from_secs(90);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long load flows undisturbed before the harm, and after the repair.
-const CALM: Duration = Duration::from_secs(2);
+const BASELINE_DURATION: Duration = Duration::from_secs(2);
 /// Writes are watched for at least this long after the harm.
-const AFTERMATH: Duration = Duration::from_secs(4);
+const POST_FAULT_PERIOD: Duration = Duration::from_secs(4);
 /// No round begins later than this: written names stay, so each read is more work than the last.
 const LONG: Duration = Duration::from_secs(300);
 /// The time after which a write or a read has failed.
-const CALL: Duration = Duration::from_secs(2);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between two reads.
 const READ_PAUSE: Duration = Duration::from_millis(150);
 /// The interval between samples of the cluster.
-const SAMPLE: Duration = Duration::from_millis(250);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The state of a drill, on which its steps act.
 pub struct Scene<'a> {
@@ -81,13 +81,13 @@ pub struct Scene<'a> {
     connections: Option<LastingConnections>,
     /// The containers of the service before the harm: task, and first process.
     before: BTreeMap<String, i32>,
-    aims: Aims,
+    aims: LoadTargets,
     round: u32,
 }
 
 /// The targets of the load. They change with the harmed nodes in each round.
 #[derive(Clone, Default)]
-struct Aims {
+struct LoadTargets {
     published: Targets,
     gateways: Targets,
     writers: Arc<Mutex<Vec<Caller>>>,
@@ -132,7 +132,7 @@ pub(super) fn run(
         streams: BTreeMap::new(),
         connections: None,
         before: BTreeMap::new(),
-        aims: Aims::default(),
+        aims: LoadTargets::default(),
         round: 0,
     };
     let samples = Arc::new(Mutex::new(Vec::new()));
@@ -143,9 +143,9 @@ pub(super) fn run(
     scene.site.stop = &NEVER;
     scene.end_load();
     if !scene.askable.is_empty()
-        && let Err(error) = scene.clear_away()
+        && let Err(error) = scene.clean_up()
     {
-        scene.wrong.push(format!("cannot clear away: {error:#}"));
+        scene.wrong.push(format!("cannot clean up: {error:#}"));
     }
     let samples = std::mem::take(&mut *held(&samples));
     scene.report(drill, samples)
@@ -155,28 +155,28 @@ impl Scene<'_> {
     fn play(&mut self, drill: &Drill, rounds: u32, samples: &Arc<Mutex<Vec<Sample>>>) -> Result<()> {
         let seen_into = match self.site.ground {
             Ground::Lab(lab) => !lab.backend()?.is_vm(),
-            Ground::Cluster(_) if !drill.for_clusters => bail!("it harms nodes, and is for labs only"),
+            Ground::Cluster(_) if !drill.for_clusters => bail!("this drill disrupts nodes, so it runs only on labs"),
             Ground::Cluster(_) => false,
         };
         if let Some(why) = drill.needs_namespaces.filter(|_| !seen_into) {
-            bail!("it cannot be carried out on nodes with a kernel of their own: {why}");
+            bail!("this drill cannot run on VM nodes: {why}");
         }
-        self.site.whole(REST).context("before the drill")?;
+        self.site.whole(RECOVERY_TIMEOUT).context("before the drill")?;
         let (nodes, managers) = (self.site.nodes()?.len(), self.site.managers()?.len());
         ensure!(
             !seen_into || (nodes >= usize::from(drill.nodes) && managers >= usize::from(drill.managers)),
-            "the drill wants {} nodes with {} managers, the lab has {nodes} with {managers}",
+            "the drill needs {} nodes with {} managers, but the lab has {nodes} with {managers}",
             drill.nodes,
             drill.managers,
         );
         self.choose(drill)?;
-        self.furnish(seen_into)?;
+        self.set_up(seen_into)?;
         let stop = Arc::new(AtomicBool::new(false));
         thread::scope(|scope| {
             let (site, askable, zero) = (self.site, self.aims.askable.clone(), self.zero);
             let (kept, ended) = (samples.clone(), stop.clone());
             scope.spawn(move || watch(site, &askable, zero, &kept, &ended));
-            let done = self.break_and_mend(drill, rounds);
+            let done = self.inject_and_repair(drill, rounds);
             stop.store(true, Ordering::Relaxed);
             done
         })?;
@@ -210,24 +210,24 @@ impl Scene<'_> {
 
     /// Makes the services, and starts the load. Without access to containers, there are no requests from
     /// inside.
-    fn furnish(&mut self, inside: bool) -> Result<()> {
+    fn set_up(&mut self, inside: bool) -> Result<()> {
         let manager = self.manager()?;
         let site = self.site;
         let Load { replicas, options, network, .. } = self.load;
         site.act_line(&manager, &format!("network create --driver overlay {network} {NETWORK}"))?;
         let options = format!("--replicas {replicas} --publish {PORT}:80 --network {NETWORK} {options}");
         site.act_line(&manager, &format!("service create --detach --name {SERVICE} {options} rswarm/demo"))?;
-        let tasks = site.runs(&self.askable, SERVICE, self.load.replicas, REST)?;
+        let tasks = site.runs(&self.askable, SERVICE, self.load.replicas, RECOVERY_TIMEOUT)?;
         self.before = self.containers_of(&tasks)?;
 
-        let (zero, patience) = (self.zero, load::REQUEST * site.pace);
-        let rate = |usual: u32| (usual / site.pace).max(1);
+        let (zero, timeout) = (self.zero, load::REQUEST * site.pace);
+        let rate = |default: u32| (default / site.pace).max(1);
         let (targets, published) = (self.aims.published.clone(), rate(self.load.published));
-        let published = Stream::requests(zero, Aim { targets, place: None, rate: published, patience });
+        let published = Stream::requests(zero, RequestPlan { targets, place: None, rate: published, patience: timeout });
         self.streams.insert("published port", published);
         if self.load.gateways > 0 {
             let (targets, rate) = (self.aims.gateways.clone(), rate(self.load.gateways));
-            let gateways = Stream::requests(zero, Aim { targets, place: None, rate, patience });
+            let gateways = Stream::requests(zero, RequestPlan { targets, place: None, rate, patience: timeout });
             self.streams.insert("gateways", gateways);
         }
         if inside {
@@ -236,7 +236,7 @@ impl Scene<'_> {
             self.connections = Some(LastingConnections::start(zero, &self.aims.probe, target));
             let targets = Arc::new(Mutex::new(vec![target]));
             let (place, rate) = (Some(self.aims.probe.clone()), rate(self.load.virtual_ip));
-            let virtual_ip = Stream::requests(zero, Aim { targets, place, rate, patience });
+            let virtual_ip = Stream::requests(zero, RequestPlan { targets, place, rate, patience: timeout });
             self.streams.insert("virtual IP", virtual_ip);
         }
         self.write_and_read()
@@ -253,7 +253,7 @@ impl Scene<'_> {
             let rest = ["--network", NETWORK, "rswarm/demo"];
             site.act(&self.manager()?, &[&words[..], &rest].concat())?;
         }
-        let tasks = site.runs(&self.askable, &name, 1, REST)?;
+        let tasks = site.runs(&self.askable, &name, 1, RECOVERY_TIMEOUT)?;
         let process = self.containers_of(&tasks)?.into_values().next().context("the probe has no process")?;
         let inside = Netns::open(Path::new(&format!("/proc/{process}/ns/net")))?;
         *held(&self.aims.probe) = Some(inside);
@@ -266,7 +266,7 @@ impl Scene<'_> {
         let all = site.managers()?;
         let readers = all.iter().map(|node| site.caller(node)).collect::<Result<Vec<Caller>>>()?;
         let (history, run) = (self.history.clone(), millis(self.zero.elapsed()));
-        let (patience, pause) = (CALL * site.pace, self.load.write_pause * site.pace);
+        let (timeout, pause) = (CALL_TIMEOUT * site.pace, self.load.write_pause * site.pace);
         let writes = Stream::start(self.zero, 2, pause, move |number| {
             let name = format!("{WRITES}{run}-{number}");
             let words = ["service", "create", "--detach", "--name", &name, "--replicas", "0", "rswarm/demo"];
@@ -274,21 +274,21 @@ impl Scene<'_> {
                 let writers = held(&writers);
                 writers[number as usize % writers.len()].clone()
             };
-            history.write(&name, || caller.call(&words, patience)?.ok().map(drop))
+            history.write(&name, || caller.call(&words, timeout)?.ok().map(drop))
         });
         let history = self.history.clone();
         let reads = Stream::start(self.zero, 1, READ_PAUSE * site.pace, move |number| {
             let caller = &readers[number as usize % readers.len()];
             let words = ["service", "ls", "--format", "{{.Name}}"];
-            history.read(|| written(&caller.call(&words, patience)?.ok()?))
+            history.read(|| written(&caller.call(&words, timeout)?.ok()?))
         });
         self.streams.insert("write", writes);
         self.streams.insert("read", reads);
         Ok(())
     }
 
-    fn break_and_mend(&mut self, drill: &Drill, rounds: u32) -> Result<()> {
-        self.all_flow("before the harm")?;
+    fn inject_and_repair(&mut self, drill: &Drill, rounds: u32) -> Result<()> {
+        self.all_flow("before the fault")?;
         self.note("load flows");
         while self.round < rounds && (self.round == 0 || self.now() < LONG * self.site.pace) {
             ensure!(!self.site.stop.load(Ordering::Relaxed), "interrupted");
@@ -300,10 +300,10 @@ impl Scene<'_> {
                 }
             }
             self.round += 1;
-            thread::sleep(CALM);
+            thread::sleep(BASELINE_DURATION);
             self.one_round(drill).with_context(|| format!("round {}", self.round))?;
         }
-        thread::sleep(CALM);
+        thread::sleep(BASELINE_DURATION);
         self.end_load();
         Ok(())
     }
@@ -314,9 +314,9 @@ impl Scene<'_> {
     }
 
     fn all_flow(&self, when: &str) -> Result<()> {
-        let bound = FLOW_PATIENCE * self.site.pace;
+        let bound = LOAD_TIMEOUT * self.site.pace;
         let each = |(name, stream): (&&str, &Stream)| {
-            stream.flows(FLOWING, bound).with_context(|| format!("{name}, {when}"))
+            stream.flows(SUCCESSES_MIN, bound).with_context(|| format!("{name}, {when}"))
         };
         self.streams.iter().try_for_each(each)
     }
@@ -325,21 +325,21 @@ impl Scene<'_> {
         let since = self.now();
         let harmed = (drill.act)(self);
         self.note("mending");
-        self.site.mend().context("cannot mend the lab")?;
+        self.site.mend().context("cannot repair the lab")?;
         harmed?;
-        let began = Instant::now();
-        self.site.whole(REST).context("after the mending")?;
-        self.site.is_not_updated(&self.askable, SERVICE, REST).context("after the mending")?;
-        let tasks = self.site.runs(&self.askable, SERVICE, self.load.replicas, REST);
-        let tasks = tasks.context("after the mending")?;
+        let started_at = Instant::now();
+        self.site.whole(RECOVERY_TIMEOUT).context("after the repair")?;
+        self.site.is_not_updated(&self.askable, SERVICE, RECOVERY_TIMEOUT).context("after the repair")?;
+        let tasks = self.site.runs(&self.askable, SERVICE, self.load.replicas, RECOVERY_TIMEOUT);
+        let tasks = tasks.context("after the repair")?;
         let now = self.containers_of(&tasks)?;
         let before = std::mem::replace(&mut self.before, now);
         if self.streams.contains_key("virtual IP") {
             self.find_probe()?;
         }
-        self.measure("whole_again", began.elapsed().as_secs_f64() * 1e3, "ms", None, None);
+        self.measure("whole_again", started_at.elapsed().as_secs_f64() * 1e3, "ms", None, None);
         self.note("whole again");
-        self.all_flow("after the mending")?;
+        self.all_flow("after the repair")?;
         // A silent node is given up soon, so that clients reach other tasks.
         let spared = tasks.iter().filter(|task| !self.victims.contains(&task.node)).map(|task| &task.id);
         let spared: BTreeSet<&String> = spared
@@ -354,10 +354,10 @@ impl Scene<'_> {
         // Packets sent while a link was cut are repeated at growing intervals.
         let mended = self.now();
         self.site.until(
-            "all conversations go on, or begin anew",
+            "all long-lived connections resume or reconnect",
             lasting_connections::PATIENCE * 2,
             || {
-                ensure!(talks.are_heard(mended), "some are silent");
+                ensure!(talks.all_responded(mended), "some have received no response");
                 Ok(())
             },
         )?;
@@ -365,7 +365,7 @@ impl Scene<'_> {
         self.measure("conversations_cut", cuts.len() as f64, "count", Some(0.0), None);
         for cut in cuts {
             let at = cut.at.as_secs_f64();
-            self.note(&format!("a conversation with {} ended at {at:.1} s: {}", cut.task, cut.why));
+            self.note(&format!("a long-lived connection to {} closed at {at:.1} s: {}", cut.task, cut.why));
         }
         Ok(())
     }
@@ -386,7 +386,7 @@ impl Scene<'_> {
         let listed = self.site.ask_any(&self.askable, &["service", "ls", "--format", "{{.Name}}"])?;
         let (site, askable) = (self.site, self.askable.clone());
         let services: Vec<&str> = listed.lines().filter(|name| !name.starts_with(WRITES)).collect();
-        let left = site.until("no container is left that nobody wants", Duration::from_secs(20), || {
+        let left = site.until("no orphaned containers remain", Duration::from_secs(20), || {
             let there: BTreeSet<String> = site.containers()?.into_keys().collect();
             let mut wanted = BTreeSet::new();
             for service in &services {
@@ -400,14 +400,14 @@ impl Scene<'_> {
         left.map_err(|error| anyhow!("left over: {error:#}"))
     }
 
-    fn clear_away(&mut self) -> Result<()> {
+    fn clean_up(&mut self) -> Result<()> {
         self.site.mend()?;
-        self.site.whole(REST)?;
+        self.site.whole(RECOVERY_TIMEOUT)?;
         self.remove(|_| false)?;
         let (site, manager) = (self.site, self.manager()?);
         let networks = site.ask(&manager, &["network", "ls", "--format", "{{.Name}}"])?;
         if networks.lines().any(|name| name == NETWORK) {
-            site.until("the network is removed", REST, || {
+            site.until("the network is removed", RECOVERY_TIMEOUT, || {
                 site.act(&manager, &["network", "rm", NETWORK]).map(drop)
             })?;
         }
@@ -554,8 +554,8 @@ impl Scene<'_> {
             Ok(())
         })?;
         // A fault may take a moment to show, and there may be a second pause.
-        thread::sleep((AFTERMATH * self.site.pace).saturating_sub(self.zero.elapsed() - since));
-        stream.flows(FLOWING, FLOW_PATIENCE * self.site.pace)?;
+        thread::sleep((POST_FAULT_PERIOD * self.site.pace).saturating_sub(self.zero.elapsed() - since));
+        stream.flows(SUCCESSES_MIN, LOAD_TIMEOUT * self.site.pace)?;
         let gap = load::gap(&stream.shots(), since);
         self.measure_time("writable_after", gap, target, limit);
         self.note(&format!("writable again after {gap:.2?}"));
@@ -589,8 +589,8 @@ impl Scene<'_> {
     /// Waits until so many requests sent from now on have succeeded, by each path.
     pub fn flows(&self, count: usize) -> Result<()> {
         for (name, stream) in &self.streams {
-            let flows = stream.flows(count, FLOW_PATIENCE * self.site.pace);
-            flows.with_context(|| format!("{name}, under the harm"))?;
+            let flows = stream.flows(count, LOAD_TIMEOUT * self.site.pace);
+            flows.with_context(|| format!("{name}, during the fault"))?;
         }
         Ok(())
     }
@@ -730,7 +730,7 @@ impl Scene<'_> {
 }
 
 fn written(printed: &str) -> Result<BTreeSet<String>> {
-    ensure!(printed.lines().next().is_some(), "an empty list of services, where there are some");
+    ensure!(printed.lines().next().is_some(), "the service list is unexpectedly empty");
     Ok(printed.lines().filter(|name| name.starts_with(WRITES)).map(String::from).collect())
 }
 
@@ -757,6 +757,6 @@ fn watch(
             let sample = Sample { at_ms: millis(at), term, tasks: on };
             held(samples).push(sample);
         }
-        thread::sleep(SAMPLE * site.pace);
+        thread::sleep(SAMPLE_INTERVAL * site.pace);
     }
 }

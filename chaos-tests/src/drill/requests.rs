@@ -1,6 +1,5 @@
-//! Requests over HTTP at a steady rate, answered or not: a client that sends the next request only after an
-//! answer sends the fewest when the cluster is at its worst. Each request has a connection of its own, and its
-//! result is recorded.
+//! Open-loop HTTP load at a steady rate. A closed-loop client would send the fewest requests when the cluster is at
+//! its worst (coordinated omission). Each request uses its own connection, and its result is recorded.
 
 use std::cell::Cell;
 use std::io::{self, ErrorKind};
@@ -21,10 +20,10 @@ use super::load::{Account, Shot};
 /// The most requests that are open at a time.
 const OPEN_MAX: usize = 2000;
 /// The interval between checks whether requests are to come from another network.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The pause after a network could not be entered.
-const AGAIN: Duration = Duration::from_millis(100);
-const ANSWER_MAX: u64 = 1 << 20;
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+const RESPONSE_MAX: u64 = 1 << 20;
 
 /// The network from which requests are sent; it may change in the meantime.
 pub type SourceNetwork = Arc<Mutex<Option<Netns>>>;
@@ -33,7 +32,7 @@ pub type Targets = Arc<Mutex<Vec<SocketAddr>>>;
 
 /// The targets, source and rate of requests.
 #[derive(Debug, Clone)]
-pub struct Aim {
+pub struct RequestPlan {
     /// Asked in turn.
     pub targets: Targets,
     /// The network to send from; `None` is this machine's.
@@ -44,13 +43,13 @@ pub struct Aim {
     pub patience: Duration,
 }
 
-impl Aim {
+impl RequestPlan {
     /// Sends requests until the account is closed.
     pub fn shoot(&self, zero: Instant, account: &Arc<Account>) {
         while !account.is_closed() {
             let place = self.place();
             let done = match &place {
-                _ if self.target(0).is_none() => Err("there is nothing to ask".to_owned()),
+                _ if self.target(0).is_none() => Err("there is no target".to_owned()),
                 Ok(None) => self.volley(zero, account, None),
                 Ok(Some(inside)) => {
                     let shot = inside.run(|| self.volley(zero, account, Some(inside)));
@@ -61,7 +60,7 @@ impl Aim {
             if let Err(why) = done {
                 let at = zero.elapsed();
                 account.note(Shot { at, took: Duration::ZERO, ok: false, opened: None, port: 0 }, Some(&why));
-                std::thread::sleep(AGAIN);
+                std::thread::sleep(RETRY_DELAY);
             }
         }
     }
@@ -91,7 +90,7 @@ impl Aim {
                 if account.is_closed() {
                     break;
                 }
-                if looked.elapsed() > LOOK {
+                if looked.elapsed() > POLL_INTERVAL {
                     looked = Instant::now();
                     let same = match (from, self.place()) {
                         (Some(from), Ok(Some(now))) => from.is_same(&now),
@@ -107,9 +106,9 @@ impl Aim {
                     continue;
                 }
                 open.set(open.get() + 1);
-                let (account, open, patience) = (account.clone(), open.clone(), self.patience);
+                let (account, open, timeout) = (account.clone(), open.clone(), self.patience);
                 tokio::task::spawn_local(async move {
-                    one(zero, target, patience, &account).await;
+                    one(zero, target, timeout, &account).await;
                     open.set(open.get() - 1);
                 });
             }
@@ -127,24 +126,24 @@ async fn one(zero: Instant, target: SocketAddr, patience: Duration, account: &Ar
     let _open = account.open(at);
     let (mut opened, mut port) = (None, 0);
     let answer = async {
-        let mut stream = TcpStream::connect(target).await.map_err(told).context("cannot connect")?;
+        let mut stream = TcpStream::connect(target).await.map_err(describe_error).context("cannot connect")?;
         port = stream.local_addr()?.port();
         opened = Some(zero.elapsed());
         stream
             .write_all(b"GET / HTTP/1.1\r\nHost: drill\r\nConnection: close\r\n\r\n")
             .await
-            .map_err(told)
+            .map_err(describe_error)
             .context("cannot ask")?;
         let mut answer = Vec::new();
-        let read = stream.take(ANSWER_MAX).read_to_end(&mut answer).await;
-        read.map_err(told).context("the answer breaks off")?;
+        let read = stream.take(RESPONSE_MAX).read_to_end(&mut answer).await;
+        read.map_err(describe_error).context("cannot read the response")?;
         let first = answer.split(|byte| *byte == b'\r').next().unwrap_or_default();
-        ensure!(first.starts_with(b"HTTP/1.1 200"), "the answer is {:?}", String::from_utf8_lossy(first));
+        ensure!(first.starts_with(b"HTTP/1.1 200"), "unexpected response: {:?}", String::from_utf8_lossy(first));
         anyhow::Ok(())
     };
     let answer = match timeout(patience, answer).await {
         Ok(answer) => answer.map_err(|error| format!("{error:#}")),
-        Err(_) => Err(format!("no answer within {} s", patience.as_secs())),
+        Err(_) => Err(format!("no response within {} s", patience.as_secs())),
     };
     let took = zero.elapsed() - at;
     let why = answer.err().map(|why| if opened.is_some() { why } else { format!("not connected: {why}") });
@@ -152,7 +151,7 @@ async fn one(zero: Instant, target: SocketAddr, patience: Duration, account: &Ar
 }
 
 /// The error without the addresses in it, so that equal errors have equal texts.
-fn told(error: io::Error) -> anyhow::Error {
+fn describe_error(error: io::Error) -> anyhow::Error {
     match error.kind() {
         ErrorKind::ConnectionRefused => anyhow::anyhow!("refused"),
         ErrorKind::ConnectionReset => anyhow::anyhow!("reset"),
@@ -170,7 +169,7 @@ mod tests {
     #[test]
     fn the_rate_is_kept_without_answers_and_results_are_distinguished() {
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-        let aim = |listener: &TcpListener, rate| Aim {
+        let aim = |listener: &TcpListener, rate| RequestPlan {
             targets: Arc::new(Mutex::new(vec![listener.local_addr().unwrap()])),
             place: None,
             rate,

@@ -1,4 +1,4 @@
-//! The results of a drill: lines for programs, a verdict for people, and the course of events for charts.
+//! The results of a drill: JSON lines, a human-readable verdict, and a timeline for charts.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -64,7 +64,7 @@ pub enum Verdict {
 
 /// The whole result of a drill.
 #[derive(Debug, Clone, Serialize)]
-#[allow(missing_docs, reason = "the names and types say it")]
+#[allow(missing_docs, reason = "the fields are self-explanatory")]
 pub struct Report {
     pub drill: &'static str,
     pub promise: &'static str,

@@ -1,4 +1,4 @@
-//! A drill on the rotation of the root certificate under load.
+//! A drill that rotates the root certificate under load.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -7,24 +7,24 @@ use super::machines::{LONG, expect_lead};
 use super::phases::Scene;
 
 /// The longest time that a command waits for the end of a rotation.
-const PATIENCE: &str = "60s";
+const ROTATION_TIMEOUT: &str = "60s";
 
 /// Rotates the root twice: once with all nodes ready, and once with a node off while the leader's daemon is
 /// killed.
 pub fn ca_rotation(scene: &mut Scene<'_>) -> Result<()> {
     let [leader, worker] = <[String; 2]>::try_from(scene.victims.clone())
-        .map_err(|victims| anyhow::anyhow!("two nodes are to be harmed, not {}", victims.len()))?;
+        .map_err(|victims| anyhow::anyhow!("expected two target nodes, not {}", victims.len()))?;
     expect_lead(scene, &leader)?;
     let (site, manager) = (scene.site, scene.manager()?);
     let first = root_of(scene, &manager)?;
     let since = scene.harm("the root certificate is rotated");
-    let second = site.act(&manager, &["ca", "--rotate", "--quiet", "--timeout", PATIENCE])?;
+    let second = site.act(&manager, &["ca", "--rotate", "--quiet", "--timeout", ROTATION_TIMEOUT])?;
     let took = scene.now() - since;
     scene.measure_time("rotated_after", took, 30_000.0, 60_000.0);
     scene.note(&format!("all nodes have certificates of {} after {took:.2?}", second.trim()));
     let now = root_of(scene, &manager)?;
-    scene.expect(now != first, "the root certificate is the one it was");
-    scene.expect(site.identities("ca_pem")?.values().all(|root| *root == now), "a node names another root");
+    scene.expect(now != first, "the root certificate did not change");
+    scene.expect(site.identities("ca_pem")?.values().all(|root| *root == now), "a node has a different root certificate");
     scene.flows(20)?;
     scene.failures(since, 0.0, 0.1);
     scene.restarts(&[])?;
@@ -32,7 +32,7 @@ pub fn ca_rotation(scene: &mut Scene<'_>) -> Result<()> {
     // Early enough that no node waits for it any more.
     scene.harm(&format!("{worker} loses power"));
     site.lab()?.kill(&worker)?;
-    scene.site.until(&format!("{worker} is missed"), LONG, || {
+    scene.site.until(&format!("{worker} is no longer ready"), LONG, || {
         let ready = site.account(&manager)?.ready;
         ensure!(!ready.contains(&worker), "it is ready");
         Ok(())
@@ -52,13 +52,13 @@ pub fn ca_rotation(scene: &mut Scene<'_>) -> Result<()> {
     scene.expect(still == now, format!("the old root was dropped without {worker}"));
     scene.note(&format!("{worker} comes back"));
     site.lab()?.start(&worker)?;
-    scene.site.until("the rotation has ended", LONG, || {
+    scene.site.until("the rotation completes", LONG, || {
         let awaited = awaited(scene, &manager)?;
         ensure!(awaited.is_empty() && root_of(scene, &manager)? != now, "it waits for {awaited:?}");
         Ok(())
     })?;
     let last = root_of(scene, &manager)?;
-    scene.site.until("all nodes name the last root", LONG, || {
+    scene.site.until("all nodes have the newest root certificate", LONG, || {
         let shown = site.identities("ca_pem")?;
         ensure!(shown.values().all(|root| *root == last), "not all of {:?}", shown.keys());
         Ok(())

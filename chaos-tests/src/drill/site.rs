@@ -1,5 +1,4 @@
-//! The cluster under a drill, as its user sees it: through `rswarm`'s commands and the processes on this
-//! machine.
+//! The cluster under test, as a user sees it: through `rswarm` commands and the processes on this machine.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -16,11 +15,11 @@ use crate::lab::{Caller, Disk, Lab, Power, containers_among};
 
 /// Time for a command that only reads. Other services may keep the lab's machine busy; how fast the cluster answers
 /// is measured by the drill's load.
-const ASK: Duration = Duration::from_secs(10);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for a command that changes the cluster.
-const ACT: Duration = Duration::from_secs(90);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(90);
 /// How often a condition is looked at.
-const LOOK: Duration = Duration::from_millis(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(30);
 
 /// A task as `service ps` shows it.
 #[derive(Debug, Clone, Deserialize, PartialEq, Eq)]
@@ -94,7 +93,7 @@ impl<'a> Site<'a> {
     pub fn lab(self) -> Result<&'a Lab> {
         match self.ground {
             Ground::Lab(lab) => Ok(lab),
-            Ground::Cluster(_) => bail!("this is done to labs only"),
+            Ground::Cluster(_) => bail!("this is supported only on labs"),
         }
     }
 
@@ -137,12 +136,12 @@ impl Site<'_> {
         let inspected: Value = serde_json::from_str(&printed).context("inspect is not JSON")?;
         let address = inspected[0]["Status"]["Addr"].as_str().context("a node without an address")?;
         let address = address.rsplit_once(':').map_or(address, |(address, _)| address);
-        address.parse().with_context(|| format!("{node} is at {address}, which is no address of version 4"))
+        address.parse().with_context(|| format!("the address of {node}, {address}, is not an IPv4 address"))
     }
 
     /// Runs a command that only reads on one node.
     pub fn ask(&self, node: &str, words: &[&str]) -> Result<String> {
-        self.caller(node)?.call(words, ASK * self.pace)?.ok()
+        self.caller(node)?.call(words, QUERY_TIMEOUT * self.pace)?.ok()
     }
 
     /// Asks the daemons of these nodes, one after the other, until one answers.
@@ -154,12 +153,12 @@ impl Site<'_> {
                 Err(error) => why = Some(error),
             }
         }
-        Err(why.context("there is no node to ask")?)
+        Err(why.context("there is no node to query")?)
     }
 
     /// Runs a command that changes the cluster on one node, and waits for its end.
     pub fn act(&self, node: &str, words: &[&str]) -> Result<String> {
-        self.caller(node)?.call(words, ACT * self.pace)?.ok()
+        self.caller(node)?.call(words, COMMAND_TIMEOUT * self.pace)?.ok()
     }
 
     /// As [`Self::act`], with a command whose words have no spaces.
@@ -199,7 +198,7 @@ impl Site<'_> {
                 Err(error) => why = Some(error),
             }
         }
-        Err(why.unwrap_or_else(|| anyhow::anyhow!("nobody knows a leader")))
+        Err(why.unwrap_or_else(|| anyhow::anyhow!("no node reports a leader")))
     }
 
     /// The tasks of a service.
@@ -214,11 +213,11 @@ impl Site<'_> {
     /// Waits until exactly so many tasks of a service run, and no other is wanted.
     pub fn runs(&self, nodes: &[String], service: &str, count: usize, bound: Duration) -> Result<Vec<Task>> {
         let mut found = Vec::new();
-        self.until(&format!("{service} runs {count} times"), bound, || {
+        self.until(&format!("{service} has {count} running tasks"), bound, || {
             let tasks = self.tasks(nodes, service)?;
             let wanted = tasks.iter().filter(|task| task.is_wanted()).count();
             found = tasks.into_iter().filter(Task::runs).collect();
-            ensure!(found.len() == count && wanted == count, "{} run, {wanted} are wanted", found.len());
+            ensure!(found.len() == count && wanted == count, "{} running, {wanted} desired", found.len());
             Ok(())
         })?;
         Ok(found)
@@ -241,7 +240,7 @@ impl Site<'_> {
     /// caught up.
     pub fn whole(&self, bound: Duration) -> Result<()> {
         let (nodes, managers) = (self.nodes()?, self.managers()?);
-        self.until("the cluster is whole", bound, || {
+        self.until("the cluster is healthy", bound, || {
             let accounts: Vec<Account> =
                 managers.iter().map(|manager| self.account(manager)).collect::<Result<_>>()?;
             for (manager, account) in managers.iter().zip(&accounts) {
@@ -291,12 +290,12 @@ impl Site<'_> {
 
     /// Waits until a condition holds. When the time is up, the error quotes the last obstacle.
     pub fn until(self, what: &str, bound: Duration, mut holds: impl FnMut() -> Result<()>) -> Result<()> {
-        let (began, bound) = (Instant::now(), bound * self.pace);
+        let (started_at, bound) = (Instant::now(), bound * self.pace);
         loop {
             let Err(why) = holds() else { return Ok(()) };
             ensure!(!self.stop.load(Ordering::Relaxed), "interrupted");
-            ensure!(began.elapsed() <= bound, "waited {} s in vain until {what}: {why:#}", bound.as_secs());
-            thread::sleep(LOOK);
+            ensure!(started_at.elapsed() <= bound, "timed out after {} s waiting until {what}: {why:#}", bound.as_secs());
+            thread::sleep(POLL_INTERVAL);
         }
     }
 

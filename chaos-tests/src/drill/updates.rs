@@ -1,5 +1,5 @@
-//! Updates under load: the result of every connection while the tasks are replaced, also when a node is lost
-//! in the middle. Connections lost with the node are counted apart from those lost by the update.
+//! Rolling updates under load: records the result of every connection while tasks are replaced, optionally losing a
+//! node midway. Connections lost with the node are counted separately from those lost to the update.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -28,7 +28,7 @@ pub const LOAD: Load = Load {
 /// The least requests a second that must have gone to the virtual IP.
 const RATE: f64 = 500.0;
 /// Time for one update.
-const UPDATE: Duration = Duration::from_secs(90);
+const UPDATE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The number of new tasks at which the node is lost.
 const MIDDLE: usize = 4;
 /// Whether the new task starts before the old one stops, or after.
@@ -64,7 +64,7 @@ pub fn with_a_loss(scene: &mut Scene<'_>) -> Result<()> {
         let begun = begin(scene, order)?;
         if number == struck {
             let (site, askable) = (scene.site, scene.askable.clone());
-            scene.site.until("some tasks are new", UPDATE, || {
+            scene.site.until("some tasks are new", UPDATE_TIMEOUT, || {
                 let tasks = site.tasks(&askable, SERVICE)?;
                 let new = tasks.iter().filter(|task| task.runs() && !begun.contains(&task.id)).count();
                 ensure!(new >= MIDDLE, "{new} of {MIDDLE}");
@@ -92,10 +92,10 @@ pub fn begin(scene: &mut Scene<'_>, order: &str) -> Result<BTreeSet<String>> {
 
 /// Waits until the update is completed.
 pub fn complete(scene: &mut Scene<'_>, order: &str) -> Result<()> {
-    let began = scene.now();
+    let started_at = scene.now();
     let (site, askable) = (scene.site, scene.askable.clone());
     let mut ended = None;
-    scene.site.until(&format!("the update, {order}, is completed"), UPDATE, || {
+    scene.site.until(&format!("the update, {order}, is completed"), UPDATE_TIMEOUT, || {
         let printed = site.ask_any(&askable, &["service", "inspect", SERVICE])?;
         let inspected: Value = serde_json::from_str(&printed).context("inspect is not JSON")?;
         let status = &inspected[0]["UpdateStatus"];
@@ -109,10 +109,10 @@ pub fn complete(scene: &mut Scene<'_>, order: &str) -> Result<()> {
         }
     })?;
     if let Some(status) = ended {
-        bail!("the update, {order}, has come to another end: {status}");
+        bail!("the {order} update did not complete: {status}");
     }
-    site.runs(&askable, SERVICE, scene.load.replicas, UPDATE)?;
-    let took = scene.now() - began;
+    site.runs(&askable, SERVICE, scene.load.replicas, UPDATE_TIMEOUT)?;
+    let took = scene.now() - started_at;
     scene.note(&format!("the update, {order}, is completed after {took:.1?}"));
     Ok(())
 }

@@ -67,7 +67,7 @@ pub fn move_under_load(scene: &mut Scene<'_>) -> Result<()> {
 }
 
 fn make_moves(scene: &mut Scene<'_>, volume: &str, address: IpAddr) -> Result<()> {
-    let (site, mut usual) = (scene.site, Duration::ZERO);
+    let (site, mut default) = (scene.site, Duration::ZERO);
     for number in 0..MOVES {
         let source = site.runs(&scene.askable, SERVICE, 1, TIMEOUT)?.remove(0).node;
         let others: Vec<String> = site.nodes()?.into_iter().filter(|node| *node != source).collect();
@@ -76,9 +76,9 @@ fn make_moves(scene: &mut Scene<'_>, volume: &str, address: IpAddr) -> Result<()
         let victim = faults.into_iter().find(|(at, _)| *at == number).map(|(_, victim)| victim);
         let (manager, leader) = (scene.manager()?, scene.leader()?);
         site.act_line(&manager, &format!("volume move {volume} --to {target} --detach"))?;
-        let began = Instant::now();
+        let started_at = Instant::now();
         if let Some(victim) = victim {
-            sleep(usual.mul_f64(scene.chance(1000) as f64 / 1000.0));
+            sleep(default.mul_f64(scene.chance(1000) as f64 / 1000.0));
             let node = match victim {
                 Victim::Source => &source,
                 Victim::Target => target,
@@ -90,7 +90,7 @@ fn make_moves(scene: &mut Scene<'_>, volume: &str, address: IpAddr) -> Result<()
         let dismiss = format!("volume dismiss {volume}");
         site.until("the move has ended", TIMEOUT, || site.act_line(&manager, &dismiss).map(drop))?;
         if victim.is_none() {
-            usual = began.elapsed();
+            default = started_at.elapsed();
             let node = site.runs(&scene.askable, SERVICE, 1, TIMEOUT)?.remove(0).node;
             ensure!(node == *target, "the task runs on {node} after its move to {target}");
         }

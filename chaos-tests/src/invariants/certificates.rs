@@ -1,4 +1,4 @@
-//! The promises about certificates that the cluster orders.
+//! Invariants of the certificates that the cluster obtains through ACME.
 
 use super::{Finding, Step, fail};
 use rswarm_control::model::{HTTP_LABEL, HostCertificate, Node, NodeStatus};

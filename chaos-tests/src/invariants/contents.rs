@@ -1,4 +1,4 @@
-//! The promises about secrets, configs and credentials.
+//! Invariants of secrets, configs and registry credentials.
 
 use super::{Finding, fail, has_gateway};
 use rswarm_control::model::TaskSpec;

@@ -1,5 +1,5 @@
-//! A lab in one file: its nodes' disks and its record, as a compressed tar archive. A loaded lab begins as
-//! after a power cut at the moment of saving.
+//! Saves a lab's node disks and record as a compressed tar archive, and loads it. A loaded lab boots as if it had
+//! lost power when it was saved.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -40,7 +40,7 @@ const XATTR: &str = "RSWARM.xattr.";
 /// An attribute may not be longer, by Linux's rules.
 const XATTR_MAX: usize = 64 << 10;
 /// The size of the pieces in which holes are looked for.
-const PIECE: usize = 64 << 10;
+const CHUNK_SIZE: usize = 64 << 10;
 const NO_DEBIAN: &str =
     "labs of Debian nodes cannot be saved or loaded: their disks depend on a base image on the same machine";
 
@@ -59,11 +59,11 @@ struct Manifest {
 pub fn saved_name(from: &Path) -> Result<String> {
     let file = File::open(from).with_context(|| format!("cannot open {}", from.display()))?;
     let mut archive = Archive::new(decoder(file)?);
-    Ok(manifest(&mut archive.entries().context("it is no archive")?).with_context(|| not_a_lab(from))?.name)
+    Ok(manifest(&mut archive.entries().context("not a tar archive")?).with_context(|| not_a_lab(from))?.name)
 }
 
 fn not_a_lab(path: &Path) -> String {
-    format!("{} is not what `rswarm lab save` writes", path.display())
+    format!("{} is not an archive created by `rswarm lab save`", path.display())
 }
 
 fn decoder(file: File) -> Result<impl Read> {
@@ -72,7 +72,7 @@ fn decoder(file: File) -> Result<impl Read> {
 
 fn manifest<R: Read>(entries: &mut tar::Entries<'_, R>) -> Result<Manifest> {
     let first = entries.next().context("it is empty")??;
-    ensure!(first.path()?.as_os_str() == MANIFEST, "it does not begin with {MANIFEST}");
+    ensure!(first.path()?.as_os_str() == MANIFEST, "the first entry is not {MANIFEST}");
     ensure!(first.size() <= MANIFEST_MAX, "{MANIFEST} is too long");
     let manifest: Manifest =
         serde_json::from_reader(first).with_context(|| format!("{MANIFEST} is damaged"))?;
@@ -82,7 +82,7 @@ fn manifest<R: Read>(entries: &mut tar::Entries<'_, R>) -> Result<Manifest> {
     for node in &manifest.nodes {
         let named = node.name == format!("n{}", node.number);
         let fits = (1..=record::NODES_MAX).contains(&node.number) && numbers.insert(node.number);
-        ensure!(named && fits, "it has a node \"{}\"", node.name);
+        ensure!(named && fits, "invalid node \"{}\"", node.name);
     }
     ensure!(!manifest.nodes.is_empty(), "it has no nodes");
     Ok(manifest)
@@ -95,7 +95,7 @@ impl Lab {
         let record = self.record()?;
         if record.daemon.is_some() {
             bail!(
-                "the nodes of lab \"{}\" run something else than rswarm's daemon, so it cannot be saved",
+                "cannot save lab \"{}\": its nodes run a command other than the rswarm daemon",
                 self.name
             );
         }
@@ -107,7 +107,7 @@ impl Lab {
         if !moving.is_empty() {
             let nodes = moving.join(" ");
             bail!(
-                "{nodes} would go on while they are saved: `rswarm lab pause --name {} {nodes}` first",
+                "cannot save running nodes ({nodes}): run `rswarm lab pause --name {} {nodes}` first",
                 self.name
             );
         }
@@ -121,7 +121,7 @@ impl Lab {
             nodes: record.nodes.iter().map(|node| NodeRecord { init: None, ..node.clone() }).collect(),
         };
         let draft = {
-            let mut name = to.file_name().context("say the name of a file")?.to_owned();
+            let mut name = to.file_name().context("the path has no file name")?.to_owned();
             name.push(".part");
             to.with_file_name(name)
         };
@@ -148,7 +148,7 @@ impl Lab {
         archive.append_data(&mut header, MANIFEST, text.as_slice())?;
         for node in &manifest.nodes {
             progress(&node.name, "is saved");
-            let mut kept = Kept { archive: &mut archive, seen: BTreeMap::new() };
+            let mut kept = ArchiveWriter { archive: &mut archive, seen: BTreeMap::new() };
             kept.tree(&self.directory.join(&node.name), Path::new(&node.name))?;
         }
         archive.into_inner()?.finish()?.into_inner().map_err(|error| error.into_error())?;
@@ -169,7 +169,7 @@ impl Lab {
         super::require_root()?;
         let file = File::open(from).with_context(|| format!("cannot open {}", from.display()))?;
         let mut archive = Archive::new(decoder(file)?);
-        let mut entries = archive.entries().context("it is no archive").with_context(|| not_a_lab(from))?;
+        let mut entries = archive.entries().context("not a tar archive").with_context(|| not_a_lab(from))?;
         let manifest = manifest(&mut entries).with_context(|| not_a_lab(from))?;
         ensure!(!manifest.backend.is_debian(), "{NO_DEBIAN}");
         manifest.backend.check()?;
@@ -177,12 +177,12 @@ impl Lab {
         let lock = lab.lock()?;
         if Record::read(&lab.directory)?.is_some() {
             bail!(
-                "there is a lab \"{name}\" already: take another --name, or `rswarm lab down --name {name}` first"
+                "lab \"{name}\" already exists: choose another --name, or run `rswarm lab down --name {name}` first"
             );
         }
         lab.owned = true;
         let program = fs::canonicalize(program)
-            .with_context(|| format!("cannot find the program {}", program.display()))?;
+            .with_context(|| format!("cannot find the binary {}", program.display()))?;
         let mut record = Record::new(name, program, None)?;
         record.backend = manifest.backend;
         record.subnet = Some(manifest.subnet);
@@ -197,7 +197,7 @@ impl Lab {
             record::private_directory(&state)?;
             disks::insert(&state, node)?;
         }
-        progress(name, "its disks are written");
+        progress(name, "disks restored");
         let root = rustix::fs::open(
             &lab.directory,
             OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
@@ -209,7 +209,7 @@ impl Lab {
             let path = entry.path()?.into_owned();
             let inside = matches!(path.components().next(), Some(Component::Normal(first))
                 if record.nodes.iter().any(|node| first == OsStr::new(&node.name)));
-            ensure!(inside, "{}: it has a file {}", not_a_lab(from), path.display());
+            ensure!(inside, "{}: unexpected entry {}", not_a_lab(from), path.display());
             put(&root, &path, &mut entry).with_context(|| format!("cannot write {}", path.display()))?;
         }
         lab.plug_in(&mut record, progress)?;
@@ -227,7 +227,7 @@ impl Lab {
             record.detached = true;
             progress(
                 &self.name,
-                "its network is in use here, so its nodes are reached by `rswarm lab exec` alone",
+                "its subnet is already in use, so its nodes are reachable only through `rswarm lab exec`",
             );
             self.lay_cable(record, switch)?;
         }
@@ -236,12 +236,12 @@ impl Lab {
 }
 
 /// An archive being written, and the files already in it that have several names.
-struct Kept<'a, W: io::Write> {
+struct ArchiveWriter<'a, W: io::Write> {
     archive: &'a mut Builder<W>,
     seen: BTreeMap<(u64, u64), PathBuf>,
 }
 
-impl<W: io::Write> Kept<'_, W> {
+impl<W: io::Write> ArchiveWriter<'_, W> {
     fn tree(&mut self, from: &Path, to: &Path) -> Result<()> {
         self.one(from, to).with_context(|| format!("cannot save {}", from.display()))?;
         if !fs::symlink_metadata(from)?.is_dir() {
@@ -300,15 +300,15 @@ fn attributes(path: &Path) -> Result<Vec<(String, Vec<u8>)>> {
     let length = match rustix::fs::llistxattr(path, &mut names) {
         Ok(length) => length,
         Err(rustix::io::Errno::NOTSUP) => 0,
-        Err(error) => return Err(error).context("cannot list its attributes"),
+        Err(error) => return Err(error).context("cannot list extended attributes"),
     };
     let mut found = Vec::new();
     for name in names[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
         let mut value = vec![0; XATTR_MAX];
         let length = rustix::fs::lgetxattr(path, OsStr::from_bytes(name), &mut value);
-        let length = length.context("cannot read its attributes")?;
+        let length = length.context("cannot read extended attributes")?;
         value.truncate(length);
-        found.push((String::from_utf8(name.to_vec()).context("an attribute's name is no text")?, value));
+        found.push((String::from_utf8(name.to_vec()).context("an extended attribute name is not valid UTF-8")?, value));
     }
     Ok(found)
 }
@@ -332,11 +332,11 @@ fn put<R: Read>(root: &OwnedFd, path: &Path, entry: &mut tar::Entry<'_, R>) -> R
             copy_sparse(entry, &mut file)?;
         }
         EntryType::Symlink => {
-            let to = entry.link_name()?.context("a link to nothing")?;
+            let to = entry.link_name()?.context("the link has no target")?;
             rustix::fs::symlinkat(to.as_os_str(), &parent, &name)?;
         }
         EntryType::Link => {
-            let to = entry.link_name()?.context("a link to nothing")?.into_owned();
+            let to = entry.link_name()?.context("the link has no target")?.into_owned();
             ensure!(to.components().all(|part| matches!(part, Component::Normal(_))), "it leads elsewhere");
             let (there, other) = beneath(root, &to)?;
             return Ok(rustix::fs::linkat(&there, &other, &parent, &name, AtFlags::empty())?);
@@ -351,7 +351,7 @@ fn put<R: Read>(root: &OwnedFd, path: &Path, entry: &mut tar::Entry<'_, R>) -> R
             };
             rustix::fs::mknodat(&parent, &name, special, Mode::RUSR | Mode::WUSR, device)?;
         }
-        other => bail!("entries of kind {other:?} are not known"),
+        other => bail!("unsupported entry type {other:?}"),
     }
     let (uid, gid) = (u32::try_from(header.uid()?)?, u32::try_from(header.gid()?)?);
     let (uid, gid) = (rustix::fs::Uid::from_raw(uid), rustix::fs::Gid::from_raw(gid));
@@ -365,7 +365,7 @@ fn put<R: Read>(root: &OwnedFd, path: &Path, entry: &mut tar::Entry<'_, R>) -> R
         let place = Path::new(&dir).join(&name);
         for (key, value) in attributes {
             let set = rustix::fs::lsetxattr(&place, key.as_str(), &value, XattrFlags::empty());
-            set.with_context(|| format!("cannot set its attribute {key}"))?;
+            set.with_context(|| format!("cannot set extended attribute {key}"))?;
         }
     }
     Ok(())
@@ -398,32 +398,32 @@ fn unhex(digits: &[u8]) -> Option<Vec<u8>> {
 
 /// Opens the directory that an entry is in, through directories only, and returns it with the entry's name.
 fn beneath(root: &OwnedFd, path: &Path) -> Result<(OwnedFd, PathBuf)> {
-    let name = path.file_name().context("it has no name")?;
+    let name = path.file_name().context("the entry has no file name")?;
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let way = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_MAGICLINKS;
     let opened = rustix::fs::openat2(root.as_fd(), parent, flags, Mode::empty(), way);
-    Ok((opened.context("its directory is not there")?, name.into()))
+    Ok((opened.context("cannot open the parent directory")?, name.into()))
 }
 
 /// Leaves out zeros: the disks of machines are mostly empty.
 fn copy_sparse(from: &mut impl Read, to: &mut File) -> Result<()> {
     use std::os::unix::fs::FileExt;
-    let (mut piece, mut at) = (vec![0; PIECE], 0_u64);
+    let (mut chunk, mut at) = (vec![0; CHUNK_SIZE], 0_u64);
     loop {
         let mut filled = 0;
-        while filled < PIECE {
-            match from.read(&mut piece[filled..])? {
+        while filled < CHUNK_SIZE {
+            match from.read(&mut chunk[filled..])? {
                 0 => break,
                 count => filled += count,
             }
         }
-        let some = &piece[..filled];
+        let some = &chunk[..filled];
         if some.iter().any(|byte| *byte != 0) {
             to.write_all_at(some, at)?;
         }
         at += filled as u64;
-        if filled < PIECE {
+        if filled < CHUNK_SIZE {
             return Ok(to.set_len(at)?);
         }
     }
@@ -471,7 +471,7 @@ mod tests {
             rustix::fs::lsetxattr(own.join("state/deep"), "trusted.tag", b"t\0\n\xff", XattrFlags::empty());
 
         let mut archive = Builder::new(Vec::new());
-        Kept { archive: &mut archive, seen: BTreeMap::new() }.tree(&own, Path::new("n1")).unwrap();
+        ArchiveWriter { archive: &mut archive, seen: BTreeMap::new() }.tree(&own, Path::new("n1")).unwrap();
         unpack(&archive.into_inner().unwrap(), to.path()).unwrap();
 
         let back = to.path().join("n1");

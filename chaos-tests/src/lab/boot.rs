@@ -1,4 +1,4 @@
-//! Starts nodes and their switch, and cuts their power.
+//! Powers nodes and their switch on and off.
 
 use std::{
     ffi::OsStr,
@@ -16,7 +16,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use rustix::process::Signal;
 
 use super::{
-    Lab, Options, PATIENCE, Progress, connected, disks, links, machine,
+    Lab, Options, OPERATION_TIMEOUT, Progress, connected, disks, links, machine,
     orders::{order, order_within, spawn, tail},
     process::Process,
     record::{self, NodeRecord, Record},
@@ -25,10 +25,10 @@ use super::{
 };
 
 /// The number of nodes that are started at a time.
-const AT_ONCE: usize = 8;
+const BOOT_CONCURRENCY: usize = 8;
 
 /// While waiting for machines, interruptions are checked this often.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Lab {
     pub(super) fn build(
@@ -38,7 +38,7 @@ impl Lab {
         interrupted: &AtomicBool,
     ) -> Result<()> {
         let program = fs::canonicalize(&options.program)
-            .with_context(|| format!("cannot find the program {}", options.program.display()))?;
+            .with_context(|| format!("cannot find the binary {}", options.program.display()))?;
         let mut record = Record::new(&options.name, program, options.daemon_command.clone())?;
         record.backend = options.backend;
         if record.backend.is_debian() {
@@ -126,7 +126,7 @@ impl Lab {
         // A new boot reads its settings from the record.
         record.write(&self.directory)?;
         let (switch, subnet) = connected(record)?;
-        for some in names.chunks(AT_ONCE) {
+        for some in names.chunks(BOOT_CONCURRENCY) {
             ensure!(!interrupted.load(Ordering::Relaxed), "interrupted");
             let program = &record.program;
             let raised = thread::scope(|scope| {
@@ -205,9 +205,9 @@ impl Lab {
         progress: Progress<'_>,
         interrupted: &AtomicBool,
     ) -> Result<()> {
-        let (told, said) = mpsc::channel();
+        let (told, output) = mpsc::channel();
         let is_debian = record.backend.is_debian();
-        let timeout = if is_debian { vm::debian::TIMEOUT } else { vm::BOOT_PATIENCE };
+        let timeout = if is_debian { vm::debian::TIMEOUT } else { vm::BOOT_TIMEOUT };
         let end = Instant::now() + timeout;
         for name in names {
             let (init, name, told) = (running(record.node(name)?)?, name.clone(), told.clone());
@@ -225,17 +225,17 @@ impl Lab {
         let mut left = names.len();
         while left > 0 {
             ensure!(!interrupted.load(Ordering::Relaxed), "interrupted");
-            match said.recv_timeout(LOOK) {
+            match output.recv_timeout(POLL_INTERVAL) {
                 Ok((name, booted)) => {
-                    let last_words = || {
+                    let log_tail = || {
                         let console = tail(&self.directory.join(&name).join(vm::CONSOLE), 15);
-                        format!("{name} did not boot; the end of its console:\n{console}\n")
+                        format!("{name} did not boot; last console output:\n{console}\n")
                     };
-                    progress(&name, &booted.with_context(last_words)?);
+                    progress(&name, &booted.with_context(log_tail)?);
                     left -= 1;
                 }
                 Err(RecvTimeoutError::Timeout) if Instant::now() < end => {}
-                Err(_) => bail!("machines have not booted within {timeout:?}"),
+                Err(_) => bail!("the VMs did not boot within {timeout:?}"),
             }
         }
         Ok(())
@@ -247,13 +247,13 @@ impl Lab {
         }
         let groups = self.groups().node(&node.name);
         if let Some(init) = node.init {
-            init.signal(Signal::KILL).context("cannot kill a node's first process")?;
+            init.signal(Signal::KILL).context("cannot kill a node's init process")?;
         }
         groups.kill()?;
         if let Some(init) = node.init
-            && !init.wait(PATIENCE).context("cannot wait for a node's end")?
+            && !init.wait(OPERATION_TIMEOUT).context("cannot wait for a node to exit")?
         {
-            bail!("the first process of {}, {}, does not die", node.name, init.pid);
+            bail!("the init process of {} (PID {}) did not exit after SIGKILL", node.name, init.pid);
         }
         groups.remove()
     }
@@ -266,7 +266,7 @@ impl Lab {
         if !record.links.is_empty() || wire::has(switch, links::DEVICE)? {
             // The switch reads the faults before packets are led to its device.
             record.write(&self.directory)?;
-            switch.signal(Signal::HUP).context("cannot tell the switch")?;
+            switch.signal(Signal::HUP).context("cannot signal the switch")?;
         }
         let worse = record.links.iter().map(|worse| (worse.from.clone(), worse.to.clone())).collect();
         wire::pass(switch, &ports, &Passing { cuts: &record.cuts, worse }, subnet)

@@ -1,9 +1,8 @@
-//! The control groups of a lab: one for the lab, in it one for each node, and in that one a leaf for
-//! the node's own processes, so that its containers' groups can be made beside it.
+//! The cgroups of a lab: one for the lab, a child for each node, and below that a leaf for the node's own
+//! processes, so that container cgroups can be created as its siblings.
 //!
-//! On a machine with the first version of control groups the same path exists under each controller,
-//! and where the unified hierarchy is mounted as well (hybrid) it is there that nodes are frozen:
-//! a process frozen there still dies when it is killed.
+//! With cgroup v1, the same path exists under each controller. If the unified hierarchy is also mounted (hybrid
+//! mode), nodes are frozen there, because a process frozen by cgroup v2 can still be killed.
 
 use std::{
     fs, io,
@@ -30,7 +29,7 @@ const CONTROLLERS: [&str; 7] = ["freezer", "pids", "memory", "cpu", "cpuacct", "
 const PERIOD_US: u32 = 20_000;
 
 /// How long a freeze, a thaw or a removal may take before it is called a failure.
-const PATIENCE: Duration = Duration::from_secs(10);
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The groups of one path, in every hierarchy of this machine.
 #[derive(Debug, Clone)]
@@ -77,7 +76,7 @@ impl Groups {
                 .recursive(true)
                 .mode(0o755)
                 .create(&leaf)
-                .with_context(|| format!("cannot make the control group {}", leaf.display()))?;
+                .with_context(|| format!("cannot create cgroup {}", leaf.display()))?;
         }
         if let Some(unified) = &self.hierarchies.unified {
             delegate(unified, &self.path);
@@ -95,7 +94,7 @@ impl Groups {
                 Err(error) if Some(&directory) == self.freezing().as_ref() => {
                     return Err(error).with_context(|| format!("cannot enter {}", list.display()));
                 }
-                Err(error) => tracing::debug!(list = %list.display(), %error, "control group not entered"),
+                Err(error) => tracing::debug!(list = %list.display(), %error, "cannot join cgroup"),
                 Ok(()) => {}
             }
         }
@@ -109,7 +108,7 @@ impl Groups {
         let (file, line) = match (old, new) {
             (Some(old), _) => (old, format!("{disk} {writes}")),
             (None, Some(new)) => (new, format!("{disk} wiops={writes}")),
-            (None, None) => bail!("this machine's control groups cannot slow a disk down (no blkio, no io)"),
+            (None, None) => bail!("cannot throttle the disk: neither the blkio nor the io cgroup controller is available"),
         };
         fs::write(&file, line).with_context(|| format!("cannot write {}", file.display()))
     }
@@ -143,7 +142,7 @@ impl Groups {
         }
         let file = self.hierarchies.unified.iter().map(|root| leaf(root).join("cpu.max"));
         let file = file.into_iter().find(|file| file.exists());
-        let file = file.context("this machine's control groups cannot slow a processor down (no cpu)")?;
+        let file = file.context("cannot limit the CPU: the cpu cgroup controller is not available")?;
         let quota = quota.map_or("max".into(), |quota| quota.to_string());
         set(&file, &format!("{quota} {PERIOD_US}"))
     }
@@ -192,7 +191,7 @@ impl Groups {
 
     /// Kills all processes in the group and below, and returns once none is left.
     pub fn kill(&self) -> Result<()> {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + OPERATION_TIMEOUT;
         loop {
             if let Some(unified) = &self.hierarchies.unified {
                 let _ = fs::write(below(unified, &self.path).join("cgroup.kill"), "1");
@@ -206,7 +205,7 @@ impl Groups {
                 return Ok(());
             }
             if Instant::now() > end {
-                bail!("the processes {pids:?} of {} do not die; look at their state in /proc", self.path);
+                bail!("processes {pids:?} in {} did not exit after SIGKILL; check their state in /proc", self.path);
             }
             thread::sleep(Duration::from_millis(2));
         }
@@ -214,12 +213,12 @@ impl Groups {
 
     /// Removes the group and all below it. All processes in them must have ended.
     pub fn remove(&self) -> Result<()> {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + OPERATION_TIMEOUT;
         for directory in self.directories() {
             while let Err(error) = remove_tree(&directory) {
                 if Instant::now() > end {
                     return Err(error)
-                        .with_context(|| format!("cannot remove the control group {}", directory.display()));
+                        .with_context(|| format!("cannot remove cgroup {}", directory.display()));
                 }
                 thread::sleep(Duration::from_millis(2));
             }
@@ -245,7 +244,7 @@ impl Groups {
     }
 
     fn set_frozen(&self, frozen: bool) -> Result<()> {
-        let directory = self.freezing().context("this machine has no control group that can freeze")?;
+        let directory = self.freezing().context("this machine has no cgroup freezer")?;
         let unified = self.hierarchies.unified.is_some();
         let (file, word) = match (unified, frozen) {
             (true, true) => ("cgroup.freeze", "1"),
@@ -253,7 +252,7 @@ impl Groups {
             (false, true) => ("freezer.state", "FROZEN"),
             (false, false) => ("freezer.state", "THAWED"),
         };
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + OPERATION_TIMEOUT;
         loop {
             let file = directory.join(file);
             fs::write(&file, word).with_context(|| format!("cannot write {word} to {}", file.display()))?;
@@ -267,7 +266,7 @@ impl Groups {
                 return Ok(());
             }
             if Instant::now() > end {
-                bail!("{} does not become {word} within {PATIENCE:?}", directory.display());
+                bail!("{} did not become {word} within {OPERATION_TIMEOUT:?}", directory.display());
             }
             thread::sleep(Duration::from_millis(1));
         }

@@ -1,4 +1,4 @@
-//! Small disks of nodes, as file systems in memory, and the faults of disks.
+//! Small in-memory node disks, and disk faults.
 
 use std::{
     ffi::OsString,
@@ -52,7 +52,7 @@ impl Lab {
             let init = running(node)?;
             let own = self.directory.join(name);
             if disk == Disk::Slow(0) {
-                bail!("a disk that takes no writes at all is one that is stuck; say at least 1 a second");
+                bail!("the write limit must be at least 1 per second");
             }
             if backend.is_vm() {
                 let writes = if let Disk::Slow(writes) = disk { writes } else { 0 };
@@ -78,10 +78,10 @@ impl Lab {
                 Disk::Slow(writes) => groups.throttle(&disk_of(&own.join("state"))?, writes),
                 Disk::Full if node.disk.is_some() => fill(&ballast),
                 Disk::Full => bail!(
-                    "the disk of {name} is this machine's, and not the lab's to fill: make the lab with --disk 1g"
+                    "cannot fill the disk of {name}, which is shared with the host: create the lab with --disk 1g"
                 ),
                 Disk::Failing => bail!(
-                    "the disk of {name} is this machine's, and does not fail: make the lab with --backend vm"
+                    "cannot fail the disk of {name}, which is shared with the host: create the lab with --backend vm"
                 ),
             }
         })
@@ -106,7 +106,7 @@ fn fill(ballast: &Path) -> Result<()> {
         let room = (there.f_bavail * there.f_frsize).saturating_sub(LEFT);
         Ok(fallocate(file.as_fd(), FallocateFlags::empty(), 0, room)?)
     };
-    take().with_context(|| format!("cannot fill the disk by {}", ballast.display()))
+    take().with_context(|| format!("cannot fill the disk with {}", ballast.display()))
 }
 
 fn empty(ballast: &Path) -> Result<()> {
@@ -121,12 +121,12 @@ fn empty(ballast: &Path) -> Result<()> {
 /// The number of the disk that a directory lies on. Control groups know whole disks, no partitions.
 fn disk_of(directory: &Path) -> Result<String> {
     let device =
-        fs::metadata(directory).with_context(|| format!("cannot look at {}", directory.display()))?.dev();
+        fs::metadata(directory).with_context(|| format!("cannot stat {}", directory.display()))?.dev();
     let number = format!("{}:{}", major(device), minor(device));
     let known = PathBuf::from(format!("/sys/dev/block/{number}"));
     if major(device) == 0 || !known.exists() {
         bail!(
-            "{} lies on no disk of this machine's, so it cannot be slowed down; set RSWARM_LAB_DIR to where it does",
+            "cannot throttle {}: it is not on a block device; set RSWARM_LAB_DIR to a directory that is",
             directory.display()
         );
     }
@@ -147,7 +147,7 @@ pub(super) fn insert(state: &Path, node: &NodeRecord) -> Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     let options = format!("size={size},mode=700");
     mount(Some("rswarm-lab"), state, Some("tmpfs"), flags, Some(options.as_str()))
-        .with_context(|| format!("cannot make a disk of {} MiB on {}", size >> 20, state.display()))
+        .with_context(|| format!("cannot create a {} MiB disk at {}", size >> 20, state.display()))
 }
 
 /// Removes the disks that lie below a directory, with their content.
@@ -155,7 +155,7 @@ pub(super) fn remove(directory: &Path) -> Result<()> {
     for point in mounted(directory)? {
         match umount2(&point, MntFlags::MNT_DETACH) {
             Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => {}
-            Err(error) => return Err(error).with_context(|| format!("cannot take away {}", point.display())),
+            Err(error) => return Err(error).with_context(|| format!("cannot unmount {}", point.display())),
         }
     }
     Ok(())
@@ -172,7 +172,7 @@ fn mounted(directory: &Path) -> Result<Vec<PathBuf>> {
 
 /// Detaches the disks of other nodes in a node's mount namespace: a copy there would keep them after their
 /// removal.
-pub(super) fn let_go_of_others(lab: &Path, own: &Path) -> Result<()> {
+pub(super) fn unmount_other_disks(lab: &Path, own: &Path) -> Result<()> {
     for point in mounted(lab.parent().unwrap_or(lab))? {
         if !point.starts_with(own) {
             // Best effort: a disk that stays costs memory for as long as this node runs.

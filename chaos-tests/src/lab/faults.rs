@@ -1,4 +1,4 @@
-//! The faults of a lab: power, freezing, cables, and the daemons alone.
+//! Fault injection: power loss, freezing, network faults and daemon failures.
 
 use std::{
     collections::BTreeSet,
@@ -55,7 +55,7 @@ impl Lab {
                 return order(init, "resume").map(drop);
             }
             let groups = self.groups().node(name);
-            if groups.exist() { groups.thaw() } else { freeze::go_on(init) }
+            if groups.exist() { groups.thaw() } else { freeze::resume_processes(init) }
         })
     }
 
@@ -67,7 +67,7 @@ impl Lab {
     /// it.
     pub fn set_processor(&self, name: &str, percent: Option<u32>) -> Result<()> {
         if percent.is_some_and(|percent| percent < PROCESSOR_MIN) {
-            bail!("a processor cannot be slower than {PROCESSOR_MIN} %; `rswarm lab pause` stops a node");
+            bail!("the CPU limit must be at least {PROCESSOR_MIN}%; use `rswarm lab pause` to freeze a node");
         }
         self.change(|record| {
             running(record.node(name)?)?;
@@ -81,7 +81,7 @@ impl Lab {
     pub fn start(&self, name: &str) -> Result<()> {
         self.change(|record| {
             if record.node(name)?.init.is_some_and(Process::is_alive) {
-                bail!("{name} is on already");
+                bail!("{name} is already on");
             }
             self.connect(record)?;
             self.boot(record, name)
@@ -124,7 +124,7 @@ impl Lab {
                 }
             }
             if cuts.is_empty() {
-                bail!("that leaves all nodes on one side; name at least one group that is not everyone");
+                bail!("all nodes would be in one partition; specify a group that excludes at least one node");
             }
             record.cuts = cuts;
             self.pass(record)
@@ -151,7 +151,7 @@ impl Lab {
         self.change(|record| {
             for (from, to) in ends {
                 let (from, to) = (record.node(from)?.name.clone(), record.node(to)?.name.clone());
-                ensure!(from != to, "a node has no link to itself; name two");
+                ensure!(from != to, "a link needs two different nodes");
                 record.links.retain(|worse| (&worse.from, &worse.to) != (&from, &to));
                 if !link.is_whole() {
                     record.links.push(Worse { from, to, link });
@@ -219,7 +219,7 @@ impl Lab {
         self.daemon_stop(name)?;
         let init = running(self.record()?.node(name)?)?;
         order(init, "upgrade")?;
-        eventually(&format!("the gateway of {name} is of the new program"), || {
+        eventually(&format!("the gateway of {name} runs the new binary"), || {
             Ok(order(init, "upgraded")? == "yes")
         })
     }
@@ -227,7 +227,7 @@ impl Lab {
     fn end_daemon(&self, name: &str, how: &str) -> Result<()> {
         let init = running(self.record()?.node(name)?)?;
         order(init, how)?;
-        eventually(&format!("the daemon of {name} has ended"), || {
+        eventually(&format!("the daemon of {name} has exited"), || {
             Ok(!order(init, "status")?.starts_with("running"))
         })
     }

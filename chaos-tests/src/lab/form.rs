@@ -1,4 +1,4 @@
-//! Forms a cluster in a lab, by the commands that a user would type, and runs the demonstration.
+//! Forms a cluster in a lab with the same commands as a user, and runs the demo service.
 
 use std::{
     io::{Read, Write},
@@ -15,7 +15,7 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 
 use super::{
-    Backend, Lab, Options, PATIENCE, Progress, Ran,
+    Backend, Lab, Options, OPERATION_TIMEOUT, Progress, Ran,
     machine::SOCKET,
     orders::{order, tail},
     running, vm,
@@ -28,13 +28,13 @@ pub(super) const CONTROL_PORT: u16 = 2377;
 pub const DEMO_PORT: u16 = 8080;
 
 /// The number of workers that join at a time.
-const WORKERS_AT_ONCE: usize = 8;
+const JOIN_CONCURRENCY: usize = 8;
 
 /// Time for one command.
-const COMMAND: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Time for the demonstration from its creation to its first answer.
-const DEMO_PATIENCE: Duration = Duration::from_secs(120);
+const DEMO_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Lab {
     /// Waits for the daemons, and makes one cluster of the nodes.
@@ -44,15 +44,15 @@ impl Lab {
         for node in &nodes {
             self.await_daemon(&node.name, interrupted)?;
         }
-        let began = Instant::now();
+        let started_at = Instant::now();
         let address = self.node(&first.name).address()?;
         self.run(&first.name, &["init", "--advertise-addr", &address.to_string()])?;
-        progress(&first.name, &format!("{address} manager, cluster made in {}", seconds(began)));
+        progress(&first.name, &format!("{address} manager, cluster created in {}", seconds(started_at)));
 
         // Managers join one after the other, because each changes the set of voters. Workers do not affect
         // each other.
         let (managers, workers): (Vec<_>, Vec<_>) = nodes[1..].iter().partition(|node| node.manager);
-        for (role, at_once, nodes) in [("manager", 1, managers), ("worker", WORKERS_AT_ONCE, workers)] {
+        for (role, at_once, nodes) in [("manager", 1, managers), ("worker", JOIN_CONCURRENCY, workers)] {
             if nodes.is_empty() {
                 continue;
             }
@@ -81,20 +81,20 @@ impl Lab {
         let token = self.run(&first, &["join-token", role, "-q"])?;
         for some in names.chunks(at_once) {
             ensure!(!interrupted.load(Ordering::Relaxed), "interrupted");
-            let (told, said) = mpsc::channel();
+            let (told, output) = mpsc::channel();
             thread::scope(|scope| {
                 for name in some {
                     let (told, token, meeting_point) = (told.clone(), token.trim(), &meeting_point);
                     scope.spawn(move || {
-                        let began = Instant::now();
+                        let started_at = Instant::now();
                         let joined = self.run(name, &["join", "--token", token, meeting_point]);
                         // The receiver is gone only when another node has failed.
-                        let _ = told.send((*name, joined.map(|_| seconds(began))));
+                        let _ = told.send((*name, joined.map(|_| seconds(started_at))));
                     });
                 }
                 drop(told);
                 let mut all = Ok(());
-                for (name, joined) in said {
+                for (name, joined) in output {
                     match joined.and_then(|took| Ok((self.node(name).address()?, took))) {
                         Ok((own, took)) => progress(name, &format!("{own} {role}, joined in {took}")),
                         Err(error) => all = Err(error),
@@ -131,37 +131,37 @@ impl Lab {
     pub fn demo(&self, progress: Progress<'_>, interrupted: &AtomicBool) -> Result<String> {
         let nodes = self.record()?.nodes;
         let first = nodes.first().context("a lab has a node")?;
-        let began = Instant::now();
+        let started_at = Instant::now();
         progress("web", "creating, one replica per node");
         let (replicas, publish) =
             (format!("--replicas={}", nodes.len()), format!("--publish={DEMO_PORT}:80"));
         let words = ["service", "create", "--name=web", &replicas, &publish, "rswarm/demo"];
-        let created = self.node(&first.name).rswarm_within(&words, DEMO_PATIENCE).and_then(Ran::ok);
-        created.with_context(|| self.last_words(&first.name))?;
+        let created = self.node(&first.name).rswarm_within(&words, DEMO_TIMEOUT).and_then(Ran::ok);
+        created.with_context(|| self.log_tail(&first.name))?;
         let address = self.node(&first.name).address()?;
         let url = format!("http://{address}:{DEMO_PORT}");
         let mut reason = String::new();
-        while began.elapsed() < DEMO_PATIENCE {
+        while started_at.elapsed() < DEMO_TIMEOUT {
             ensure!(!interrupted.load(Ordering::Relaxed), "interrupted");
             match get(address, DEMO_PORT) {
                 Ok(()) => {
-                    progress("web", &format!("answers at {url} after {}", seconds(began)));
+                    progress("web", &format!("serving at {url} after {}", seconds(started_at)));
                     return Ok(url);
                 }
                 Err(error) => reason = format!("{error:#}"),
             }
             thread::sleep(Duration::from_millis(20));
         }
-        bail!("{url} does not answer within {DEMO_PATIENCE:?}: {reason}")
+        bail!("{url} did not respond within {DEMO_TIMEOUT:?}: {reason}")
     }
 
     fn run(&self, node: &str, words: &[&str]) -> Result<String> {
         let ran = match self.backend()?.is_debian() {
             // `init` and `join` install and start the daemon, so they have to run in the node.
             true => self.node(node).rswarm_within(words, vm::debian::TIMEOUT),
-            false => self.node(node).call(words, COMMAND),
+            false => self.node(node).call(words, COMMAND_TIMEOUT),
         };
-        ran.and_then(Ran::ok).with_context(|| self.last_words(node))
+        ran.and_then(Ran::ok).with_context(|| self.log_tail(node))
     }
 
     pub(super) fn await_daemon(&self, name: &str, interrupted: &AtomicBool) -> Result<()> {
@@ -174,16 +174,16 @@ impl Lab {
         let is_vm = self.record()?.backend.is_vm();
         // The socket of a machine exists before its daemon listens.
         let listens = || match is_vm {
-            true => order(init, "listens").is_ok_and(|said| said == "yes"),
+            true => order(init, "listens").is_ok_and(|output| output == "yes"),
             false => UnixStream::connect(&socket).is_ok(),
         };
-        let patience = if is_vm { vm::DAEMON_PATIENCE } else { PATIENCE };
-        let end = Instant::now() + patience;
+        let timeout = if is_vm { vm::DAEMON_TIMEOUT } else { OPERATION_TIMEOUT };
+        let end = Instant::now() + timeout;
         while !listens() {
             let state = order(init, "status")?;
-            ensure!(state.starts_with("running"), "the daemon of {name} {state}. {}", self.last_words(name));
+            ensure!(state.starts_with("running"), "the daemon of {name} {state}. {}", self.log_tail(name));
             if Instant::now() > end {
-                bail!("the daemon of {name} does not listen within {patience:?}. {}", self.last_words(name));
+                bail!("the daemon of {name} did not start listening within {timeout:?}. {}", self.log_tail(name));
             }
             ensure!(!interrupted.load(Ordering::Relaxed), "interrupted");
             thread::sleep(Duration::from_millis(if is_vm { 50 } else { 2 }));
@@ -192,7 +192,7 @@ impl Lab {
     }
 
     /// The end of a daemon's log, for an error: the log itself is removed with the lab.
-    fn last_words(&self, node: &str) -> String {
+    fn log_tail(&self, node: &str) -> String {
         let log = match self.backend().is_ok_and(Backend::is_debian) {
             true => self.node(node).journal(15).unwrap_or_else(|error| format!("{error:#}")),
             false => tail(&self.node(node).log(), 15),
@@ -200,7 +200,7 @@ impl Lab {
         if log.is_empty() {
             format!("{node}'s log is empty")
         } else {
-            format!("the end of {node}'s log:\n{log}")
+            format!("last lines of {node}'s log:\n{log}")
         }
     }
 }
@@ -213,9 +213,9 @@ fn get(address: Ipv4Addr, port: u16) -> Result<()> {
     stream.set_write_timeout(Some(bound))?;
     write!(stream, "GET / HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
     let mut head = [0; 12];
-    stream.read_exact(&mut head).context("it accepts but does not answer")?;
+    stream.read_exact(&mut head).context("connected, but received no response")?;
     let head = String::from_utf8_lossy(&head);
-    ensure!(head.ends_with(" 200"), "it answers {head}");
+    ensure!(head.ends_with(" 200"), "unexpected response: {head}");
     Ok(())
 }
 

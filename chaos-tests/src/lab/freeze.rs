@@ -1,5 +1,4 @@
-//! Freezes a node where no control group can do it: all its processes are stopped by signals, until none is
-//! left that runs.
+//! Freezes a node without a cgroup freezer, by sending SIGSTOP to its processes until none is running.
 //!
 //! A node's processes are those of its pid namespace and all their descendants, because containers have pid
 //! namespaces of their own.
@@ -14,12 +13,12 @@ use anyhow::{Context, Result, bail};
 use rustix::process::Signal;
 
 use super::{
-    PATIENCE,
+    OPERATION_TIMEOUT,
     process::{self, Process},
 };
 
 /// How often to look again.
-const LOOK: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The processes of the node whose first process is `init`, with that one.
 pub(super) fn members(init: Process) -> Vec<Process> {
@@ -46,7 +45,7 @@ pub(super) fn members(init: Process) -> Vec<Process> {
 
 /// Stops all processes of a node, and returns once none runs any more.
 pub(super) fn stop(init: Process) -> Result<()> {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + OPERATION_TIMEOUT;
     loop {
         let moving: Vec<Process> =
             members(init).into_iter().filter(|process| process.is_alive() && !is_stopped(*process)).collect();
@@ -54,20 +53,20 @@ pub(super) fn stop(init: Process) -> Result<()> {
             return Ok(());
         }
         if Instant::now() > end {
-            bail!("{} processes of the node do not stop within {PATIENCE:?}", moving.len());
+            bail!("{} processes of the node did not stop within {OPERATION_TIMEOUT:?}", moving.len());
         }
         for process in moving {
             process.signal(Signal::STOP).context("cannot stop a process")?;
         }
-        thread::sleep(LOOK);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// Lets all processes of a node go on.
-pub(super) fn go_on(init: Process) -> Result<()> {
+pub(super) fn resume_processes(init: Process) -> Result<()> {
     // The first process continues last: while it is stopped, the node counts as paused.
     for process in members(init).into_iter().rev() {
-        process.signal(Signal::CONT).context("cannot let a process go on")?;
+        process.signal(Signal::CONT).context("cannot resume a process")?;
     }
     Ok(())
 }

@@ -18,7 +18,7 @@ impl Lab {
             let last = record.nodes.iter().map(|node| node.number).max().unwrap_or(0);
             let Some(end) = last.checked_add(count).filter(|end| *end <= NODES_MAX) else {
                 bail!(
-                    "a lab has {NODES_MAX} nodes at most, and this one would have {}",
+                    "a lab can have at most {NODES_MAX} nodes, but this one would have {}",
                     u16::from(last) + u16::from(count)
                 );
             };

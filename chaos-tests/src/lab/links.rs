@@ -1,10 +1,10 @@
-//! Links with faults: packets lost, delayed, reordered or duplicated, or limited to a rate.
+//! Degraded links: packet loss, delay, reordering, duplication and rate limits.
 //!
-//! Routes of the switch lead the packets of such a link into a TUN device. This module decides about them, and
-//! writes them back when their time has come. The kernel alone forwards the packets of other links.
+//! The switch routes the packets of a degraded link into a TUN device. This module drops or queues them, and
+//! writes them back when they are due. The kernel forwards the packets of other links by itself.
 //!
-//! The kernel's own means, netem, is missing in many kernels of virtual machines. The device takes no
-//! offloads, so that a lost packet has the size of a packet on the wire, and not 64 KiB.
+//! netem is not used because many VM kernels lack it. Offloads are disabled on the device, so that a dropped
+//! packet is MTU-sized rather than 64 KiB.
 
 use std::{
     cmp::Reverse,
@@ -66,10 +66,10 @@ impl Link {
 
     pub(super) fn check(&self) -> Result<()> {
         if self.loss > 10_000 || self.duplicate > 10_000 {
-            bail!("no more than all packets can be lost or come twice");
+            bail!("packet loss and duplication must be at most 100%");
         }
         if self.delay_us > 60_000_000 || self.jitter_us > 60_000_000 {
-            bail!("a link delays by a minute at most");
+            bail!("the delay must be at most 1 minute");
         }
         Ok(())
     }
@@ -213,7 +213,7 @@ pub(super) fn serve(directory: &Path) -> Result<()> {
                     shaper = Shaper::new(links);
                 }
                 // The lab is being removed, or its record is being written: another signal follows.
-                Err(error) => eprintln!("the links cannot be read: {error:#}"),
+                Err(error) => eprintln!("cannot read the link settings: {error:#}"),
             }
         }
         if is_ready.get(1) == Some(&true)

@@ -1,8 +1,8 @@
-//! The processes inside a lab: the first process of a node, the process that holds the switch's network, and a
-//! command that enters a node.
+//! The processes inside a lab: a node's init process, the process that holds the switch's network namespace, and
+//! the command that enters a node.
 //!
-//! These are hidden commands of the one binary. They change namespaces, so they must run before any thread is
-//! started: a program calls [`dispatch`] first of all.
+//! These are hidden subcommands of the binary. They change namespaces, so they must run before any thread is
+//! started: `main` must call [`dispatch`] first.
 
 use std::{
     ffi::{OsStr, OsString},
@@ -97,7 +97,7 @@ pub fn dispatch() -> Option<ExitCode> {
         vm::debian::guest::GUEST => vm::debian::guest::serve(),
         vm::debian::network::PRIVATE => vm::debian::network::hold(&arguments),
         disks::FILL => disks::obey(&arguments),
-        status::CONTAINERS => status::tell_containers(),
+        status::CONTAINERS => status::print_containers(),
         rootless::GROUND => rootless::hold_ground(&arguments),
         rootless::DOOR => rootless::hold_door(&arguments),
         _ => return None,
@@ -115,7 +115,7 @@ fn switch(arguments: &[OsString]) -> Result<ExitCode> {
     close_inherited()?;
     leave_caller()?;
     groups_of(Path::new(directory)).enter()?;
-    unshare(CloneFlags::CLONE_NEWNET).context("cannot make a network namespace")?;
+    unshare(CloneFlags::CLONE_NEWNET).context("cannot create a network namespace")?;
     wire::settle_switch()?;
     if become_child()? {
         links::serve(Path::new(directory))?;
@@ -137,9 +137,9 @@ fn init(arguments: &[OsString]) -> Result<ExitCode> {
     leave_caller()?;
     groups.enter()?;
     // The mount namespace follows after the fork, so that the parent keeps this machine's /proc.
-    unshare(NAMESPACES.difference(CloneFlags::CLONE_NEWNS)).context("cannot make a node's namespaces")?;
+    unshare(NAMESPACES.difference(CloneFlags::CLONE_NEWNS)).context("cannot create the node's namespaces")?;
     if become_child()? {
-        unshare(CloneFlags::CLONE_NEWNS).context("cannot make a mount namespace")?;
+        unshare(CloneFlags::CLONE_NEWNS).context("cannot create a mount namespace")?;
         let mut machine = Machine::boot(directory, &record, &node, &groups)?;
         announce_ready()?;
         machine.run()?;
@@ -176,7 +176,7 @@ pub(super) fn become_child() -> Result<bool> {
     match unsafe { fork() }.context("cannot fork")? {
         ForkResult::Child => Ok(true),
         ForkResult::Parent { child } => {
-            let process = Process::find(child.as_raw()).context("the new process has ended at once")?;
+            let process = Process::find(child.as_raw()).context("the new process exited immediately")?;
             println!("process {} {}", process.pid, process.started);
             Ok(false)
         }
@@ -220,8 +220,8 @@ impl Machine {
     fn boot(directory: &Path, record: &Record, node: &NodeRecord, groups: &Groups) -> Result<Self> {
         let own = directory.join(&node.name);
         let signals = catch_signals()?;
-        sethostname(&node.name).context("cannot set the host name")?;
-        furnish(directory, record, node)?;
+        sethostname(&node.name).context("cannot set the hostname")?;
+        set_up_mounts(directory, record, node)?;
         let orders = listen()?;
         let command = match &record.daemon {
             Some(words) => words.iter().map(OsString::from).collect(),
@@ -268,7 +268,7 @@ impl Machine {
                 [PollFd::new(&self.signals, PollFlags::IN), PollFd::new(&self.orders, PollFlags::IN)];
             match poll(&mut ready, None) {
                 Err(rustix::io::Errno::INTR) => continue,
-                polled => polled.context("cannot wait for signals and orders")?,
+                polled => polled.context("cannot wait for signals and commands")?,
             };
             let [signalled, ordered] = ready.map(|fd| fd.revents().contains(PollFlags::IN));
             if signalled {
@@ -283,7 +283,7 @@ impl Machine {
             if ordered && let Ok((stream, _)) = self.orders.accept() {
                 // A caller that disconnects or sends nonsense harms only itself.
                 if let Err(error) = self.obey(stream) {
-                    eprintln!("{INIT}: an order failed: {error:#}");
+                    eprintln!("{INIT}: a command failed: {error:#}");
                 }
             }
         }
@@ -293,7 +293,7 @@ impl Machine {
         while let Ok(status) = waitpid(None, Some(WaitPidFlag::WNOHANG)) {
             let Some(pid) = status.pid() else { return };
             if matches!(self.daemon, Daemon::Running(daemon) if daemon == pid) {
-                eprintln!("{INIT}: the daemon has ended: {}", ended(status));
+                eprintln!("{INIT}: the daemon exited: {}", ended(status));
                 self.daemon = Daemon::Ended(status);
             }
         }
@@ -335,7 +335,7 @@ impl Machine {
                 Ok(()) => "set".to_string(),
                 Err(error) => format!("error: {error:#}"),
             },
-            other => format!("error: no such order: {other}"),
+            other => format!("error: unknown command: {other}"),
         };
         writeln!(&stream, "{answer}")?;
         Ok(())
@@ -343,7 +343,7 @@ impl Machine {
 
     fn start(&mut self) -> Result<()> {
         if let Daemon::Running(pid) = self.daemon {
-            bail!("the daemon runs already, as process {pid} of the node");
+            bail!("the daemon is already running (PID {pid} in the node)");
         }
         let log = match &self.log {
             Log::Open(log) => log.try_clone().context("cannot duplicate a descriptor")?,
@@ -380,8 +380,8 @@ impl Machine {
     }
 
     fn step_clock(&self, by_ms: &str) -> Result<()> {
-        ensure!(self.clock.is_none(), "its clock is this machine's");
-        vm::inside::step_clock(by_ms.parse().context("no number of milliseconds")?)
+        ensure!(self.clock.is_none(), "the node shares the host's clock");
+        vm::inside::step_clock(by_ms.parse().context("invalid number of milliseconds")?)
     }
 
     fn stop(&mut self, signal: Signal) {
@@ -439,8 +439,8 @@ fn daemon_command(own: &Path, groups: &Groups) -> Vec<OsString> {
 
 /// By how many milliseconds the clock of the node with this directory is to be ahead.
 pub(super) fn clock_of(own: &Path) -> i64 {
-    let said = fs::read_to_string(own.join(CLOCK_FILE));
-    said.ok().and_then(|said| said.trim().parse().ok()).unwrap_or(0)
+    let output = fs::read_to_string(own.join(CLOCK_FILE));
+    output.ok().and_then(|output| output.trim().parse().ok()).unwrap_or(0)
 }
 
 /// The variables of this process's environment that nodes inherit: those that control rswarm.
@@ -465,12 +465,12 @@ pub(super) fn environment() -> Vec<(OsString, OsString)> {
 
 /// Makes the mount namespace of a node: the files that identify a machine are its own, all others are this
 /// machine's.
-fn furnish(directory: &Path, record: &Record, node: &NodeRecord) -> Result<()> {
+fn set_up_mounts(directory: &Path, record: &Record, node: &NodeRecord) -> Result<()> {
     attach(None, "/", None, MsFlags::MS_REC | MsFlags::MS_PRIVATE)?;
-    let_go_of_namespaces()?;
-    disks::let_go_of_others(directory, &directory.join(&node.name))?;
+    unmount_namespaces()?;
+    disks::unmount_other_disks(directory, &directory.join(&node.name))?;
     let program = File::open(&record.program)
-        .with_context(|| format!("cannot open the program {}", record.program.display()))?;
+        .with_context(|| format!("cannot open the binary {}", record.program.display()))?;
 
     attach(Some("tmpfs"), "/run", Some("tmpfs"), MsFlags::MS_NOSUID | MsFlags::MS_NODEV)?;
     for directory in [BIN, "/run/rswarm", "/run/lock", "/run/lab/cgroup"] {
@@ -518,7 +518,7 @@ fn attach(source: Option<&str>, target: &str, kind: Option<&str>, flags: MsFlags
 
 /// Detaches every namespace that is pinned in this machine's file system: a copy of the pin in the node would
 /// keep the namespace alive for as long as the node runs.
-pub(super) fn let_go_of_namespaces() -> Result<()> {
+pub(super) fn unmount_namespaces() -> Result<()> {
     let table = fs::read_to_string("/proc/self/mountinfo").context("cannot read the mounts")?;
     for line in table.lines().filter(|line| line.contains(" - nsfs ")) {
         if let Some(point) = line.split(' ').nth(4) {
@@ -542,12 +542,12 @@ fn enter(arguments: &[OsString]) -> Result<ExitCode> {
     let record = Record::read(directory)?.context("there is no lab here")?;
     let process = record.node(&name)?.init;
     let init = process.and_then(Process::open);
-    let init = init.with_context(|| format!("{name} is off; switch it on by `rswarm lab start {name}`"))?;
+    let init = init.with_context(|| format!("{name} is off; power it on with `rswarm lab start {name}`"))?;
 
     if let Some(case) = process.filter(|_| record.backend.is_vm()) {
         let words = [program].into_iter().chain(rest).map(|word| word.to_str().map(str::to_owned));
         let words: Option<Vec<String>> = words.collect();
-        return vm::enter::run(case, words.context("a command for another machine has to be text")?);
+        return vm::enter::run(case, words.context("a command for a VM node must be valid UTF-8")?);
     }
     let here = std::env::current_dir();
     groups_of(directory).node(&name).enter()?;

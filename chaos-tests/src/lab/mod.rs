@@ -1,10 +1,9 @@
-//! Labs: whole clusters of real daemons on one machine, made to be broken.
+//! Labs: clusters of real daemons on one machine, for fault injection.
 //!
-//! A node of a lab is a small machine: it has its own process, mount, network, host name and IPC namespaces,
-//! its own state directory, address and control group. It can lose its power, its cable or its daemon, freeze,
-//! and start again from its disk. No daemon watches over a lab: its parts are held by the first processes of
-//! its nodes and by the process that holds the switch, and its record is one file, so that each command
-//! continues from there.
+//! Each node has its own PID, mount, network, UTS and IPC namespaces, and its own state directory, address and
+//! cgroup. It can lose power, its network or its daemon, freeze, and boot again from its disk. No daemon
+//! supervises a lab: the nodes' init processes and the switch process keep its resources alive, and each command
+//! reads the lab's state from a single record file.
 //!
 //! The lab runs the `rswarm` binary by its path, and depends on nothing inside it.
 
@@ -56,7 +55,7 @@ pub use status::{NodeStatus, Power, Status, containers_among};
 pub use vm::{Backend, debian::HostService};
 
 /// Time for a process to die, a node to boot, or a daemon to obey.
-const PATIENCE: Duration = Duration::from_secs(20);
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The settings of a new lab.
 #[derive(Debug, Clone)]
@@ -112,11 +111,11 @@ impl Options {
     }
 
     fn disk_of(&self, name: &str) -> Option<u64> {
-        said_of(&self.disks, name)
+        setting_for(&self.disks, name)
     }
 
     fn capacity_of(&self, name: &str) -> Option<Capacity> {
-        said_of(&self.capacities, name)
+        setting_for(&self.capacities, name)
     }
 
     fn services_of(&self, name: &str) -> BTreeSet<HostService> {
@@ -156,13 +155,13 @@ impl Options {
     fn check(&self) -> Result<()> {
         record::check_name(&self.name)?;
         if !(1..=NODES_MAX).contains(&self.nodes) {
-            bail!("a lab has 1 to {NODES_MAX} nodes, not {}", self.nodes);
+            bail!("a lab must have 1 to {NODES_MAX} nodes, not {}", self.nodes);
         }
         if !(1..=self.nodes).contains(&self.managers) {
-            bail!("of {} nodes, 1 to {} can be managers, not {}", self.nodes, self.nodes, self.managers);
+            bail!("a lab of {} nodes must have 1 to {} managers, not {}", self.nodes, self.nodes, self.managers);
         }
         if let Some((_, size)) = self.disks.iter().find(|(_, size)| *size < DISK_MIN) {
-            bail!("a node cannot begin on a disk of {} MiB; {} is the least", size >> 20, DISK_MIN >> 20);
+            bail!("a disk of {} MiB is too small; the minimum is {} MiB", size >> 20, DISK_MIN >> 20);
         }
         let disks = self.disks.iter().filter_map(|(node, _)| node.as_ref());
         let capacities = self.capacities.iter().filter_map(|(node, _)| node.as_ref());
@@ -171,7 +170,7 @@ impl Options {
             let number = node.strip_prefix('n').and_then(|number| number.parse().ok());
             if !number.is_some_and(|number| (1..=self.nodes).contains(&number)) {
                 bail!(
-                    "there will be no node \"{node}\" to give a label, disk, capacity or service; they are n1 to n{}",
+                    "the lab has no node \"{node}\" for a label, disk, capacity or service; its nodes are n1 to n{}",
                     self.nodes
                 );
             }
@@ -180,12 +179,12 @@ impl Options {
             bail!("the command that replaces the daemon is empty");
         }
         if !self.base.is_absolute() {
-            bail!("the directory of labs must be an absolute path, not {}", self.base.display());
+            bail!("the lab directory must be an absolute path, not {}", self.base.display());
         }
         for hidden in ["/run", "/var/run", "/proc", "/sys", "/dev"] {
             if self.base.starts_with(hidden) {
                 bail!(
-                    "labs cannot lie in {}: nodes have a {hidden} of their own; set RSWARM_LAB_DIR elsewhere",
+                    "cannot store labs in {}: nodes mount their own {hidden}; set RSWARM_LAB_DIR to another directory",
                     self.base.display()
                 );
             }
@@ -197,8 +196,8 @@ impl Options {
 }
 
 /// The last value given for a node, or else for all nodes.
-fn said_of<T: Copy>(said: &[(Option<String>, T)], name: &str) -> Option<T> {
-    let of = |wanted: Option<&str>| said.iter().rev().find(|(node, _)| node.as_deref() == wanted);
+fn setting_for<T: Copy>(output: &[(Option<String>, T)], name: &str) -> Option<T> {
+    let of = |wanted: Option<&str>| output.iter().rev().find(|(node, _)| node.as_deref() == wanted);
     of(Some(name)).or_else(|| of(None)).map(|(_, what)| *what)
 }
 
@@ -208,8 +207,7 @@ pub fn require_root() -> Result<()> {
         return Ok(());
     }
     bail!(
-        "this process is not root, and a lab's processes are: let the command `rswarm lab` make a user \
-         namespace for it, or run it by sudo"
+        "a lab requires root privileges: use sudo, or use `rswarm lab`, which creates a user namespace"
     )
 }
 
@@ -242,8 +240,8 @@ impl Lab {
         let lock = lab.lock()?;
         if Record::read(&lab.directory)?.is_some() {
             bail!(
-                "there is a lab \"{0}\" already: `rswarm lab status --name {0}` shows it, \
-                 `rswarm lab down --name {0}` removes it",
+                "lab \"{0}\" already exists: inspect it with `rswarm lab status --name {0}`, \
+                 or remove it with `rswarm lab down --name {0}`",
                 options.name
             );
         }
@@ -262,7 +260,7 @@ impl Lab {
         record::check_name(name)?;
         let mut lab = Self::at(base, name);
         if !lab.directory.join("lab.json").exists() {
-            bail!("there is no lab \"{name}\"; make one by `rswarm lab up --name {name}`");
+            bail!("there is no lab \"{name}\"; create it with `rswarm lab up --name {name}`");
         }
         require_root()?;
         lab.directory = fs::canonicalize(&lab.directory)
@@ -358,7 +356,7 @@ impl Lab {
 
     fn record(&self) -> Result<Record> {
         let record = Record::read(&self.directory)?;
-        record.with_context(|| format!("there is no lab \"{}\" any more", self.name))
+        record.with_context(|| format!("lab \"{}\" no longer exists", self.name))
     }
 
     /// Changes the lab's record under its lock.
@@ -373,8 +371,8 @@ impl Lab {
 
     fn lock(&self) -> Result<Flock<fs::File>> {
         let lock = record::lock(&self.directory)?;
-        if lock.metadata().context("cannot look at the lock")?.nlink() == 0 {
-            bail!("the lab \"{}\" was removed meanwhile", self.name);
+        if lock.metadata().context("cannot stat the lock file")?.nlink() == 0 {
+            bail!("lab \"{}\" was removed by another command", self.name);
         }
         Ok(lock)
     }
@@ -392,14 +390,14 @@ fn groups_of(directory: &Path) -> Groups {
 
 fn running(node: &NodeRecord) -> Result<Process> {
     let init = node.init.filter(|init| init.is_alive());
-    init.with_context(|| format!("{0} is off; switch it on by `rswarm lab start {0}`", node.name))
+    init.with_context(|| format!("{0} is off; power it on with `rswarm lab start {0}`", node.name))
 }
 
 fn connected(record: &Record) -> Result<(Process, Subnet)> {
     let switch = record.switch.filter(|switch| switch.is_alive());
     let switch = switch.with_context(|| {
         format!(
-            "the switch of lab \"{}\" does not run; any `rswarm lab start NODE` brings it back",
+            "the switch of lab \"{}\" is not running; run `rswarm lab start NODE` for any node to restart it",
             record.name
         )
     })?;

@@ -35,8 +35,8 @@ impl Ran {
         if self.code == 0 {
             return Ok(self.stdout);
         }
-        let said = [self.stderr.trim(), self.stdout.trim()].join("\n");
-        bail!("{} failed with code {}: {}", self.command, self.code, said.trim())
+        let output = [self.stderr.trim(), self.stdout.trim()].join("\n");
+        bail!("{} failed with code {}: {}", self.command, self.code, output.trim())
     }
 }
 
@@ -69,7 +69,7 @@ impl Node<'_> {
     pub fn root(&self) -> Result<PathBuf> {
         let record = self.lab.record()?;
         if record.backend.is_vm() {
-            bail!("{} has a kernel of its own, and its files are not seen from here", self.name);
+            bail!("{} is a VM, so its files are not accessible from the host", self.name);
         }
         let init = running(record.node(self.name)?)?;
         Ok(format!("/proc/{}/root", init.pid).into())
@@ -86,7 +86,7 @@ impl Node<'_> {
         }
         let inside = Netns::open(Path::new(&format!("/proc/{}/ns/net", init.pid)))?;
         let reached = inside.run(|| reach(target, bound))?;
-        reached.with_context(|| format!("cannot ask {target} from {}", self.name))
+        reached.with_context(|| format!("cannot probe {target} from {}", self.name))
     }
 
     /// A command that runs `words` inside the node, with `rswarm` on the path and connected to the node's
@@ -96,7 +96,7 @@ impl Node<'_> {
         let node = record.node(self.name)?;
         let init = running(node)?;
         if self.lab.is_paused(record.backend, node, init) {
-            bail!("{0} is paused; let it go on by `rswarm lab resume {0}`", self.name);
+            bail!("{0} is paused; resume it with `rswarm lab resume {0}`", self.name);
         }
         let mut command = Command::new(&record.program);
         command.arg(machine::ENTER).arg(&self.lab.directory).arg(self.name).arg("--").args(words);
@@ -152,9 +152,9 @@ pub(super) fn reach(target: SocketAddr, bound: Duration) -> std::io::Result<bool
 }
 
 /// Runs a command to its end, or kills it when `bound` has passed.
-fn finish(mut command: Command, spoken: String, bound: Duration) -> Result<Ran> {
+fn finish(mut command: Command, command_line: String, bound: Duration) -> Result<Ran> {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().with_context(|| format!("cannot run {spoken}"))?;
+    let mut child = command.spawn().with_context(|| format!("cannot run {command_line}"))?;
     let stdout = drain(child.stdout.take());
     let stderr = drain(child.stderr.take());
     let process = Process::find(child.id() as i32);
@@ -162,25 +162,25 @@ fn finish(mut command: Command, spoken: String, bound: Duration) -> Result<Ran> 
     if !in_time.context("cannot wait for a command")? {
         child.kill().context("cannot kill a command")?;
         let _ = child.wait();
-        let said = [collect(&stderr), collect(&stdout)].concat();
-        let lines: Vec<&str> = said.trim().lines().collect();
-        let last = lines[lines.len().saturating_sub(SAID)..].join("\n");
+        let output = [collect(&stderr), collect(&stdout)].concat();
+        let lines: Vec<&str> = output.trim().lines().collect();
+        let last = lines[lines.len().saturating_sub(QUOTED_OUTPUT_LINES)..].join("\n");
         bail!(
-            "{spoken} did not end within {bound:?}{}{last}",
-            if last.is_empty() { "" } else { "; it said last:\n" }
+            "{command_line} did not exit within {bound:?}{}{last}",
+            if last.is_empty() { "" } else { "; last output:\n" }
         );
     }
     let status = child.wait().context("cannot wait for a command")?;
     let code = status
         .code()
         .unwrap_or_else(|| 128 + std::os::unix::process::ExitStatusExt::signal(&status).unwrap_or_default());
-    Ok(Ran { command: spoken, code, stdout: collect(&stdout), stderr: collect(&stderr) })
+    Ok(Ran { command: command_line, code, stdout: collect(&stdout), stderr: collect(&stderr) })
 }
 
 fn spoken<W: AsRef<OsStr>>(words: &[W], node: &str) -> String {
     let words: Vec<_> = words.iter().map(|word| word.as_ref().to_string_lossy()).collect();
     let line = words.join(" ");
-    match line.char_indices().nth(SPOKEN_MAX) {
+    match line.char_indices().nth(QUOTED_COMMAND_MAX) {
         Some((at, _)) => format!("`{} …` on {node}", &line[..at]),
         None => format!("`{line}` on {node}"),
     }
@@ -188,7 +188,7 @@ fn spoken<W: AsRef<OsStr>>(words: &[W], node: &str) -> String {
 
 /// A client of a daemon on this machine.
 #[derive(Debug, Clone)]
-#[allow(missing_docs, reason = "the names and types say it")]
+#[allow(missing_docs, reason = "the fields are self-explanatory")]
 pub enum Caller {
     /// The present daemon of a lab's node.
     Node { directory: PathBuf, name: String },
@@ -222,17 +222,17 @@ impl Caller {
 }
 
 /// The most characters of a command line that messages quote.
-const SPOKEN_MAX: usize = 200;
+const QUOTED_COMMAND_MAX: usize = 200;
 
 /// The number of lines of output that are quoted if a command did not end.
-const SAID: usize = 6;
+const QUOTED_OUTPUT_LINES: usize = 6;
 
 /// The most bytes of a command's output that are kept.
 const OUTPUT_MAX: u64 = 16 << 20;
 
 /// Time for output to arrive after its command has ended. A background process of the command may hold the
 /// pipe open for ever.
-const OUTPUT_PATIENCE: Duration = Duration::from_millis(500);
+const OUTPUT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Reads a pipe to its end on a thread of its own, a piece at a time.
 fn drain(pipe: Option<impl Read + Send + 'static>) -> mpsc::Receiver<Vec<u8>> {
@@ -240,13 +240,13 @@ fn drain(pipe: Option<impl Read + Send + 'static>) -> mpsc::Receiver<Vec<u8>> {
     thread::spawn(move || {
         let mut pipe = pipe.into_iter().map(|pipe| pipe.take(OUTPUT_MAX)).next();
         while let Some(pipe) = &mut pipe {
-            let mut piece = vec![0; 64 << 10];
-            match pipe.read(&mut piece) {
+            let mut chunk = vec![0; 64 << 10];
+            match pipe.read(&mut chunk) {
                 Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
                 Ok(0) | Err(_) => return,
                 Ok(length) => {
-                    piece.truncate(length);
-                    if pieces.send(piece).is_err() {
+                    chunk.truncate(length);
+                    if pieces.send(chunk).is_err() {
                         return;
                     }
                 }
@@ -257,10 +257,10 @@ fn drain(pipe: Option<impl Read + Send + 'static>) -> mpsc::Receiver<Vec<u8>> {
 }
 
 fn collect(pieces: &mpsc::Receiver<Vec<u8>>) -> String {
-    let end = Instant::now() + OUTPUT_PATIENCE;
+    let end = Instant::now() + OUTPUT_TIMEOUT;
     let mut bytes = Vec::new();
-    while let Ok(piece) = pieces.recv_timeout(end.saturating_duration_since(Instant::now())) {
-        bytes.extend(piece);
+    while let Ok(chunk) = pieces.recv_timeout(end.saturating_duration_since(Instant::now())) {
+        bytes.extend(chunk);
     }
     String::from_utf8_lossy(&bytes).into_owned()
 }

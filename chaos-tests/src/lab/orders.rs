@@ -13,7 +13,7 @@ use std::{
 
 use anyhow::{Context, Result, anyhow, ensure};
 
-use super::{PATIENCE, machine, process::Process};
+use super::{OPERATION_TIMEOUT, machine, process::Process};
 
 /// Starts one of the program's hidden commands that leave a process behind, and returns that process once it
 /// is ready.
@@ -34,18 +34,18 @@ pub(super) fn spawn(
         .stderr(file)
         .spawn()
         .with_context(|| format!("cannot run {}", program.display()))?;
-    let said = child.wait_with_output().with_context(|| format!("cannot hear from {command}"))?.stdout;
-    let said = String::from_utf8_lossy(&said);
+    let output = child.wait_with_output().with_context(|| format!("cannot read the output of {command}"))?.stdout;
+    let output = String::from_utf8_lossy(&output);
     // Two processes write, so their lines come in any order.
     let mut ready = false;
     let mut process = None;
-    for line in said.lines() {
+    for line in output.lines() {
         match line.split(' ').collect::<Vec<_>>()[..] {
             ["ready"] => ready = true,
             ["process", pid, started] => {
                 process = Some(Process {
-                    pid: pid.parse().context("a malformed process number")?,
-                    started: started.parse().context("a malformed start time")?,
+                    pid: pid.parse().context("invalid PID")?,
+                    started: started.parse().context("invalid start time")?,
                 });
             }
             _ => {}
@@ -55,12 +55,12 @@ pub(super) fn spawn(
         return Ok(process);
     }
     let why = tail(log, 3);
-    Err(anyhow!("{command} failed: {}", if why.is_empty() { "it said nothing" } else { why.trim() }))
+    Err(anyhow!("{command} failed: {}", if why.is_empty() { "no output" } else { why.trim() }))
 }
 
 /// Gives one order to a node's first process, and returns its answer.
 pub(super) fn order(init: Process, order: &str) -> Result<String> {
-    order_within(init, order, PATIENCE)
+    order_within(init, order, OPERATION_TIMEOUT)
 }
 
 /// As [`order`], for orders that may take longer.
@@ -75,19 +75,19 @@ pub(super) fn order_within(init: Process, order: &str, bound: Duration) -> Resul
         Ok(answer.trim().to_string())
     };
     let answer =
-        ask().with_context(|| format!("cannot speak with the node's first process ({})", init.pid))?;
-    ensure!(init.is_alive(), "the node went off");
+        ask().with_context(|| format!("cannot communicate with the node's init process ({})", init.pid))?;
+    ensure!(init.is_alive(), "the node powered off");
     match answer.strip_prefix("error: ") {
         Some(error) => Err(anyhow!("{error}")),
         None => Ok(answer),
     }
 }
 
-/// Waits until `condition` holds, for at most [`PATIENCE`].
+/// Waits until `condition` holds, for at most [`OPERATION_TIMEOUT`].
 pub(super) fn eventually(what: &str, mut condition: impl FnMut() -> Result<bool>) -> Result<()> {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + OPERATION_TIMEOUT;
     while !condition()? {
-        ensure!(Instant::now() <= end, "waited {PATIENCE:?} in vain until {what}");
+        ensure!(Instant::now() <= end, "timed out after {OPERATION_TIMEOUT:?} waiting until {what}");
         thread::sleep(Duration::from_millis(2));
     }
     Ok(())

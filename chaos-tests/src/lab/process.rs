@@ -1,5 +1,5 @@
-//! Processes that are safe against reused pids: a pid together with the time it started. Every operation goes
-//! through a pidfd taken before that time was compared.
+//! Process handles that are safe against PID reuse: a PID together with its start time. Every operation uses a
+//! pidfd that was opened before the start time was verified.
 
 use std::{
     fs, io,

@@ -1,4 +1,4 @@
-//! The program of a node's daemon, which an upgrade replaces by another file.
+//! The binary of a node's daemon, which an upgrade replaces.
 
 use std::{
     fs,

@@ -1,7 +1,7 @@
-//! The record of a lab, kept in one file in its directory, and the paths in that directory.
+//! A lab's record file, and the paths in its directory.
 //!
-//! The file is replaced as a whole, and names the boot in which it was written: after a reboot of this
-//! machine, the processes that it names are known to be gone.
+//! The file is replaced atomically and includes the host's boot ID: after a reboot, the processes that it lists
+//! are known to be gone.
 
 use std::{
     collections::BTreeSet,
@@ -171,10 +171,10 @@ impl Record {
             text => text.with_context(|| format!("cannot read {}", path.display()))?,
         };
         let mut record: Self = serde_json::from_slice(&text)
-            .with_context(|| format!("{} is damaged; `rswarm lab down` removes the lab", path.display()))?;
+            .with_context(|| format!("{} is corrupt; remove the lab with `rswarm lab down`", path.display()))?;
         if record.format != FORMAT {
             bail!(
-                "{} was written by another version of rswarm; remove the lab with that one",
+                "{} was written by another version of rswarm; use that version to remove the lab",
                 path.display()
             );
         }
@@ -203,8 +203,8 @@ impl Record {
     pub fn attached(&self) -> Result<()> {
         if self.detached {
             bail!(
-                "the network of lab \"{}\" is that of another lab on this machine, so its nodes cannot be reached from \
-                 outside: use `rswarm lab exec --name {0}`, or load it when the other is down",
+                "lab \"{}\" shares its subnet with another lab on this machine, so its nodes cannot be reached from \
+                 outside: use `rswarm lab exec --name {0}`, or load it after removing the other lab",
                 self.name
             );
         }
@@ -239,7 +239,7 @@ pub fn base_directory() -> PathBuf {
 /// Makes a directory that only its owner can read. Does nothing if it exists.
 pub(super) fn private_directory(path: &Path) -> Result<()> {
     let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
-    made.with_context(|| format!("cannot make the directory {}", path.display()))
+    made.with_context(|| format!("cannot create directory {}", path.display()))
 }
 
 /// Takes the lock that every command needs to change the lab in this directory.
@@ -256,7 +256,7 @@ pub(super) fn lock(directory: &Path) -> Result<Flock<File>> {
 pub(super) fn check_name(name: &str) -> Result<()> {
     let fine = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     if name.is_empty() || name.len() > 40 || !name.bytes().all(fine) || name.starts_with('-') {
-        bail!("\"{name}\" cannot name a lab: take up to 40 of a-z, 0-9 and -, not beginning with -");
+        bail!("invalid lab name \"{name}\": use up to 40 characters from a-z, 0-9 and -, not starting with -");
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Removing a lab, whole or in pieces.
+//! Removes a lab, including a partially created one.
 
 use std::{collections::BTreeSet, fs, os::unix::ffi::OsStrExt, path::Path, thread};
 
@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail};
 use rustix::process::Signal;
 
 use super::{
-    Lab, PATIENCE, disks, machine,
+    Lab, OPERATION_TIMEOUT, disks, machine,
     process::{self, Process},
     record::Record,
     rootless, vm, wire,
@@ -58,8 +58,8 @@ impl Lab {
         let groups = self.groups();
         groups.kill()?;
         for process in &processes {
-            if !process.wait(PATIENCE).context("cannot wait for a process to end")? {
-                bail!("process {} does not die; look at its state in /proc", process.pid);
+            if !process.wait(OPERATION_TIMEOUT).context("cannot wait for a process to exit")? {
+                bail!("process {} did not exit after SIGKILL; check its state in /proc", process.pid);
             }
         }
         groups.remove()?;

@@ -1,4 +1,4 @@
-//! The present state of a lab, for people and for programs.
+//! The current status of a lab.
 
 use std::{collections::BTreeMap, fs, net::Ipv4Addr, path::PathBuf, process::ExitCode};
 
@@ -22,7 +22,7 @@ const EMULATED: u32 = 8;
 pub(super) const CONTAINERS: &str = "lab-containers";
 
 /// See [`CONTAINERS`].
-pub(super) fn tell_containers() -> Result<ExitCode> {
+pub(super) fn print_containers() -> Result<ExitCode> {
     let all = process::all().map(|process| process.pid).collect();
     println!("{}", serde_json::to_string(&containers_among(all))?);
     Ok(ExitCode::SUCCESS)
@@ -180,7 +180,7 @@ impl Lab {
         for node in record.nodes.iter().filter(|node| node.init.is_some_and(Process::is_alive)) {
             let printed = self.node(&node.name).rswarm(&[CONTAINERS])?.ok()?;
             let told: BTreeMap<String, i32> = serde_json::from_str(&printed)
-                .with_context(|| format!("{} does not say what runs on it: {printed}", node.name))?;
+                .with_context(|| format!("cannot parse the container list of {}: {printed}", node.name))?;
             found.extend(told);
         }
         Ok(found)

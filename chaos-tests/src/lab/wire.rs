@@ -1,10 +1,9 @@
-//! The switch between a lab's nodes, and the cables into it.
+//! The virtual switch that connects a lab's nodes.
 //!
-//! The switch is a network namespace that routes between one veth per node and one to this machine. It answers
-//! address resolution on behalf of every reachable node, so that the nodes seem to share a segment. Each
-//! node's port has a routing table with one entry for every peer that it may send to: a link is cut, in one
-//! direction, by removing one entry. Packets without an entry are dropped without an answer, as by a dead
-//! wire.
+//! The switch is a network namespace that routes between one veth per node and one to the host. It uses proxy ARP
+//! for every reachable node, so that the nodes appear to share a segment. Each node's port has a routing table
+//! with one entry for every peer that it may send to: removing an entry cuts a link in one direction. Packets
+//! without an entry are silently dropped, as with a broken cable.
 //!
 //! A bridge would need packet filter rules on every port to cut one link. The price of routing: nodes have no
 //! broadcast and no IPv6 between them, and a packet loses one hop of its TTL.
@@ -46,10 +45,10 @@ const NODE_DEVICE: &str = "eth0";
 const TABLE_BASE: u32 = 1000;
 
 /// The rules that drop packets without an entry are numbered from here.
-const SWALLOW_BASE: u32 = 2000;
+const BLACKHOLE_BASE: u32 = 2000;
 
 /// How long the link of a dead switch may remain, and how often it is checked.
-const DYING_LINK_PATIENCE: Duration = Duration::from_secs(5);
+const LINK_REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// The largest packet on the wire, in bytes: Ethernet's.
@@ -68,7 +67,7 @@ pub(super) struct Port {
 /// this machine's end of the cable to `switch`.
 pub(super) fn connect_host(switch: Process, fixed: Option<Subnet>) -> Result<Subnet> {
     let there = network_of(switch)?;
-    let end = Instant::now() + DYING_LINK_PATIENCE;
+    let end = Instant::now() + LINK_REMOVAL_TIMEOUT;
     on_links(&here()?, async |links| {
         loop {
             match claim(&links, &there, fixed).await? {
@@ -80,9 +79,9 @@ pub(super) fn connect_host(switch: Process, fixed: Option<Subnet>) -> Result<Sub
         }
         Err(match fixed {
             Some(subnet) => {
-                anyhow!("the lab's network, {subnet}, is routed elsewhere on this machine by now")
+                anyhow!("the lab's subnet, {subnet}, now conflicts with a route on this machine")
             }
-            None => anyhow!("every network a lab could use is routed elsewhere on this machine"),
+            None => anyhow!("every subnet that a lab can use conflicts with a route on this machine"),
         })
     })
 }
@@ -201,7 +200,7 @@ pub(super) fn pass(switch: Process, ports: &[Port], passing: &Passing<'_>, subne
                 }
             }
             ensure_rule(&links, &from.name, table, RuleAction::ToTable, Some(table)).await?;
-            let swallow = SWALLOW_BASE + u32::from(from.number);
+            let swallow = BLACKHOLE_BASE + u32::from(from.number);
             ensure_rule(&links, &from.name, swallow, RuleAction::Blackhole, None).await?;
         }
         Ok(())
@@ -233,17 +232,17 @@ fn here() -> Result<Netns> {
 pub(super) fn network_of(process: Process) -> Result<Netns> {
     let namespace = Netns::open(Path::new(&format!("/proc/{}/ns/net", process.pid)))?;
     if !process.is_alive() {
-        return Err(anyhow!("process {} has ended, and its network with it", process.pid));
+        return Err(anyhow!("process {} has exited, so its network namespace is gone", process.pid));
     }
     Ok(namespace)
 }
 
 /// Waits for the device that the switch's process makes, and sets it up.
 async fn ready_worse(links: &Links) -> Result<()> {
-    let end = Instant::now() + DYING_LINK_PATIENCE;
+    let end = Instant::now() + LINK_REMOVAL_TIMEOUT;
     while links.find(DEVICE).await?.is_none() {
         if Instant::now() > end {
-            return Err(anyhow!("the switch has not made its device {DEVICE}; its log says why"));
+            return Err(anyhow!("the switch did not create device {DEVICE}; see its log"));
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
@@ -272,7 +271,7 @@ async fn ensure_rule(
     rule.attributes.extend(table.map(RuleAttribute::Table));
     let mut message = NetlinkMessage::from(RouteNetlinkMessage::NewRule(rule));
     message.header.flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL;
-    match links.request(message, &format!("add a rule for what comes from {port}")).await {
+    match links.request(message, &format!("add a rule for traffic from {port}")).await {
         Err(error) if error.is_present() => Ok(()),
         result => Ok(result?),
     }

@@ -1,4 +1,4 @@
-//! The clock of a machine, for tests of wrong ones.
+//! Steps a VM's clock, for clock skew tests.
 
 use anyhow::{Result, ensure};
 use nix::libc;

@@ -1,4 +1,4 @@
-//! A file system for a machine's disk, made by the tools of e2fsprogs or xfsprogs.
+//! Formats a VM's disk with e2fsprogs or xfsprogs.
 
 use anyhow::{Context, Result, ensure};
 use std::fs::File;
@@ -42,8 +42,8 @@ fn empty(image: &Path, bytes: u64) -> Result<()> {
 fn run(tool: &mut Command) -> Result<bool> {
     let ended = match tool.stdin(Stdio::null()).stdout(Stdio::null()).status() {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
-        ended => ended.context("cannot run a tool for file systems")?,
+        ended => ended.context("cannot run the file system tool")?,
     };
-    ensure!(ended.success(), "{} ended with {ended}", tool.get_program().display());
+    ensure!(ended.success(), "{} failed with {ended}", tool.get_program().display());
     Ok(true)
 }

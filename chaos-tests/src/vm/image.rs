@@ -1,4 +1,4 @@
-//! The image a machine boots from: an archive in the kernel's `newc` format.
+//! The initramfs of a VM: a cpio archive in `newc` format.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
@@ -66,7 +66,7 @@ impl Contents<'_> {
         let mut order = String::new();
         for module in self.kernel.files_of(&self.modules)? {
             let name =
-                module.file_name().and_then(|name| name.to_str()).context("a module's name is text")?;
+                module.file_name().and_then(|name| name.to_str()).context("the module name is not valid UTF-8")?;
             out = copy(out, &format!("modules/{name}"), &module)?;
             order = order + name + "\n";
         }
@@ -98,7 +98,7 @@ fn copy<W: Write>(out: W, name: &str, path: &Path) -> Result<W> {
 
 fn bytes<W: Write>(out: W, name: &str, kind: ModeFileType, content: &[u8]) -> Result<W> {
     let name = name.trim_start_matches('/');
-    let size = content.len().try_into().context("too long a list")?;
+    let size = content.len().try_into().context("the list is too long")?;
     let mut entry = Builder::new(name).mode(0o644).set_mode_file_type(kind).write(out, size);
     entry.write_all(content)?;
     Ok(entry.finish()?)

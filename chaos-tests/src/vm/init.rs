@@ -1,5 +1,4 @@
-//! The first process of a machine: moves to a usable root, runs the command, reports its exit code, and
-//! switches off.
+//! The init process of a VM: switches to a usable root, runs the command, reports its exit code, and powers off.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -34,7 +33,7 @@ pub(super) fn main() -> ExitCode {
 }
 
 fn work() -> Result<i32> {
-    move_home()?;
+    switch_root()?;
     mount_all()?;
     let console = File::options().read(true).write(true).open("/dev/console").context("no console")?;
     nix::unistd::dup2_stdin(&console)?;
@@ -52,7 +51,7 @@ fn work() -> Result<i32> {
     run()
 }
 
-pub(crate) fn move_home() -> Result<()> {
+pub(crate) fn switch_root() -> Result<()> {
     file_system("tmpfs", HOME, "mode=755")?;
     for entry in fs::read_dir("/").context("cannot list /")?.flatten() {
         let name = entry.file_name();
@@ -91,7 +90,7 @@ pub(crate) fn mount_all() -> Result<()> {
     }
     file_system("cgroup2", "/sys/fs/cgroup", "")?;
     let _ = std::os::unix::fs::symlink("/proc/self/fd", "/dev/fd");
-    nix::unistd::sethostname("vm").context("cannot name the machine")
+    nix::unistd::sethostname("vm").context("cannot set the hostname")
 }
 
 pub(crate) fn file_system(kind: &str, at: &str, data: &str) -> Result<()> {

@@ -57,7 +57,7 @@ impl Kernel {
     /// If neither is there.
     pub fn without_networks() -> Result<Self> {
         let Some(why) = super::missing() else { return Self::find() };
-        uml::below(&root()).with_context(|| format!("{why}; for this, Debian's user-mode-linux does as well"))
+        uml::below(&root()).with_context(|| format!("{why}; Debian's user-mode-linux package also works"))
     }
 
     /// The newest kernel whose image is in `boot/` and whose modules are in `lib/modules/` of a directory.
@@ -124,7 +124,7 @@ impl Closure<'_> {
             }
             bail!("the kernel {} has no module {name}, or a compressed one", self.kernel.release);
         };
-        let size = fs::metadata(&path).with_context(|| format!("cannot look at {}", path.display()))?.len();
+        let size = fs::metadata(&path).with_context(|| format!("cannot stat {}", path.display()))?.len();
         anyhow::ensure!(size <= MODULE_BYTES_MAX, "{} is too large for a module", path.display());
         let bytes = fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
         depends(&bytes).iter().try_for_each(|name| self.add(name))?;

@@ -1,10 +1,9 @@
-//! Machines with a kernel of their own, under QEMU: for tests that depend on the kernel, such as on a unified
-//! control group hierarchy, or on another distribution's kernel.
+//! QEMU virtual machines for tests that depend on the kernel, such as those that need cgroup v2 or another
+//! distribution's kernel.
 //!
-//! A machine has a network card or a disk only if it is given one. It boots from an image in memory that holds
-//! static programs and the modules they need, runs one command as root, and is switched off, or its power is
-//! cut. Its first process is the program that asks for it: that program calls [`dispatch`] before anything
-//! else.
+//! A VM has a network card or a disk only if configured. It boots from an initramfs with static binaries and the
+//! modules they need, runs one command as root, and then shuts down or loses power. Its init process is the
+//! calling binary, which must call [`dispatch`] before anything else.
 
 pub mod clock;
 pub mod disk;
@@ -70,13 +69,13 @@ impl Machine {
     /// Boots the machine, runs the command, and switches it off. Each line of the console is passed to `show`.
     ///
     /// # Errors
-    /// If QEMU is not there, the image cannot be made, or the command has not ended within `patience`.
-    pub fn run(&self, patience: Duration, mut show: impl FnMut(&str)) -> Result<Ran> {
-        let ran = self.run_until(patience, |line| {
+    /// If QEMU is not there, the image cannot be made, or the command has not ended within `timeout`.
+    pub fn run(&self, timeout: Duration, mut show: impl FnMut(&str)) -> Result<Ran> {
+        let ran = self.run_until(timeout, |line| {
             show(line);
             ControlFlow::Continue(())
         });
-        ran?.context("the power was cut, which nobody asked for")
+        ran?.context("the VM lost power unexpectedly")
     }
 
     /// As [`Self::run`]; if `watch` breaks, the machine's power is cut, and `None` is returned.
@@ -85,13 +84,13 @@ impl Machine {
     /// As for [`Self::run`].
     pub fn run_until(
         &self,
-        patience: Duration,
+        timeout: Duration,
         mut watch: impl FnMut(&str) -> ControlFlow<()>,
     ) -> Result<Option<Ran>> {
-        let directory = tempfile::tempdir().context("cannot make a directory for the machine's image")?;
+        let directory = tempfile::tempdir().context("cannot create a directory for the VM image")?;
         let path = directory.path().join("initrd");
-        image::write(self, &path).context("cannot make the machine's image")?;
-        qemu::run(self, &path, patience, &mut watch)
+        image::write(self, &path).context("cannot create the VM image")?;
+        qemu::run(self, &path, timeout, &mut watch)
     }
 }
 

@@ -1,4 +1,4 @@
-//! The emulator, by KVM where it works, else in software; or user-mode Linux in its place.
+//! Runs a VM under QEMU, with KVM if available, or under user-mode Linux.
 
 use std::io::{BufRead, BufReader};
 use std::ops::ControlFlow;
@@ -19,13 +19,13 @@ pub(super) const ENDED: &str = "rswarm-vm: the command ended with ";
 pub(crate) const UP: &str = "rswarm-vm: up";
 /// The time after which a machine on KVM is given up: inside some virtual machines, KVM cannot run everything
 /// that a processor can, and fails or hangs.
-pub(crate) const KVM_PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const KVM_TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) const PROGRAM: &str = "qemu-system-x86_64";
 
 /// The reason why QEMU cannot be used here, if so.
 pub(crate) fn missing() -> Option<String> {
     if !cfg!(target_arch = "x86_64") {
-        return Some("machines under QEMU are made for x86-64 only".into());
+        return Some("QEMU VMs are supported only on x86-64".into());
     }
     find().is_none().then(|| format!("{PROGRAM} is not installed (Debian's package is qemu-system-x86)"))
 }
@@ -59,14 +59,14 @@ pub(crate) fn has_kvm() -> bool {
 pub(super) fn run(
     machine: &Machine,
     image: &Path,
-    patience: Duration,
+    timeout: Duration,
     watch: &mut dyn FnMut(&str) -> ControlFlow<()>,
 ) -> Result<Option<Ran>> {
     let is_program = uml::is_program(&machine.kernel);
     if let Some(why) = missing().filter(|_| !is_program) {
         bail!("{why}");
     }
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + timeout;
     let has_kvm = !is_program && has_kvm();
     for accelerated in [true, false] {
         if accelerated && !has_kvm {
@@ -81,7 +81,7 @@ pub(super) fn run(
             }
             End::Silence if Instant::now() >= deadline => {
                 bail!(
-                    "the machine has not come to an end within {patience:?}; its console:\n{}",
+                    "the VM did not finish within {timeout:?}; console output:\n{}",
                     tail(&console)
                 );
             }
@@ -133,7 +133,7 @@ fn boot(
     };
     let (child, heard) = start(command)?;
     let _child = Running(child);
-    let kvm_deadline = deadline.min(Instant::now() + KVM_PATIENCE);
+    let kvm_deadline = deadline.min(Instant::now() + KVM_TIMEOUT);
     let mut end = End::Silence;
     loop {
         let until = if accelerated && !console.contains(UP) { kvm_deadline } else { deadline };
@@ -183,10 +183,10 @@ pub(crate) fn option(path: &Path) -> String {
 
 /// Starts a command, such as the emulator; returns its process and the lines of its output.
 pub(crate) fn start(mut command: Command) -> Result<(Child, mpsc::Receiver<String>)> {
-    let (reader, writer) = std::io::pipe().context("cannot make a pipe")?;
+    let (reader, writer) = std::io::pipe().context("cannot create a pipe")?;
     let child = command
         .stdin(Stdio::null())
-        .stdout(writer.try_clone().context("cannot share a pipe")?)
+        .stdout(writer.try_clone().context("cannot duplicate a pipe")?)
         .stderr(writer)
         .spawn()
         .with_context(|| format!("cannot run {}", command.get_program().display()))?;

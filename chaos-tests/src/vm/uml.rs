@@ -1,5 +1,5 @@
-//! User-mode Linux: a kernel that is a program. It needs no KVM, and is many times faster than an emulated processor.
-//! Debian's has no nftables for IPv4, so its machines can have containers, but no networks between them.
+//! User-mode Linux: a kernel that runs as a process. It needs no KVM, and is much faster than CPU emulation.
+//! Debian's build lacks nftables for IPv4, so its VMs can run containers but not container networks.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,6 +1,6 @@
-//! A simulated authority, from which the cluster orders certificates (RFC 8555): it takes orders, looks for the answers of
-//! gateways or for records in DNS, and issues. During the storm it also wants pauses, forgets orders and takes too long. It
-//! counts how often it is asked.
+//! A simulated ACME server (RFC 8555): it accepts orders, validates challenges through gateways or DNS records, and
+//! issues certificates. During fault injection it also rate-limits, forgets orders and responds slowly. It counts
+//! the requests that it receives.
 
 use super::rng::Rng;
 use rswarm_control::State;
@@ -16,7 +16,7 @@ const DAY: u64 = 86_400;
 /// The most orders for one host while the authority wants none: leaders may be lost before they can record that.
 const EARLY_MAX: u32 = 3;
 /// The chance of trouble at each step of an order, in percent.
-const TROUBLE: u64 = 20;
+const FAULT_PERCENT: u64 = 20;
 
 /// An authority. All times are true ones, in milliseconds.
 #[derive(Default)]
@@ -81,7 +81,7 @@ impl Authority {
         self.placed.entry(host.to_owned()).or_default().push(now);
         if now < self.closed_until {
             *self.early.entry(host.to_owned()).or_default() += 1;
-        } else if self.has_trouble(host, calm) {
+        } else if self.should_fail(host, calm) {
             self.closed_until = now + self.rng.between(5_000, 40_000);
             self.early.clear();
         } else {
@@ -107,7 +107,7 @@ impl Authority {
     /// Whether the host of an order is proven already.
     pub(super) fn is_proven(&mut self, url: &str, calm: bool) -> Result<bool, Setback> {
         let host = self.order(url)?.host.clone();
-        if self.has_trouble(&host, calm) {
+        if self.should_fail(&host, calm) {
             self.orders.remove(url);
         }
         match self.order(url)?.status {
@@ -120,7 +120,7 @@ impl Authority {
     /// Looks for the answer at one of the gateways, each of which has it or not.
     pub(super) fn check(&mut self, url: &str, gateways: &[bool], calm: bool) -> Result<(), Setback> {
         let host = self.order(url)?.host.clone();
-        if self.has_trouble(&host, calm) {
+        if self.should_fail(&host, calm) {
             return Err(Setback { words: "the authority takes too long".into(), ..Setback::default() });
         }
         let found = self.rng.pick(gateways).unwrap_or(false);
@@ -163,10 +163,10 @@ impl Authority {
         self.orders.get_mut(url).ok_or_else(|| refused("there is no such order"))
     }
 
-    fn has_trouble(&mut self, host: &str, calm: bool) -> bool {
+    fn should_fail(&mut self, host: &str, calm: bool) -> bool {
         !calm
             && !self.troubled.contains(host)
-            && self.rng.percent(TROUBLE)
+            && self.rng.percent(FAULT_PERCENT)
             && self.troubled.insert(host.to_owned())
     }
 }

@@ -1,4 +1,4 @@
-//! The certificates of a cluster at rest: each host has one, and each gateway has them all.
+//! Certificate checks for a converged cluster: each host has a certificate, and each gateway has all of them.
 
 use super::World;
 use super::acme::Certificate;

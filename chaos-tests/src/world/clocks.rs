@@ -1,6 +1,6 @@
-//! Clocks that are wrong by hours, in one world of sixteen: somebody sets them while they are in use, and machines start with
-//! them until a time server answers. The managers of these worlds tell the cluster's time as the daemon does. In all others
-//! they take their clocks as they are, which are wrong by seconds.
+//! Clock errors of hours, in one run out of sixteen: clocks are stepped while in use, and machines boot with a wrong
+//! clock until NTP corrects it. In these runs, managers derive the cluster time as the daemon does. In all others
+//! they use their raw clocks, which are off by seconds.
 
 use super::rng::Rng;
 use super::{Event, M, Options, Planted, World};

@@ -1,6 +1,6 @@
-//! The user's secrets, configs and credentials: bytes are added first, and their answer leads to a request that names
-//! them. Like placement wishes, they are drawn from a random generator of their own. Their bytes are followed to the
-//! nodes and into the containers.
+//! The simulated user's secrets, configs and credentials: the payload is uploaded first, and a second request then
+//! references it. Like placement changes, they use their own random generator. Payloads are tracked to the nodes
+//! and into the containers.
 
 use super::acme;
 use super::machine::Power;

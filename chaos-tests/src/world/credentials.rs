@@ -14,11 +14,11 @@ use std::ops::Range;
 use std::time::Duration;
 
 /// A connection between managers on which nothing arrives for so long is made again.
-const SILENT: u64 = 3_000;
+const IDLE_TIMEOUT: u64 = 3_000;
 /// The pause before a node asks again for a certificate that it did not get.
-const AGAIN: u64 = 1_000;
+const RETRY_DELAY: u64 = 1_000;
 /// The least time between two certificates of a node, if the leader's clock is ahead.
-const NEXT: u64 = 30_000;
+const RENEWAL_INTERVAL_MIN: u64 = 30_000;
 /// How far certificates are back-dated, in seconds, against clocks that disagree.
 const BACKDATE: u64 = 3_600;
 
@@ -140,7 +140,7 @@ impl World {
 
     /// Whether two machines that reach each other can make a connection: each must trust the other's
     /// certificate.
-    pub(super) fn shake_hands(&self, from: M, to: M, line: Line) -> bool {
+    pub(super) fn handshake(&self, from: M, to: M, line: Line) -> bool {
         if from == to {
             return true;
         }
@@ -159,7 +159,7 @@ impl World {
     pub(super) fn has_wire(&self, from: M, to: M) -> bool {
         let boots = (self.machines[from].boot, self.machines[to].boot);
         self.wires.get(&(from, to)).is_some_and(|wire| wire.boots == boots)
-            || self.shake_hands(from, to, Line::Log)
+            || self.handshake(from, to, Line::Log)
     }
 
     /// Keeps the connections of a leader to its followers, as long as packets arrive.
@@ -172,7 +172,7 @@ impl World {
         }
         wires.retain(|(from, to), wire| {
             wire.boots == (self.machines[*from].boot, self.machines[*to].boot)
-                && self.now - wire.heard <= SILENT
+                && self.now - wire.heard <= IDLE_TIMEOUT
         });
         for to in group.iter().copied().filter(|to| *to != leader) {
             let boots = (self.machines[leader].boot, self.machines[to].boot);
@@ -194,7 +194,7 @@ impl World {
         }
         self.machines[m].agent.wanted_root = roots.wanted;
         if rotates {
-            self.say_papers(m);
+            self.report_certificate(m);
             self.renew_if_wanted(m);
         }
     }
@@ -208,10 +208,10 @@ impl World {
         }
     }
 
-    fn say_papers(&mut self, m: M) {
+    fn report_certificate(&mut self, m: M) {
         let Some(own) = self.machines[m].credentials.as_ref() else { return };
         let (trusts, issuer) = (own.trusted.iter().map(|root| digest(root)).collect(), digest(&own.issuer));
-        self.tell_leader(m, Up::Papers { trusts, issuer });
+        self.report_to_leader(m, Up::Papers { trusts, issuer });
     }
 
     /// Lets a node ask for a new certificate, repeatedly until it gets one.
@@ -222,7 +222,7 @@ impl World {
         }
         let Some(node) = machine.node else { return };
         let Some((leader, cluster)) = self.issuer_for(m, node) else {
-            return self.after(AGAIN, Event::Renew { m, boot });
+            return self.after(RETRY_DELAY, Event::Renew { m, boot });
         };
         let (serial, now) = (self.next_serial(), self.wall(leader));
         let trusted = self.machines[m].credentials.take().map(|old| old.trusted);
@@ -233,15 +233,15 @@ impl World {
         }
         self.note(|| format!("m{m} has certificate {serial} of {}", new.issuer));
         self.machines[m].credentials = Some(new);
-        self.say_papers(m);
-        self.renew_in_time(m, NEXT);
+        self.report_certificate(m);
+        self.renew_in_time(m, RENEWAL_INTERVAL_MIN);
     }
 
     /// The leader and its signing key, if a node can reach the leader, directly or through another manager.
     fn issuer_for(&self, m: M, node: NodeId) -> Option<(M, std::sync::Arc<Cluster>)> {
         let leader = self.log.leader.filter(|leader| self.leads_for_certain(*leader, self.log.term))?;
         let calls = |from: M, to: M| {
-            self.acts(to) && self.reach_each_other(from, to) && self.shake_hands(from, to, Line::Renewal)
+            self.acts(to) && self.reach_each_other(from, to) && self.handshake(from, to, Line::Renewal)
         };
         let mut known = self.machines[m].agent.known.iter().copied().chain([leader]);
         known.find(|via| calls(m, *via) && calls(*via, leader))?;

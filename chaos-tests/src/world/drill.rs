@@ -44,7 +44,7 @@ pub fn drill(seed: u64, drill: Drill, options: &Options) -> Drilled {
     world.plain_service("web", 15);
     world.run_for(15_000);
     let victim = world.victim(drill);
-    let began = world.now;
+    let started_at = world.now;
     match drill {
         Drill::NodeLoss | Drill::LeaderLoss => world.stop_daemon(victim, true),
         Drill::NodeCutOff => {
@@ -55,10 +55,10 @@ pub fn drill(seed: u64, drill: Drill, options: &Options) -> Drilled {
     }
     let limit = START + if drill == Drill::LeaderLoss { LEADER_LOSS } else { NODE_LOSS };
     let mut replaced = None;
-    while world.broken.is_none() && world.now < began + 30_000 {
+    while world.broken.is_none() && world.now < started_at + 30_000 {
         world.run_for(10);
         if world.serves_without(victim) == 15 {
-            replaced = Some(world.now - began);
+            replaced = Some(world.now - started_at);
             break;
         }
     }
@@ -72,7 +72,7 @@ pub fn drill(seed: u64, drill: Drill, options: &Options) -> Drilled {
         world.boot(victim, true);
     }
     if world.broken.is_none() {
-        world.come_to_rest();
+        world.converge();
     }
     Drilled { replaced: replaced.map(Duration::from_millis), outcome: world.outcome() }
 }

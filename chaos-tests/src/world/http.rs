@@ -1,6 +1,6 @@
-//! The user's changes around HTTP: the authority for certificates, the settings of gateways, routes, and certificates from
-//! elsewhere. One world in eight has all this, with random numbers of its own, so that the others stay as they are. In a
-//! quarter of these, the user also has a token for a provider of DNS, and a route for a whole domain.
+//! The simulated user's HTTP changes: the ACME server, gateway settings, routes and imported certificates. One run
+//! in eight includes them, with a separate random generator so that other runs are unaffected. In a quarter of
+//! those, the user also has a DNS provider token and a wildcard route.
 
 use super::acme::{Authority, Certificate};
 use super::orders::secret_of;

@@ -18,18 +18,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long reports are collected.
-const GATHER: u64 = 20;
+const BATCH_WINDOW: u64 = 20;
 /// The leader looks at the state at least this often.
 const SLEEP_MAX: u64 = 5_000;
 /// Longer than any world lasts.
-const FOR_GOOD: u64 = 1 << 40;
+const FOREVER: u64 = 1 << 40;
 /// A leader that woke this much later than planned, or whose clock jumped as much, has received nothing
 /// meanwhile.
 const ABSENT: u64 = 500;
 /// A leader without a quorum for so long closes its nodes' sessions.
-const FAITH: u64 = 1_500;
+const QUORUM_LOSS_TIMEOUT: u64 = 1_500;
 /// If a quorum follows again, the nodes have this long to come back.
-const RETURN: u64 = 3_000;
+const RECONNECT_GRACE: u64 = 3_000;
 
 /// The state of a leader, which is lost with the leadership.
 #[derive(Default)]
@@ -134,7 +134,7 @@ impl World {
     }
 
     /// Ends the leadership: waiting callers get no answer, or their streams are closed.
-    pub(super) fn drop_office(&mut self, m: M) {
+    pub(super) fn step_down(&mut self, m: M) {
         let Some(leadership) = self.machines[m].leadership.take() else { return };
         for ticket in leadership.tickets.into_values() {
             match ticket {
@@ -186,7 +186,7 @@ impl World {
         }
         leadership.offset = offset;
         if is_followed && std::mem::take(&mut leadership.sent_away) {
-            leadership.heard.resumed(at.after(Duration::from_millis(RETURN)));
+            leadership.heard.resumed(at.after(Duration::from_millis(RECONNECT_GRACE)));
         }
         let state = replica.state.clone();
         let believed = match self.options.planted {
@@ -203,7 +203,7 @@ impl World {
         if plan.changes.is_empty() {
             let nap = plan.wake_at.map_or(SLEEP_MAX, |wake| wake.0.saturating_sub(at.0)).clamp(1, SLEEP_MAX);
             let asleep = self.options.planted == Some(Planted::LostWakeUp) && term > 1;
-            let nap = if asleep { FOR_GOOD } else { nap };
+            let nap = if asleep { FOREVER } else { nap };
             leadership.turn += 1;
             leadership.due = now + nap;
             let turn = leadership.turn;
@@ -369,7 +369,7 @@ impl World {
         if certain {
             leadership.quorum_at = now;
         }
-        now - leadership.quorum_at < FAITH
+        now - leadership.quorum_at < QUORUM_LOSS_TIMEOUT
     }
 
     fn hear(&mut self, m: M, node: NodeId) {
@@ -405,9 +405,9 @@ impl World {
         let Some(leadership) = self.leadership(m, term) else { return };
         match message {
             Up::Hello => self.open(m, stream, node, 0),
-            Up::Beat(said) => {
+            Up::Beat(output) => {
                 self.hear(m, node);
-                let confirmed = self.leads_for_certain(m, term).then_some(said);
+                let confirmed = self.leads_for_certain(m, term).then_some(output);
                 self.send_down(stream, Down::Reply(confirmed));
             }
             Up::Reports(reports) => {
@@ -419,7 +419,7 @@ impl World {
                     }
                 }
                 if !std::mem::replace(&mut leadership.pumping, true) {
-                    self.after(GATHER, Event::Pump { m, term });
+                    self.after(BATCH_WINDOW, Event::Pump { m, term });
                 }
                 self.hear(m, node);
             }
@@ -439,8 +439,8 @@ impl World {
         else {
             return;
         };
-        let said = leadership.sessions.get(&node).and_then(|served| served.papers.as_ref());
-        let Some((trusts, issuer)) = said else { return };
+        let output = leadership.sessions.get(&node).and_then(|served| served.papers.as_ref());
+        let Some((trusts, issuer)) = output else { return };
         if let Some(note) = authority::note(&replica.state, node, trusts, issuer) {
             let at = clock.after(&replica.state);
             self.propose(m, Proposal { changes: vec![note], at }, Ticket::Papers { node });

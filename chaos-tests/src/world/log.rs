@@ -1,5 +1,5 @@
-//! The replicated log, abstract but honest: terms, quorums, leases. A committed entry is never lost; one
-//! that was only proposed may be, and its proposer may never learn what became of it.
+//! An abstract model of the replicated log, with terms, quorums and leases. A committed entry is never lost; an
+//! uncommitted one may be, and its proposer may never learn the outcome.
 
 use super::leader::{Leadership, Ticket};
 use super::{Event, M, Planted, World};
@@ -144,7 +144,7 @@ impl World {
             });
             if told {
                 self.note(|| format!("m{m} learns that it no longer leads"));
-                self.drop_office(m);
+                self.step_down(m);
             }
         }
     }
@@ -192,7 +192,7 @@ impl World {
         self.log.leader = Some(winner);
         (self.log.lease_from, self.log.election_at) = (self.now, None);
         if self.machines[winner].leadership.is_some() {
-            self.drop_office(winner);
+            self.step_down(winner);
         }
         let leadership = Leadership::new(term, self.log.entries.len() + carried);
         self.machines[winner].leadership = Some(leadership);
@@ -477,7 +477,7 @@ impl World {
         self.note(|| format!("m{m} loses seat {seat}"));
         self.log.voters.remove(&seat);
         if self.machines[m].leadership.is_some() {
-            self.drop_office(m);
+            self.step_down(m);
         }
         self.machines[m].replica = None;
         if self.log.leader == Some(m) {

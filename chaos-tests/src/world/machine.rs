@@ -20,11 +20,11 @@ use std::time::Duration;
 /// The interval of a node's heartbeats.
 const HEARTBEAT: u64 = 250;
 /// After this long without an answer from the leader, a node looks for it again.
-const SILENCE: u64 = 1_500;
+const LEADER_TIMEOUT: u64 = 1_500;
 /// The exit code of a container that its shim has killed because its lease was over.
 const LEASE_OVER: i32 = 1_000;
 /// Time for a session to open.
-const OPEN: u64 = 3_000;
+const SESSION_OPEN_TIMEOUT: u64 = 3_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Power {
@@ -360,7 +360,7 @@ impl World {
     /// Kills the daemon, or cuts the machine's power.
     pub(super) fn stop_daemon(&mut self, m: M, power_too: bool) {
         self.note(|| format!("m{m} {}", if power_too { "loses power" } else { "loses its daemon" }));
-        self.drop_office(m);
+        self.step_down(m);
         let machine = &mut self.machines[m];
         machine.boot += 1;
         machine.paused_until = 0;
@@ -406,7 +406,7 @@ impl World {
         let wait = if agent.leader.is_some() { 50 } else { (50 << tries.min(5)).min(1_000) };
         let reached = self.reach_each_other(m, manager)
             && self.machines[manager].power == Power::On
-            && self.shake_hands(m, manager, Line::Session);
+            && self.handshake(m, manager, Line::Session);
         if !reached || self.machines[manager].replica.is_none() {
             self.machines[m].agent.leader = None;
             return self.after(wait, Event::Look { m, boot, tries: tries + 1 });
@@ -439,18 +439,18 @@ impl World {
         }
         match self.machines[m].agent.link {
             Link::Looking => {}
-            Link::Opening { since, .. } if self.now - since > OPEN => self.session_over(m, true),
+            Link::Opening { since, .. } if self.now - since > SESSION_OPEN_TIMEOUT => self.session_over(m, true),
             Link::Opening { .. } => {}
-            Link::Open { heard, .. } if self.now - heard > SILENCE => self.session_over(m, true),
+            Link::Open { heard, .. } if self.now - heard > LEADER_TIMEOUT => self.session_over(m, true),
             Link::Open { stream, .. } => {
-                let said = self.uptime(m);
-                self.send_up(stream, Up::Beat(said));
+                let output = self.uptime(m);
+                self.send_up(stream, Up::Beat(output));
             }
         }
         if self.options.planted != Some(Planted::IgnoresLease) {
             let now = Timestamp(self.uptime(m));
             let effects = self.machines[m].agent.worker.fence(now);
-            self.carry_out(m, effects);
+            self.execute(m, effects);
         }
         self.after(HEARTBEAT, Event::Beat { m, boot });
     }
@@ -461,15 +461,15 @@ impl World {
     }
 
     /// Extends the leases of fenced tasks, in the daemon and in their shims.
-    fn confirmed(&mut self, m: M, said: u64) {
+    fn confirmed(&mut self, m: M, output: u64) {
         let now = Timestamp(self.uptime(m));
-        let effects = self.machines[m].agent.worker.renew(Timestamp(said), now);
+        let effects = self.machines[m].agent.worker.renew(Timestamp(output), now);
         let leased: Vec<TaskId> = self.machines[m].agent.worker.leased().collect();
         let Some(until) = self.machines[m].agent.worker.leased_until() else { return };
         for task in leased {
             self.lease(m, task, until.after(LEASE_GRACE).0);
         }
-        self.carry_out(m, effects);
+        self.execute(m, effects);
     }
 
     fn lease(&mut self, m: M, task: TaskId, until: u64) {
@@ -484,7 +484,7 @@ impl World {
     }
 
     /// Checks a container's lease in its shim, which works without a daemon, too.
-    pub(super) fn look_at_lease(&mut self, m: M, power: u64, task: TaskId) {
+    pub(super) fn check_lease(&mut self, m: M, power: u64, task: TaskId) {
         let uptime = self.uptime(m);
         let lease = self.machines[m].containers.get(&task).and_then(|container| container.lease);
         let Some(left) = lease.map(|until| until.saturating_sub(uptime)) else { return };
@@ -616,7 +616,7 @@ impl World {
                 self.assign(m, assignment);
             }
             Down::Reply(None) => {}
-            Down::Reply(Some(said)) => self.confirmed(m, said),
+            Down::Reply(Some(output)) => self.confirmed(m, output),
         }
     }
 
@@ -627,15 +627,15 @@ impl World {
         agent.latest.retain(|task, _| assignment.tasks.contains_key(task));
         agent.unsent.retain(|task| assignment.tasks.contains_key(task));
         agent.assignment = assignment;
-        self.carry_out(m, effects);
+        self.execute(m, effects);
     }
 
     fn observe(&mut self, m: M, task: TaskId, seen: Observation) {
         let effects = self.machines[m].agent.worker.observe(task, seen);
-        self.carry_out(m, effects);
+        self.execute(m, effects);
     }
 
-    pub(super) fn carry_out(&mut self, m: M, effects: Vec<Effect>) {
+    pub(super) fn execute(&mut self, m: M, effects: Vec<Effect>) {
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         for effect in effects {
             let generation = effect.generation;
@@ -686,7 +686,7 @@ impl World {
     }
 
     /// Sends a message in the node's session, if it has one.
-    pub(super) fn tell_leader(&mut self, m: M, message: Up) {
+    pub(super) fn report_to_leader(&mut self, m: M, message: Up) {
         if let Link::Open { stream, .. } = self.machines[m].agent.link {
             self.send_up(stream, message);
         }
@@ -808,15 +808,15 @@ impl World {
         let machine = &mut self.machines[m];
         let container = machine.containers.get_mut(&task).filter(|container| container.runs());
         let Some(container) = container.filter(|_| machine.boot == boot) else { return };
-        let said = || "no answer".to_owned();
+        let output = || "no answer".to_owned();
         let (seen, again) = match container.image {
-            Image::Late if now < container.turns_at => (Observation::Ailing(said()), true),
+            Image::Late if now < container.turns_at => (Observation::Ailing(output()), true),
             Image::Late => (Observation::Healthy, false),
-            Image::Sick if now >= container.turns_at => (Observation::Unhealthy(said()), false),
+            Image::Sick if now >= container.turns_at => (Observation::Unhealthy(output()), false),
             Image::Sick if chance => (Observation::Healthy, true),
-            Image::Sick => (Observation::Ailing(said()), true),
+            Image::Sick => (Observation::Ailing(output()), true),
             Image::Moody if chance || calm => (Observation::Ready, true),
-            Image::Moody => (Observation::Unready(said()), true),
+            Image::Moody => (Observation::Unready(output()), true),
             _ => return,
         };
         container.was_well |= matches!(seen, Observation::Healthy | Observation::Ready);

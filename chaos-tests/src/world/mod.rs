@@ -44,7 +44,7 @@ const BEGIN: u64 = 1_000_000_000;
 /// The number of lines of the trace that a verdict quotes.
 const QUOTED: usize = 60;
 /// The most deeds that are kept.
-const DEEDS_MAX: usize = 10_000;
+const ACTIONS_MAX: usize = 10_000;
 /// Time for the cluster to converge after the storm. A crash loop may have brought a slot to a restart delay
 /// of five minutes.
 const CONVERGE: u64 = 420_000;
@@ -320,10 +320,10 @@ pub(crate) struct World {
     /// For how long all machines were off, in milliseconds.
     dark: u64,
     quiet: bool,
-    weather: storm::Weather,
+    weather: storm::FaultMix,
     faults: u32,
     wishes: u32,
-    requests: BTreeMap<u64, user::Asked>,
+    requests: BTreeMap<u64, user::PendingRequest>,
     next: u64,
     once: bool,
 
@@ -347,7 +347,7 @@ struct Trace {
 impl World {
     fn new(seed: u64, options: Options) -> Self {
         let mut rng = Rng::new(seed);
-        let weather = storm::Weather::draw(&mut rng);
+        let weather = storm::FaultMix::draw(&mut rng);
         let operator = operations::Operator::new(seed, options.operations);
         Self {
             seed,
@@ -383,7 +383,7 @@ impl World {
         self.run_for(u64::try_from(self.options.storm.as_millis()).unwrap_or(u64::MAX / 4));
         if self.broken.is_none() {
             self.heal();
-            self.come_to_rest();
+            self.converge();
         }
         if self.broken.is_none() && self.options.operations {
             self.lose_each_manager();
@@ -454,7 +454,7 @@ impl World {
         if self.trace.last.len() == QUOTED {
             self.trace.last.pop_front();
         }
-        if self.trace.doing && self.trace.deeds.len() < DEEDS_MAX {
+        if self.trace.doing && self.trace.deeds.len() < ACTIONS_MAX {
             self.trace.deeds.push(line.clone());
         }
         self.trace.last.push_back(line);
@@ -500,7 +500,7 @@ impl World {
             Event::Notice { m, boot, task, seen } => self.notice(m, boot, task, seen),
             Event::Probe { m, boot, task } => self.probe(m, boot, task),
             Event::Exit { m, power, task, code } => self.exit(m, power, task, code),
-            Event::Lease { m, power, task } => self.look_at_lease(m, power, task),
+            Event::Lease { m, power, task } => self.check_lease(m, power, task),
             Event::Boot { m, power } => self.boot(m, power),
             Event::User => self.doing(Self::user),
             Event::Ask { request } => self.ask(request),
@@ -515,7 +515,7 @@ impl World {
             Event::Renew { m, boot } => self.renew(m, boot),
             Event::Operate => self.operate(),
             Event::Http => self.doing(Self::change_http),
-            Event::Certificates => self.look_at_certificates(),
+            Event::Certificates => self.check_certificates(),
             Event::Order { m, term, host } => self.order(m, term, host),
             Event::Clock => self.doing(Self::set_clock),
             Event::TimeServer { m, power } => self.correct_clock(m, power),
@@ -687,9 +687,9 @@ impl World {
     }
 
     /// Checks that the cluster converges after the storm, and then writes nothing.
-    fn come_to_rest(&mut self) {
-        let patience = self.with_slow_clocks(CONVERGE + self.pause_of_orders());
-        let (mut deadline, mut dark) = (self.now + patience, self.dark);
+    fn converge(&mut self) {
+        let timeout = self.with_slow_clocks(CONVERGE + self.pause_of_orders());
+        let (mut deadline, mut dark) = (self.now + timeout, self.dark);
         let mut calm = 0;
         let mut entries = self.log.entries.len();
         while self.broken.is_none() && calm < 12 {
@@ -699,7 +699,7 @@ impl World {
             }
             // After a time without power the cluster has as long again.
             if std::mem::replace(&mut dark, self.dark) != self.dark {
-                deadline = self.now + patience;
+                deadline = self.now + timeout;
             }
             let unrest = self.unrest().or_else(|| self.lags_behind(entries));
             let moved = std::mem::replace(&mut entries, self.log.entries.len()) != entries;

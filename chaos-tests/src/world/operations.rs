@@ -14,13 +14,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// How often somebody looks whether a step is done.
-const LOOK: u64 = 250;
+const POLL_INTERVAL: u64 = 250;
 /// A step that is not done after so long is left as it is. Without faults it must be done, however long that takes.
-const PATIENCE: u64 = 60_000;
+const STEP_TIMEOUT: u64 = 60_000;
 /// How soon a write must succeed after the loss of a manager, and how soon the manager must be back.
-const WRITE: u64 = 10_000;
-/// See [`WRITE`].
-const BACK: u64 = 30_000;
+const WRITE_TIMEOUT: u64 = 10_000;
+/// See [`WRITE_TIMEOUT`].
+const REJOIN_TIMEOUT: u64 = 30_000;
 const DAY: u64 = 86_400_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,13 +94,13 @@ impl World {
                 self.note(|| format!("{:?} is done", begun.step));
             }
             self.next_step();
-        } else if (!self.quiet || begun.step.may_never_end()) && self.now - begun.at > PATIENCE {
+        } else if (!self.quiet || begun.step.may_never_end()) && self.now - begun.at > STEP_TIMEOUT {
             self.note(|| format!("{:?} is given up", begun.step));
             self.operator.steps.clear();
-            self.after(LOOK, Event::Operate);
+            self.after(POLL_INTERVAL, Event::Operate);
         } else {
             self.operator.begun = Some(begun);
-            self.after(LOOK, Event::Operate);
+            self.after(POLL_INTERVAL, Event::Operate);
         }
     }
 
@@ -115,7 +115,7 @@ impl World {
     fn next_step(&mut self) {
         if let Some(step) = self.operator.steps.pop_front() {
             self.doing(|world| world.begin(step));
-            return self.after(LOOK, Event::Operate);
+            return self.after(POLL_INTERVAL, Event::Operate);
         }
         if self.quiet {
             return;
@@ -320,7 +320,7 @@ impl World {
             let is_removed = machine.node.is_some_and(|node| self.log.truth.node(node).is_none());
             if is_removed && machine.power == Power::On && !machine.leaving && !machine.agent.finished {
                 let leader = self.log.leader.unwrap_or(m);
-                if !self.shake_hands(m, leader, Line::Session) {
+                if !self.handshake(m, leader, Line::Session) {
                     self.note(|| format!("m{m} is told by hand that it was removed"));
                     self.clear(m);
                 }
@@ -358,12 +358,12 @@ impl World {
             let name = network.name.clone();
             self.request(Request::CreateNetwork(network), None);
             let is_written = |world: &Self| world.log.truth.networks().any(|network| network.name == name);
-            if !self.comes_true(WRITE, is_written) {
+            if !self.comes_true(WRITE_TIMEOUT, is_written) {
                 return self.fail(invariants::ANY_ONE_MAY_BE_LOST, format!("no write succeeds without m{m}"));
             }
             self.boot(m, false);
             let entries = self.log.entries.len();
-            if !self.comes_true(BACK, |world| world.is_back(m, entries)) {
+            if !self.comes_true(REJOIN_TIMEOUT, |world| world.is_back(m, entries)) {
                 return self.fail(invariants::ANY_ONE_MAY_BE_LOST, format!("m{m} does not come back"));
             }
         }

@@ -1,5 +1,5 @@
-//! The leader's orders of certificates, in the steps of the daemon. A step begins when the one before it is in the state, so
-//! that another leader can go on; the rest is lost with the leadership.
+//! The leader's ACME orders, in the same steps as the daemon. A step starts once the previous one is committed, so
+//! that a new leader can resume; everything else is lost with the leadership.
 
 use super::acme::{self, Certificate};
 use super::certified::brought;
@@ -17,11 +17,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How often leaders look at the certificates that are due.
-const LOOK: u64 = 500;
+const POLL_INTERVAL: u64 = 500;
 /// The most orders of a leader at the same time.
-const AT_ONCE: usize = 10;
+const CONCURRENCY_MAX: usize = 10;
 /// How long a leader waits for gateways that do not have an answer yet.
-const REACH: u64 = 5_000;
+const PROPAGATION_TIMEOUT: u64 = 5_000;
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// The next step of the work on a host's certificate.
@@ -56,13 +56,13 @@ enum Taken {
     /// These changes are proposed. The next step begins when they are in the state.
     Wrote(Vec<Change>, Option<Step>),
     /// The authority was asked.
-    Asked(Step),
+    Requested(Step),
 }
 
 impl World {
     /// Lets leaders begin the work that is due.
-    pub(super) fn look_at_certificates(&mut self) {
-        self.after(LOOK, Event::Certificates);
+    pub(super) fn check_certificates(&mut self) {
+        self.after(POLL_INTERVAL, Event::Certificates);
         for m in 0..self.machines.len() {
             if self.acts(m) {
                 self.begin_orders(m);
@@ -88,7 +88,7 @@ impl World {
         let begun = due.hosts.into_iter().map(|host| (host, Step::Begin));
         for (host, step) in imported(&state).into_iter().chain(gone).chain(begun) {
             let Some(leadership) = self.leadership(m, term) else { return };
-            if leadership.orders.len() < AT_ONCE && !leadership.orders.contains_key(&host) {
+            if leadership.orders.len() < CONCURRENCY_MAX && !leadership.orders.contains_key(&host) {
                 leadership.orders.insert(host.clone(), step);
                 self.after(1, Event::Order { m, term, host });
             }
@@ -108,7 +108,7 @@ impl World {
             self.fail(invariants::AUTHORITY_IS_SPARED, words);
         }
         match taken {
-            Ok(Taken::Asked(next)) => self.follow(m, term, host, Some(next)),
+            Ok(Taken::Requested(next)) => self.follow(m, term, host, Some(next)),
             Ok(Taken::Wrote(changes, next)) if changes.is_empty() => self.follow(m, term, host, next),
             Ok(Taken::Wrote(changes, next)) => {
                 self.propose(m, Proposal { changes, at }, Ticket::Order { host, next });
@@ -170,7 +170,7 @@ impl World {
             Step::Begin => {
                 let begun = known.order.filter(|order| goes_on && !order.url.is_empty());
                 match begun {
-                    Some(begun) => Taken::Asked(Step::Prove { url: begun.url }),
+                    Some(begun) => Taken::Requested(Step::Prove { url: begun.url }),
                     None => {
                         let (changes, key) = add(state, &authority.key(), at)?;
                         Taken::Wrote(changes, Some(Step::Record(key)))
@@ -185,12 +185,12 @@ impl World {
             }
             Step::Prove { url } => {
                 if authority.is_proven(&url, calm)? {
-                    return Ok(Taken::Asked(Step::Fetch { url }));
+                    return Ok(Taken::Requested(Step::Fetch { url }));
                 }
                 let by_tls = match certificates::proof(state, host) {
                     Some(Proof::Dns(_)) => {
                         authority.write_record(&url);
-                        return Ok(Taken::Asked(Step::CheckRecord { url }));
+                        return Ok(Taken::Requested(Step::CheckRecord { url }));
                     }
                     Some(proof) => proof == Proof::Tls,
                     None => {
@@ -203,15 +203,15 @@ impl World {
                 Taken::Wrote(vec![accepted], Some(Step::Check { url, answer, since: now }))
             }
             Step::Check { url, answer, since } => {
-                if now < since + REACH && gateways.contains(&false) {
-                    return Ok(Taken::Asked(Step::Check { url, answer, since }));
+                if now < since + PROPAGATION_TIMEOUT && gateways.contains(&false) {
+                    return Ok(Taken::Requested(Step::Check { url, answer, since }));
                 }
                 authority.check(&url, &gateways, calm)?;
-                Taken::Asked(Step::Fetch { url })
+                Taken::Requested(Step::Fetch { url })
             }
             Step::CheckRecord { url } => {
                 authority.check_record(&url, calm)?;
-                Taken::Asked(Step::Fetch { url })
+                Taken::Requested(Step::Fetch { url })
             }
             Step::Fetch { url } => {
                 let certificate = authority.issue(&url, now)?;

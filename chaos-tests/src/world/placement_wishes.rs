@@ -1,5 +1,4 @@
-//! The user's placement wishes. They are drawn from a random generator of their own, so that all other events
-//! stay the same.
+//! The simulated user's placement changes. They use their own random generator, so that other events are unaffected.
 
 use super::World;
 use super::rng::Rng;

@@ -36,8 +36,8 @@ impl fmt::Display for Replay {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.seed)?;
         let left_out = &self.options.left_out;
-        let usual = self.options.storm == Options::default().storm;
-        if !usual || *left_out != LeftOut::default() || !self.options.operations {
+        let default = self.options.storm == Options::default().storm;
+        if !default || *left_out != LeftOut::default() || !self.options.operations {
             write!(f, " {}", self.options.storm.as_secs())?;
         }
         if !self.options.operations {

@@ -1,4 +1,4 @@
-//! The user's sets of declared objects: two stacks that are applied again and again in other forms.
+//! The simulated user's apply sets: two stacks that are repeatedly applied with changes.
 
 use super::World;
 use super::contents::file;

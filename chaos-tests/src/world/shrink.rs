@@ -1,5 +1,5 @@
-//! Reduces a failing run: a shorter storm, fewer faults, wishes and operations, as long as the same invariant
-//! is broken.
+//! Shrinks a failing run to a shorter fault period and fewer faults, user changes and operations, as long as it
+//! violates the same invariant.
 //!
 //! Leaving one event out changes the random choices of the rest, so each attempt is a new run that may or may
 //! not fail; only failing ones are pursued. The result is small, but not the smallest.

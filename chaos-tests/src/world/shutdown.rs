@@ -22,7 +22,7 @@ impl World {
         let boot = machine.boot;
         self.note(|| format!("m{m} shuts down"));
         self.session_over(m, false);
-        self.carry_out(m, effects);
+        self.execute(m, effects);
         self.after(POLL_INTERVAL, Event::ShutDown { m, boot });
     }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 /// The faults that happen in this world. Each kind has a chance of one half, so that some worlds have only
 /// one.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Weather {
+pub(super) struct FaultMix {
     kinds: Vec<Fault>,
     /// Longest pause between two faults, in milliseconds.
     pause: u64,
@@ -47,7 +47,7 @@ const FAULTS: [Fault; 13] = [
     Fault::Everything,
 ];
 
-impl Weather {
+impl FaultMix {
     pub(super) fn draw(rng: &mut Rng) -> Self {
         let mut kinds: Vec<Fault> = FAULTS.into_iter().filter(|_| rng.percent(50)).collect();
         // In few worlds, all machines lose power at once.

@@ -25,7 +25,7 @@ const TRIES: u32 = 40;
 
 /// A pending request.
 #[derive(Clone, Debug)]
-pub(super) struct Asked {
+pub(super) struct PendingRequest {
     request: Request,
     tries: u32,
     /// The machine that sends the request for itself.
@@ -122,7 +122,7 @@ impl World {
     /// Returns the request's number: until it is answered, refused or given up, it is among `requests`.
     pub(super) fn numbered_request(&mut self, request: Request, machine: Option<M>) -> u64 {
         let number = self.fresh();
-        self.requests.insert(number, Asked { request, tries: 0, machine });
+        self.requests.insert(number, PendingRequest { request, tries: 0, machine });
         self.after(1, Event::Ask { request: number });
         number
     }

@@ -1,4 +1,4 @@
-//! `rswarm lab link`: disturbed links.
+//! `rswarm lab link`: network fault injection.
 
 use std::io::Write;
 
@@ -9,36 +9,36 @@ use rswarm_chaos::lab::{Lab, Link};
 use super::Name;
 use crate::output::units::parse_duration;
 
-/// Disturb links with loss, delay or a limited rate, or repair them if no option is given
+/// Add packet loss, delay or a rate limit to links, or restore them if no option is given
 #[derive(Debug, Args)]
-pub struct Worsen {
+pub struct LinkArgs {
     #[command(flatten)]
     lab: Name,
     /// Two nodes, or `all` for the links between all nodes
     #[arg(required = true, num_args = 1..=2, value_name = "NODE")]
     ends: Vec<String>,
-    /// Share of packets that are lost, such as 5%
-    #[arg(long, value_name = "PERCENT", value_parser = share, default_value = "0")]
+    /// Percentage of packets to drop, such as 5%
+    #[arg(long, value_name = "PERCENT", value_parser = parse_percent, default_value = "0")]
     loss: u16,
-    /// Share of packets that arrive twice
-    #[arg(long, value_name = "PERCENT", value_parser = share, default_value = "0")]
+    /// Percentage of packets to duplicate
+    #[arg(long, value_name = "PERCENT", value_parser = parse_percent, default_value = "0")]
     duplicate: u16,
-    /// Delay of each packet
-    #[arg(long, value_name = "DURATION", value_parser = micros, default_value = "0s")]
+    /// Delay to add to each packet
+    #[arg(long, value_name = "DURATION", value_parser = parse_micros, default_value = "0s")]
     delay: u32,
-    /// Largest deviation from the delay; packets may overtake one another
-    #[arg(long, value_name = "DURATION", value_parser = micros, default_value = "0s")]
+    /// Maximum variation in the delay; may reorder packets
+    #[arg(long, value_name = "DURATION", value_parser = parse_micros, default_value = "0s")]
     jitter: u32,
-    /// Bits per second, such as 10mbit
+    /// Rate limit in bits per second, such as 10mbit
     #[arg(long, value_name = "RATE", value_parser = rate, default_value = "0")]
     rate: u64,
-    /// Disturb only packets from the first node to the second
+    /// Affect only packets from the first node to the second
     #[arg(long)]
     one_way: bool,
 }
 
-impl Worsen {
-    /// Carries the command out.
+impl LinkArgs {
+    /// Runs the command.
     pub fn run(self, out: &mut impl Write) -> Result<()> {
         let lab = self.lab.open()?;
         let link = Link {
@@ -50,9 +50,9 @@ impl Worsen {
         };
         lab.links(&self.pairs(&lab)?, link)?;
         if link.is_whole() {
-            writeln!(out, "whole again")?;
+            writeln!(out, "links restored")?;
         } else {
-            writeln!(out, "{link}; `rswarm lab heal{}` makes all links whole", self.lab.flag())?;
+            writeln!(out, "{link}; run `rswarm lab heal{}` to restore all links", self.lab.flag())?;
         }
         Ok(())
     }
@@ -75,23 +75,23 @@ impl Worsen {
                 }
                 Ok(pairs)
             }
-            _ => bail!("name two nodes, or `all` without --one-way"),
+            _ => bail!("specify two nodes, or `all` without --one-way"),
         }
     }
 }
 
-/// A share in hundredths of a percent.
-fn share(text: &str) -> Result<u16, String> {
-    let number: f64 = text.trim_end_matches('%').parse().map_err(|_| "not a share such as 5%".to_owned())?;
+/// Parses a percentage into hundredths of a percent.
+fn parse_percent(text: &str) -> Result<u16, String> {
+    let number: f64 = text.trim_end_matches('%').parse().map_err(|_| "expected a percentage such as 5%".to_owned())?;
     if !(0.0..=100.0).contains(&number) {
-        return Err("a share is 0% to 100%".into());
+        return Err("the percentage must be between 0% and 100%".into());
     }
     Ok((number * 100.0).round() as u16)
 }
 
-fn micros(text: &str) -> Result<u32, String> {
+fn parse_micros(text: &str) -> Result<u32, String> {
     let time = parse_duration(text)?;
-    u32::try_from(time.as_micros()).map_err(|_| "a link delays by a minute at most".into())
+    u32::try_from(time.as_micros()).map_err(|_| "the delay must be at most 1 minute".into())
 }
 
 /// A rate in bits per second.
@@ -102,10 +102,10 @@ fn rate(text: &str) -> Result<u64, String> {
         "kbit" => 1_000,
         "mbit" => 1_000_000,
         "gbit" => 1_000_000_000,
-        _ => return Err("its unit is bit, kbit, mbit or gbit".into()),
+        _ => return Err("the unit must be bit, kbit, mbit or gbit".into()),
     };
-    let number: u64 = digits.parse().map_err(|_| "not a rate such as 10mbit".to_owned())?;
-    number.checked_mul(unit).ok_or_else(|| "too fast to be limited".into())
+    let number: u64 = digits.parse().map_err(|_| "expected a rate such as 10mbit".to_owned())?;
+    number.checked_mul(unit).ok_or_else(|| "the rate is too large".into())
 }
 
 #[cfg(test)]
@@ -114,11 +114,11 @@ mod tests {
 
     #[test]
     fn shares_and_rates_are_read() {
-        assert_eq!((share("5%"), share("0.25"), share("100%")), (Ok(500), Ok(25), Ok(10_000)));
-        assert!(share("101%").is_err() && share("-1").is_err() && share("much").is_err());
+        assert_eq!((parse_percent("5%"), parse_percent("0.25"), parse_percent("100%")), (Ok(500), Ok(25), Ok(10_000)));
+        assert!(parse_percent("101%").is_err() && parse_percent("-1").is_err() && parse_percent("much").is_err());
         assert_eq!((rate("10mbit"), rate("64kbit"), rate("9600")), (Ok(10_000_000), Ok(64_000), Ok(9_600)));
         assert!(rate("10mb").is_err() && rate("fast").is_err() && rate("99999999999999gbit").is_err());
-        assert_eq!(micros("20ms"), Ok(20_000));
-        assert!(micros("2h").is_err());
+        assert_eq!(parse_micros("20ms"), Ok(20_000));
+        assert!(parse_micros("2h").is_err());
     }
 }

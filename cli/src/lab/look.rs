@@ -13,14 +13,14 @@ use serde_json::Value;
 use crate::output::units::memory;
 use rswarm_chaos::process::usage;
 
-/// The time over which processor time is measured.
-const WINDOW: Duration = Duration::from_millis(500);
-/// The most that is read of the end of a log, in bytes.
+/// The interval over which CPU usage is sampled.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+/// The maximum number of bytes to read from the end of a log.
 const LOG_MAX: usize = 4 << 20;
-/// How long a node's daemon may take to answer.
-const ASK: Duration = Duration::from_secs(5);
+/// The timeout for a request to a node's daemon.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Prints the last lines of the logs of these nodes' daemons, or of all.
+/// Prints the last lines of the daemon logs of `nodes`, or of all nodes if it is empty.
 pub fn logs(lab: &Lab, nodes: &[String], lines: usize, out: &mut impl Write) -> Result<()> {
     let all = lab.names()?;
     if let Some(node) = nodes.iter().find(|node| !all.contains(node)) {
@@ -44,34 +44,34 @@ pub fn logs(lab: &Lab, nodes: &[String], lines: usize, out: &mut impl Write) -> 
             false => fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?,
         };
         let end = String::from_utf8_lossy(&text[text.len().saturating_sub(LOG_MAX)..]);
-        let said: Vec<&str> = end.lines().collect();
-        for line in &said[said.len().saturating_sub(lines)..] {
+        let log_lines: Vec<&str> = end.lines().collect();
+        for line in &log_lines[log_lines.len().saturating_sub(lines)..] {
             writeln!(out, "{node}  {line}")?;
         }
     }
     Ok(())
 }
 
-/// Prints the processor time and memory that each node uses, containers included.
+/// Prints the CPU and memory usage of each node, including its containers.
 pub fn top(lab: &Lab, out: &mut impl Write) -> Result<()> {
     let ticks = nix::unistd::sysconf(nix::unistd::SysconfVar::CLK_TCK)?.unwrap_or(100);
     let before = used(lab)?;
-    let began = Instant::now();
-    thread::sleep(WINDOW);
+    let start = Instant::now();
+    thread::sleep(SAMPLE_INTERVAL);
     let after = used(lab)?;
-    let passed = began.elapsed().as_secs_f64() * ticks as f64;
+    let elapsed_ticks = start.elapsed().as_secs_f64() * ticks as f64;
     writeln!(out, "{:<6} {:<8} {:>8} {:>10} {:>10}", "NODE", "POWER", "CPU", "MEMORY", "PROCESSES")?;
     for node in lab.status()?.nodes {
         let of = |used: &BTreeMap<String, (u64, u64)>| used.get(&node.name).copied().unwrap_or_default();
         let spent = of(&after).0.saturating_sub(of(&before).0);
-        let share = format!("{:.1}%", 100.0 * spent as f64 / passed);
+        let cpu_percent = format!("{:.1}%", 100.0 * spent as f64 / elapsed_ticks);
         let memory = memory(of(&after).1);
-        writeln!(out, "{:<6} {:<8} {share:>8} {memory:>10} {:>10}", node.name, node.power, node.processes)?;
+        writeln!(out, "{:<6} {:<8} {cpu_percent:>8} {memory:>10} {:>10}", node.name, node.power, node.processes)?;
     }
     Ok(())
 }
 
-/// Processor time in clock ticks, and memory in bytes, by node. Processes that end meanwhile are left out.
+/// CPU time in clock ticks and memory in bytes, by node. Skips processes that exit during the scan.
 fn used(lab: &Lab) -> Result<BTreeMap<String, (u64, u64)>> {
     let mut used = BTreeMap::new();
     for node in lab.names()? {
@@ -81,7 +81,7 @@ fn used(lab: &Lab) -> Result<BTreeMap<String, (u64, u64)>> {
     Ok(used)
 }
 
-/// Prints the leader, the tasks of each node, and the links that are cut or disturbed.
+/// Prints the leader, the tasks on each node, and any cut or degraded links.
 pub fn graph(lab: &Lab, out: &mut impl Write) -> Result<()> {
     let status = lab.status()?;
     let on = || status.nodes.iter().filter(|node| node.power == Power::On).map(|node| node.name.as_str());
@@ -89,20 +89,20 @@ pub fn graph(lab: &Lab, out: &mut impl Write) -> Result<()> {
     let mut leader = None;
     let mut runs: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for node in on().filter(|node| managers().any(|manager| manager == *node)) {
-        let Ok(told) = ask(lab, node, &["status", "--format", "json"]) else { continue };
-        let told: Value = serde_json::from_str(&told).context("status is not JSON")?;
-        let managers = told["Managers"].as_array().cloned().unwrap_or_default();
+        let Ok(report) = query(lab, node, &["status", "--format", "json"]) else { continue };
+        let report: Value = serde_json::from_str(&report).context("status is not JSON")?;
+        let managers = report["Managers"].as_array().cloned().unwrap_or_default();
         leader = managers
             .iter()
             .find(|manager| manager["Leader"] == true)
             .and_then(|manager| manager["Hostname"].as_str().map(String::from));
-        let Ok(services) = ask(lab, node, &["service", "ls", "--format", "{{.Name}}"]) else { continue };
+        let Ok(services) = query(lab, node, &["service", "ls", "--format", "{{.Name}}"]) else { continue };
         for service in services.lines() {
             let format = "{{.Node}} {{.Name}} {{.CurrentState}}";
-            let tasks = ask(lab, node, &["service", "ps", service, "--no-trunc", "--format", format])?;
+            let tasks = query(lab, node, &["service", "ps", service, "--no-trunc", "--format", format])?;
             for task in tasks.lines() {
-                let mut words = task.split(' ');
-                if let (Some(on), Some(name), Some("Running")) = (words.next(), words.next(), words.next()) {
+                let mut fields = task.split(' ');
+                if let (Some(on), Some(name), Some("Running")) = (fields.next(), fields.next(), fields.next()) {
                     runs.entry(on.to_owned()).or_default().push(name.to_owned());
                 }
             }
@@ -110,7 +110,7 @@ pub fn graph(lab: &Lab, out: &mut impl Write) -> Result<()> {
         break;
     }
     if leader.is_none() && managers().next().is_some() {
-        writeln!(out, "no manager that is on knows a leader")?;
+        writeln!(out, "no running manager reports a leader")?;
     }
     for node in &status.nodes {
         let mark = match () {
@@ -124,26 +124,26 @@ pub fn graph(lab: &Lab, out: &mut impl Write) -> Result<()> {
         writeln!(out, "{:<6} {role:<15} {runs}", node.name)?;
     }
     let mut links: BTreeMap<(String, String), String> = BTreeMap::new();
-    for worse in &status.links {
-        links.insert((worse.from.clone(), worse.to.clone()), worse.link.to_string());
+    for degraded in &status.links {
+        links.insert((degraded.from.clone(), degraded.to.clone()), degraded.link.to_string());
     }
     for cut in &status.cuts {
         links.insert((cut.from.clone(), cut.to.clone()), "cut".into());
     }
-    for ((from, to), words) in &links {
+    for ((from, to), fields) in &links {
         let back = links.get(&(to.clone(), from.clone()));
         match back {
-            Some(same) if same == words && from > to => {}
-            Some(same) if same == words => writeln!(out, "{from} <-> {to}  {words}")?,
-            _ => writeln!(out, "{from} --> {to}  {words}")?,
+            Some(same) if same == fields && from > to => {}
+            Some(same) if same == fields => writeln!(out, "{from} <-> {to}  {fields}")?,
+            _ => writeln!(out, "{from} --> {to}  {fields}")?,
         }
     }
     if links.is_empty() {
-        writeln!(out, "all links are whole")?;
+        writeln!(out, "all links are healthy")?;
     }
     Ok(())
 }
 
-fn ask(lab: &Lab, node: &str, words: &[&str]) -> Result<String> {
-    lab.node(node).call(words, ASK)?.ok()
+fn query(lab: &Lab, node: &str, args: &[&str]) -> Result<String> {
+    lab.node(node).call(args, REQUEST_TIMEOUT)?.ok()
 }

@@ -1,4 +1,4 @@
-//! `rswarm lab clock|disk|cpu`: a node's own clock, disk and share of the processors.
+//! `rswarm lab clock|disk|cpu`: clock, disk and CPU faults on a single node.
 
 use std::io::Write;
 use std::time::Duration;
@@ -10,93 +10,92 @@ use rswarm_chaos::lab;
 use super::Name;
 use crate::output::units::{self, parse_duration};
 
-/// Set a node's clock ahead of this machine's, behind it, or right again
+/// Skew a node's clock relative to this machine's, or reset it
 #[derive(Debug, Args)]
 pub struct Clock {
     #[command(flatten)]
     lab: Name,
     /// Node to change
     node: String,
-    /// Offset: 45m, -1h; 0 sets the clock right
+    /// Offset, such as 45m or -1h; 0 resets the clock
     #[arg(allow_hyphen_values = true, value_name = "OFFSET", value_parser = offset)]
     by: i64,
 }
 
 impl Clock {
-    /// Carries the command out.
+    /// Runs the command.
     pub fn run(self, out: &mut impl Write) -> Result<()> {
         self.lab.open()?.set_clock(&self.node, self.by)?;
-        Ok(writeln!(out, "{}", told(&self.node, self.by))?)
+        Ok(writeln!(out, "{}", format_clock_offset(&self.node, self.by))?)
     }
 }
 
-/// Slow down a node's disk, fill it or let it fail, or repair it if no option is given
+/// Throttle, fill or fail a node's disk, or restore it if no option is given
 #[derive(Debug, Args)]
 pub struct Disk {
     #[command(flatten)]
     lab: Name,
     /// Node to change
     node: String,
-    /// Writes per second that the disk takes
+    /// Maximum writes per second
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..), group = "matter")]
     writes: Option<u32>,
-    /// Fill the disk; the lab must be made with --disk or --backend vm
+    /// Fill the disk; requires a lab created with --disk or --backend vm
     #[arg(long, group = "matter")]
     full: bool,
-    /// Let every write fail; the lab must be made with --backend vm
+    /// Fail every write; requires a lab created with --backend vm
     #[arg(long, group = "matter")]
     failing: bool,
 }
 
 impl Disk {
-    /// Carries the command out.
+    /// Runs the command.
     pub fn run(self, out: &mut impl Write) -> Result<()> {
         let node = &self.node;
-        let (disk, words) = match (self.writes, self.full, self.failing) {
+        let (disk, message) = match (self.writes, self.full, self.failing) {
             (Some(writes), ..) => {
-                (lab::Disk::Slow(writes), format!("writes {writes} times a second, until it is switched off"))
+                (lab::Disk::Slow(writes), format!("is limited to {writes} writes per second until it is powered off"))
             }
-            (_, true, _) => (lab::Disk::Full, "has no room on its disk".to_owned()),
+            (_, true, _) => (lab::Disk::Full, "has a full disk".to_owned()),
             (.., true) => {
-                (lab::Disk::Failing, "cannot write to its disk, until it is switched off".to_owned())
+                (lab::Disk::Failing, "cannot write to its disk until it is powered off".to_owned())
             }
-            _ => (lab::Disk::Well, "has a disk that is well".to_owned()),
+            _ => (lab::Disk::Well, "has a healthy disk".to_owned()),
         };
         self.lab.open()?.set_disk(node, disk)?;
-        Ok(writeln!(out, "{node} {words}")?)
+        Ok(writeln!(out, "{node} {message}")?)
     }
 }
 
-/// Slow down a node's daemon, or remove the limit if no option is given
+/// Limit the CPU of a node's daemon, or remove the limit if no option is given
 #[derive(Debug, Args)]
 pub struct Cpu {
     #[command(flatten)]
     lab: Name,
     /// Node to change
     node: String,
-    /// Share of one processor that the daemon gets at most; in a lab made with --backend vm this limits the
-    /// whole machine
+    /// CPU limit for the daemon, as a percentage of one CPU; with --backend vm, it applies to the whole VM
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(i64::from(lab::PROCESSOR_MIN)..))]
     percent: Option<u32>,
 }
 
 impl Cpu {
-    /// Carries the command out.
+    /// Runs the command.
     pub fn run(self, out: &mut impl Write) -> Result<()> {
         self.lab.open()?.set_processor(&self.node, self.percent)?;
-        let words = match self.percent {
-            Some(percent) => format!("{percent} % of a processor, until it is switched off"),
-            None => "as much of the processors as there is".to_owned(),
+        let message = match self.percent {
+            Some(percent) => format!("a CPU limit of {percent}% until it is powered off"),
+            None => "no CPU limit".to_owned(),
         };
-        Ok(writeln!(out, "{} has {words}", self.node)?)
+        Ok(writeln!(out, "{} has {message}", self.node)?)
     }
 }
 
-/// A line about a node's clock.
-pub fn told(node: &str, ahead_ms: i64) -> String {
+/// Formats a node's clock offset as a status line.
+pub fn format_clock_offset(node: &str, ahead_ms: i64) -> String {
     let by = units::duration(Duration::from_millis(ahead_ms.unsigned_abs()));
     match ahead_ms {
-        0 => format!("clock: {node} is right"),
+        0 => format!("clock: {node} is in sync"),
         1.. => format!("clock: {node} is {by} ahead"),
         _ => format!("clock: {node} is {by} behind"),
     }
@@ -113,7 +112,7 @@ fn offset(text: &str) -> Result<i64, String> {
         return Ok(0);
     }
     let time = parse_duration(digits)?;
-    i64::try_from(time.as_millis()).map(|ms| sign * ms).map_err(|_| "no clock is that wrong".into())
+    i64::try_from(time.as_millis()).map(|ms| sign * ms).map_err(|_| "the offset is too large".into())
 }
 
 #[cfg(test)]
@@ -128,6 +127,6 @@ mod tests {
         );
         assert_eq!((offset("0"), offset("-0")), (Ok(0), Ok(0)));
         assert!(offset("").is_err() && offset("-").is_err() && offset("soon").is_err());
-        assert!(told("n1", -90_000).ends_with("behind") && told("n1", 0).ends_with("right"));
+        assert!(format_clock_offset("n1", -90_000).ends_with("behind") && format_clock_offset("n1", 0).ends_with("right"));
     }
 }

@@ -1,4 +1,4 @@
-//! The ground: the process that holds a user's namespaces, and how other processes enter them.
+//! The namespace holder: the process that keeps a user's namespaces alive, and how other processes enter them.
 
 use std::{
     ffi::{CString, OsString},
@@ -22,7 +22,7 @@ use nix::{
 use rustix::process::Signal;
 
 use crate::lab::{
-    PATIENCE,
+    OPERATION_TIMEOUT,
     machine::{announce_ready, become_child, leave_caller},
     orders::spawn,
     process::{Process, with_arguments},
@@ -44,10 +44,10 @@ impl Ground {
     /// Lets the command run in the ground's namespaces, as their root.
     pub fn put(self, command: &mut Command) -> Result<()> {
         let holder: OwnedFd =
-            self.process.open().context("the process that holds the user namespace has ended")?;
+            self.process.open().context("the process that holds the user namespace has exited")?;
         // A process that enters a mount namespace starts at its root, but paths are relative to the user's
         // directory.
-        let here = std::env::current_dir().context("the directory this was typed in is gone")?;
+        let here = std::env::current_dir().context("the current directory no longer exists")?;
         let here = CString::new(here.into_os_string().into_vec()).context("a path without NUL")?;
         let step = move || {
             setns(&holder, NAMESPACES)?;
@@ -62,7 +62,7 @@ impl Ground {
 
     /// Moves this process, which must have one thread, into the user and network namespaces.
     pub fn enter(self) -> Result<()> {
-        let holder = self.process.open().context("the process that holds the user namespace has ended")?;
+        let holder = self.process.open().context("the process that holds the user namespace has exited")?;
         setns(holder, CloneFlags::CLONE_NEWUSER | CloneFlags::CLONE_NEWNET)
             .context("cannot enter the user namespace")
     }
@@ -116,9 +116,9 @@ impl Claim {
     /// Ends the ground, and removes what is left of the user's labs on disk.
     pub fn end(self) -> Result<()> {
         if let Some(process) = find(&self.base) {
-            process.signal(Signal::KILL).context("cannot end the process that holds the user namespace")?;
-            if !process.wait(PATIENCE).context("cannot wait for a process to end")? {
-                bail!("process {} does not die; look at its state in /proc", process.pid);
+            process.signal(Signal::KILL).context("cannot kill the process that holds the user namespace")?;
+            if !process.wait(OPERATION_TIMEOUT).context("cannot wait for a process to exit")? {
+                bail!("process {} did not exit after SIGKILL; check its state in /proc", process.pid);
             }
         }
         for file in ["ground.log", "ground.lock"] {
@@ -140,7 +140,7 @@ fn find(base: &Path) -> Option<Process> {
 
 /// The ground that another process has started for the labs in this directory.
 pub(super) fn existing(base: &Path) -> Result<Ground> {
-    Ok(Ground { process: find(base).context("the process that holds the user namespace has ended")? })
+    Ok(Ground { process: find(base).context("the process that holds the user namespace has exited")? })
 }
 
 /// Runs the hidden command.
@@ -148,9 +148,9 @@ pub(in crate::lab) fn hold(arguments: &[OsString]) -> Result<ExitCode> {
     let [_base] = arguments else { bail!("usage: {GROUND} BASE") };
     leave_caller()?;
     let (user, group) = (geteuid(), getegid());
-    unshare(CloneFlags::CLONE_NEWUSER).map_err(|error| forbidden("make a user namespace", error))?;
+    unshare(CloneFlags::CLONE_NEWUSER).map_err(|error| forbidden("create a user namespace", error))?;
     let map = |file: &str, text: String| fs::write(format!("/proc/self/{file}"), text);
-    map("setgroups", "deny".into()).context("cannot give up supplementary groups")?;
+    map("setgroups", "deny".into()).context("cannot disable setgroups")?;
     map("uid_map", format!("0 {user} 1")).context("cannot map the user")?;
     map("gid_map", format!("0 {group} 1")).context("cannot map the group")?;
     unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET)
@@ -168,9 +168,9 @@ pub(in crate::lab) fn hold(arguments: &[OsString]) -> Result<ExitCode> {
 
 /// The reason why an ordinary user cannot make a lab here, with the cure.
 fn forbidden(what: &str, error: Errno) -> anyhow::Error {
-    let cure = match error {
+    let fix = match error {
         Errno::ENOSPC | Errno::EUSERS => "the limit is in /proc/sys/user/max_user_namespaces".to_string(),
-        Errno::ENOSYS | Errno::EINVAL => "this kernel has none".to_string(),
+        Errno::ENOSYS | Errno::EINVAL => "this kernel does not support user namespaces".to_string(),
         _ => {
             let switches = [
                 ("kernel/unprivileged_userns_clone", "1"),
@@ -182,9 +182,9 @@ fn forbidden(what: &str, error: Errno) -> anyhow::Error {
             if words.is_empty() {
                 "this machine forbids it".into()
             } else {
-                format!("allow it by {}", words.join(" and "))
+                format!("allow it with {}", words.join(" and "))
             }
         }
     };
-    anyhow!("a lab without root cannot {what}: {} ({cure}); or run the lab by sudo", error.desc())
+    anyhow!("a rootless lab cannot {what}: {} ({fix}); alternatively, run the lab with sudo", error.desc())
 }

@@ -1,5 +1,5 @@
-//! The door of a lab: a listening socket of the real machine, held by a process inside the lab's network. It
-//! forwards connections to the same port of a node that answers.
+//! The host port of a rootless lab: a socket that listens on the host, held by a process inside the lab's
+//! network. It forwards connections to the same port on any reachable node.
 
 use std::{
     ffi::OsString,
@@ -24,7 +24,7 @@ use rustix::process::Signal;
 
 use super::ground;
 use crate::lab::{
-    PATIENCE,
+    OPERATION_TIMEOUT,
     form::DEMO_PORT,
     freeze::is_stopped,
     machine::{announce_ready, become_child, leave_caller},
@@ -40,7 +40,7 @@ pub(in crate::lab) const DOOR: &str = "lab-door";
 const CONNECTIONS_MAX: usize = 256;
 
 /// Time for a node to accept a connection before another one is tried.
-const NODE_PATIENCE: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The number of ports after the first that are tried before any free one is taken.
 const PORTS_TRIED: u16 = 20;
@@ -56,7 +56,7 @@ pub(super) fn ensure(base: &Path, name: &str) -> Result<u16> {
         return Ok(port);
     }
     let listener = listen(noted.unwrap_or(DEMO_PORT))?;
-    let port = listener.local_addr().context("cannot ask for a port")?.port();
+    let port = listener.local_addr().context("cannot get the listening port")?.port();
     let log = base.join(name).join("door.log");
     let words = [base.as_os_str(), name.as_ref()];
     spawn(&super::own_program()?, DOOR, &words, Stdio::from(OwnedFd::from(listener)), &log)?;
@@ -68,9 +68,9 @@ pub(super) fn ensure(base: &Path, name: &str) -> Result<u16> {
 pub(super) fn close(base: &Path, name: &str) -> Result<()> {
     let Ok(base) = fs::canonicalize(base) else { return Ok(()) };
     if let Some(process) = find(&base, name) {
-        process.signal(Signal::KILL).context("cannot close the lab's door")?;
-        if !process.wait(PATIENCE).context("cannot wait for a process to end")? {
-            bail!("process {} does not die; look at its state in /proc", process.pid);
+        process.signal(Signal::KILL).context("cannot stop the lab's port forwarder")?;
+        if !process.wait(OPERATION_TIMEOUT).context("cannot wait for a process to exit")? {
+            bail!("process {} did not exit after SIGKILL; check its state in /proc", process.pid);
         }
     }
     Ok(())
@@ -89,7 +89,7 @@ fn listen(port: u16) -> Result<TcpListener> {
             Err(error) => last = Some(error),
         }
     }
-    Err(last.unwrap_or_else(|| io::ErrorKind::AddrInUse.into())).context("no port of 127.0.0.1 is free")
+    Err(last.unwrap_or_else(|| io::ErrorKind::AddrInUse.into())).context("no free port on 127.0.0.1")
 }
 
 pub(in crate::lab) fn hold(arguments: &[OsString]) -> Result<ExitCode> {
@@ -138,7 +138,7 @@ fn any_node(directory: &Path) -> Option<TcpStream> {
     let on =
         record.nodes.iter().filter(|node| node.init.is_some_and(|init| init.is_alive() && !is_stopped(init)));
     on.map(|node| SocketAddr::from((subnet.node(node.number), DEMO_PORT)))
-        .find_map(|address| TcpStream::connect_timeout(&address, NODE_PATIENCE).ok())
+        .find_map(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).ok())
 }
 
 /// Copies both ways until both sides have ended.

@@ -1,12 +1,12 @@
-//! Labs of ordinary users: a user namespace stands in for root.
+//! Rootless labs, which use a user namespace in place of root.
 //!
-//! All labs of a user share one *ground*: a process that holds a user namespace, in which the user is root,
-//! and a network namespace, which stands for "this machine" in the labs. A command of the user enters the
-//! ground, and continues there as it does for root elsewhere. Each lab also has a *door*: a socket that
-//! listens on the real machine and forwards to the lab's nodes.
+//! All labs of a user share one namespace holder: a process that holds a user namespace, in which the user is
+//! root, and a network namespace, which acts as the host network for the labs. A command enters these namespaces
+//! and then runs as it would for root. Each lab also has a host port: a socket that listens on the real host and
+//! forwards to the lab's nodes.
 //!
-//! No privilege is needed: what a user namespace cannot provide is listed by [`lacks`], not worked around. So
-//! only the user's own id is mapped, because mapping more takes a privileged helper such as `newuidmap`.
+//! No privileges are needed: [`lacks`] lists what a user namespace cannot provide, and nothing works around it.
+//! Only the user's own ID is mapped, because mapping more needs a privileged helper such as `newuidmap`.
 
 mod ground;
 mod host_port;
@@ -35,7 +35,7 @@ pub(super) use ground::{GROUND, hold as hold_ground};
 pub(super) use host_port::{DOOR, hold as hold_door};
 
 /// Gives a command that runs in the ground the address of its lab's door.
-const DOOR_VARIABLE: &str = "RSWARM_LAB_DOOR";
+const HOST_PORT_VARIABLE: &str = "RSWARM_LAB_DOOR";
 
 /// The intention of a command about labs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,14 +77,14 @@ pub fn step_onto_ground(intent: Intent<'_>) -> Result<Option<ExitCode>> {
                 host_port::ensure(&base, name)?;
             }
             drop(claim);
-            Err(itself(&base, ground)?.exec()).context("cannot go on inside the user namespace")
+            Err(itself(&base, ground)?.exec()).context("cannot re-execute inside the user namespace")
         }
     }
 }
 
 /// The address on this machine that leads to the lab, for a command that runs in the ground.
 pub fn door() -> Option<String> {
-    std::env::var(DOOR_VARIABLE).ok()
+    std::env::var(HOST_PORT_VARIABLE).ok()
 }
 
 /// Whether this process is in a user namespace, where root has fewer rights.
@@ -97,20 +97,20 @@ pub fn is_inside() -> bool {
 pub fn lacks() -> Vec<String> {
     let mut lacks = vec![
         format!(
-            "The nodes' addresses do not open on this machine; only the door does, which leads to port \
-             {DEMO_PORT} of the nodes."
+            "Node addresses are not reachable from this machine; one local port is forwarded to port \
+             {DEMO_PORT} on the nodes."
         ),
-        "There are no control groups: limits of memory, processors and processes are accepted, not enforced."
+        "There are no cgroups: memory, CPU and PID limits are accepted but not enforced."
             .to_string(),
-        "Device nodes cannot be made: containers get this machine's null, zero, full, random, urandom and tty."
+        "Device nodes cannot be created: containers get this machine's null, zero, full, random, urandom and tty."
             .to_string(),
-        "One user is mapped: images with files of other users than root do not load, and --user does not work."
+        "Only one user is mapped: images with files not owned by root do not load, and --user does not work."
             .to_string(),
     ];
     if fs::File::options().read(true).write(true).open("/dev/net/tun").is_err() {
         lacks.push(
-            "/dev/net/tun does not open for you: containers on different nodes do not reach each other, \
-             published ports do (cure: chmod 0666 /dev/net/tun, as root)."
+            "You cannot open /dev/net/tun: containers on different nodes cannot reach each other, \
+             but published ports work (fix: run chmod 0666 /dev/net/tun as root)."
                 .to_string(),
         );
     }
@@ -127,7 +127,7 @@ fn up(base: &Path, name: &str) -> Result<ExitCode> {
     let mut command = itself(base, ground)?;
     if !is_lab(&directory) {
         let port = host_port::ensure(base, name)?;
-        command.env(DOOR_VARIABLE, format!("127.0.0.1:{port}"));
+        command.env(HOST_PORT_VARIABLE, format!("127.0.0.1:{port}"));
     }
     drop(claim);
     let status = follow(&mut command)?;
@@ -183,7 +183,7 @@ fn itself(base: &Path, ground: Ground) -> Result<Command> {
 }
 
 fn own_program() -> Result<PathBuf> {
-    std::env::current_exe().context("cannot find the file of this program")
+    std::env::current_exe().context("cannot find the current executable")
 }
 
 /// The process to which a request to end is forwarded.
@@ -192,7 +192,7 @@ static FOLLOWED: AtomicI32 = AtomicI32::new(0);
 /// Runs a command to its end. Signals from the terminal reach the command directly, and a request to end is
 /// forwarded; this process waits for its decision.
 fn follow(command: &mut Command) -> Result<ExitStatus> {
-    extern "C" fn hand_on(number: i32) {
+    extern "C" fn forward_signal(number: i32) {
         let pid = FOLLOWED.load(Ordering::Relaxed);
         if pid > 0 {
             // SAFETY: may be called in a signal handler; the child is not waited for before the number is
@@ -200,18 +200,18 @@ fn follow(command: &mut Command) -> Result<ExitStatus> {
             unsafe { nix::libc::kill(pid, number) };
         }
     }
-    let mut child = command.spawn().context("cannot go on inside the user namespace")?;
+    let mut child = command.spawn().context("cannot re-execute inside the user namespace")?;
     FOLLOWED.store(child.id() as i32, Ordering::Relaxed);
     let mut before = Vec::new();
     for (number, handler) in [
         (Signal::SIGINT, SigHandler::SigIgn),
         (Signal::SIGQUIT, SigHandler::SigIgn),
-        (Signal::SIGHUP, SigHandler::Handler(hand_on)),
-        (Signal::SIGTERM, SigHandler::Handler(hand_on)),
+        (Signal::SIGHUP, SigHandler::Handler(forward_signal)),
+        (Signal::SIGTERM, SigHandler::Handler(forward_signal)),
     ] {
         let action = SigAction::new(handler, SaFlags::SA_RESTART, SigSet::empty());
         // SAFETY: the handler reads an atomic and makes one system call.
-        before.push((number, unsafe { sigaction(number, &action) }.context("cannot catch a signal")?));
+        before.push((number, unsafe { sigaction(number, &action) }.context("cannot install a signal handler")?));
     }
     let process = Process::find(child.id() as i32);
     while process.is_some_and(|process| !process.wait(Duration::from_secs(3600)).unwrap_or(true)) {}
@@ -219,7 +219,7 @@ fn follow(command: &mut Command) -> Result<ExitStatus> {
     let status = child.wait().context("cannot wait for the command")?;
     for (number, action) in before {
         // SAFETY: puts back what was there.
-        unsafe { sigaction(number, &action) }.context("cannot restore a signal")?;
+        unsafe { sigaction(number, &action) }.context("cannot restore a signal handler")?;
     }
     Ok(status)
 }
@@ -248,7 +248,7 @@ pub(super) fn home() -> PathBuf {
 fn own_directory(base: &Path) -> Result<()> {
     use std::os::unix::fs::MetadataExt;
     record::private_directory(base)?;
-    let found = fs::symlink_metadata(base).with_context(|| format!("cannot look at {}", base.display()))?;
+    let found = fs::symlink_metadata(base).with_context(|| format!("cannot stat {}", base.display()))?;
     if !found.is_dir() || found.uid() != nix::unistd::geteuid().as_raw() {
         bail!("{} belongs to another user; set RSWARM_LAB_DIR to a directory of your own", base.display());
     }

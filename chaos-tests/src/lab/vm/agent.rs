@@ -1,8 +1,8 @@
-//! The agent in a machine of a lab: it serves clients that know its key, over the lab's network, at a port of
-//! its own.
+//! The guest agent of a VM node. It listens on its own port on the lab's network, and serves clients that know
+//! its key.
 //!
-//! A connection begins with the key and a [`Request`], a line each. The rest of the connection belongs to the
-//! requested socket, or to a command: then it consists of pieces, each behind its kind and length.
+//! A connection begins with the key and a [`Request`], one line each. The rest of the connection is forwarded to
+//! the requested socket, or carries a command's I/O as chunks, each prefixed with its kind and length.
 
 use std::{
     ffi::OsString,
@@ -44,11 +44,11 @@ pub(super) const KEY: &str = "RSWARM_LAB_KEY";
 /// The most bytes of the first two lines of a connection.
 pub(super) const LINE_MAX: u64 = 256 << 10;
 /// The most bytes of a piece.
-pub(super) const PIECE_MAX: usize = 64 << 10;
+pub(super) const CHUNK_MAX: usize = 64 << 10;
 /// Time for the first two lines.
-const PATIENCE: Duration = Duration::from_secs(30);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause between two attempts to reach a machine.
-const AGAIN: Duration = Duration::from_millis(10);
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -81,11 +81,11 @@ impl Kind {
     }
 }
 
-pub(super) fn send(mut to: impl Write, kind: Kind, piece: &[u8]) -> std::io::Result<()> {
-    let mut bytes = Vec::with_capacity(5 + piece.len());
+pub(super) fn send(mut to: impl Write, kind: Kind, chunk: &[u8]) -> std::io::Result<()> {
+    let mut bytes = Vec::with_capacity(5 + chunk.len());
     bytes.push(kind as u8);
-    bytes.extend((piece.len() as u32).to_be_bytes());
-    bytes.extend(piece);
+    bytes.extend((chunk.len() as u32).to_be_bytes());
+    bytes.extend(chunk);
     to.write_all(&bytes)
 }
 
@@ -94,10 +94,10 @@ pub(super) fn receive(mut from: impl Read) -> Result<(Kind, Vec<u8>)> {
     from.read_exact(&mut head)?;
     let [kind, length @ ..] = head;
     let length = u32::from_be_bytes(length) as usize;
-    ensure!(length <= PIECE_MAX, "a piece of {length} bytes");
-    let mut piece = vec![0; length];
-    from.read_exact(&mut piece)?;
-    Ok((Kind::of(kind).context("a piece of no known kind")?, piece))
+    ensure!(length <= CHUNK_MAX, "chunk too large: {length} bytes");
+    let mut chunk = vec![0; length];
+    from.read_exact(&mut chunk)?;
+    Ok((Kind::of(kind).context("unknown chunk kind")?, chunk))
 }
 
 /// Copies until the reader ends, and then ends the writer.
@@ -171,10 +171,10 @@ pub(super) fn accept(
 
 fn answer(stream: TcpStream, key: &str, environment: &[(OsString, OsString)]) -> Result<()> {
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
     // Read byte by byte, because everything after the two lines belongs to the request.
-    let (said, request) = (line(&stream)?, line(&stream)?);
-    ensure!(said == key, "the client does not know the key");
+    let (output, request) = (line(&stream)?, line(&stream)?);
+    ensure!(output == key, "the client sent the wrong key");
     stream.set_read_timeout(None)?;
     match serde_json::from_str(&request).context("no such request")? {
         Request::Orders => join(stream, UnixStream::connect(ORDERS)?),
@@ -201,7 +201,7 @@ pub(super) fn line(mut from: impl Read) -> Result<String> {
         if byte == *b"\n" {
             return Ok(String::from_utf8(line)?);
         }
-        ensure!((line.len() as u64) < LINE_MAX, "a line too long");
+        ensure!((line.len() as u64) < LINE_MAX, "line too long");
         line.push(byte[0]);
     }
 }
@@ -277,14 +277,14 @@ fn settle(thread: thread::JoinHandle<()>) {
 }
 
 fn pass(kind: Kind, mut pipe: std::fs::File, out: &Mutex<TcpStream>) {
-    let mut piece = vec![0; PIECE_MAX];
+    let mut chunk = vec![0; CHUNK_MAX];
     loop {
-        match pipe.read(&mut piece) {
+        match pipe.read(&mut chunk) {
             Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
             Ok(0) | Err(_) => return,
             Ok(length) => {
                 let mut out = out.lock().unwrap_or_else(PoisonError::into_inner);
-                if send(&mut *out, kind, &piece[..length]).is_err() {
+                if send(&mut *out, kind, &chunk[..length]).is_err() {
                     return;
                 }
             }
@@ -295,11 +295,11 @@ fn pass(kind: Kind, mut pipe: std::fs::File, out: &Mutex<TcpStream>) {
 /// Reads until the client has closed the connection: closing it earlier, with unread bytes, would reset it and
 /// might lose the last output.
 fn feed(from: &mut TcpStream, mut input: Option<ChildStdin>) {
-    while let Ok((kind, piece)) = receive(&mut *from) {
-        if kind != Kind::Input || piece.is_empty() {
+    while let Ok((kind, chunk)) = receive(&mut *from) {
+        if kind != Kind::Input || chunk.is_empty() {
             input = None;
         } else if let Some(pipe) = &mut input
-            && pipe.write_all(&piece).is_err()
+            && pipe.write_all(&chunk).is_err()
         {
             input = None;
         }
@@ -307,15 +307,15 @@ fn feed(from: &mut TcpStream, mut input: Option<ChildStdin>) {
 }
 
 /// Begins a connection to a machine.
-pub(super) fn call(address: Ipv4Addr, key: &str, request: &str, patience: Duration) -> Result<TcpStream> {
-    let (to, end) = (SocketAddr::from((address, PORT)), Instant::now() + patience);
+pub(super) fn call(address: Ipv4Addr, key: &str, request: &str, timeout: Duration) -> Result<TcpStream> {
+    let (to, end) = (SocketAddr::from((address, PORT)), Instant::now() + timeout);
     let mut stream = loop {
-        let left = end.saturating_duration_since(Instant::now()).max(AGAIN);
+        let left = end.saturating_duration_since(Instant::now()).max(RETRY_DELAY);
         match TcpStream::connect_timeout(&to, left) {
             // The kernel reports this when the address has not answered for three seconds. A machine that has
             // just booted, with a small share of a processor, may need longer.
             Err(error) if error.kind() == ErrorKind::HostUnreachable && Instant::now() < end => {
-                thread::sleep(AGAIN);
+                thread::sleep(RETRY_DELAY);
             }
             connected => break connected?,
         }
@@ -364,9 +364,9 @@ mod tests {
             }
             let server = thread::spawn(move || answer(listener.accept().unwrap().0, "key", &environment()));
             let ended = loop {
-                let (kind, piece) = receive(&stream).unwrap();
+                let (kind, chunk) = receive(&stream).unwrap();
                 if kind == Kind::Ended {
-                    break piece;
+                    break chunk;
                 }
             };
             assert_eq!(ended, code.to_be_bytes(), "{program}");
@@ -383,9 +383,9 @@ mod tests {
         let asked = thread::spawn(move || {
             let mut stream = TcpStream::connect(address).unwrap();
             stream.write_all(b"guess\n{\"run\":[\"true\"]}\n").unwrap();
-            let mut said = String::new();
-            let _ = stream.read_to_string(&mut said);
-            said
+            let mut output = String::new();
+            let _ = stream.read_to_string(&mut output);
+            output
         });
         let (stream, _) = listener.accept().unwrap();
         assert!(answer(stream, "key", &[]).is_err());

@@ -1,6 +1,5 @@
-//! The case of a machine: the process that stands for the machine on this host. It holds the emulator and the
-//! cable's end, takes the node's orders, and forwards connections to the node's sockets to the agent in the
-//! machine.
+//! The supervisor of a VM: the process that represents it on the host. It owns the emulator and the TAP device,
+//! handles the node's control commands, and forwards connections to the node's sockets to the guest agent.
 
 use std::{
     collections::BTreeMap,
@@ -46,7 +45,7 @@ use crate::{
 };
 
 /// Time for a running machine to accept a connection.
-const PATIENCE: Duration = Duration::from_secs(20);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The machine's facts fill a disk of this size, in bytes.
 const FACTS_LEN: usize = 128 << 10;
 /// The kernel's last message before a reboot.
@@ -59,7 +58,7 @@ pub(in crate::lab) fn hold(
     node: &NodeRecord,
     groups: &Groups,
 ) -> Result<ExitCode> {
-    let memory_mib = record.backend.memory_mib().context("this lab has no machines")?;
+    let memory_mib = record.backend.memory_mib().context("this lab has no VMs")?;
     let subnet = record.subnet.context("the lab has no network yet")?;
     let switch = record.switch.context("the lab has no switch yet")?;
     let is_debian = record.backend.is_debian();
@@ -72,9 +71,9 @@ pub(in crate::lab) fn hold(
     if !become_child()? {
         return Ok(ExitCode::SUCCESS);
     }
-    unshare(CloneFlags::CLONE_NEWNS).context("cannot make a mount namespace")?;
+    unshare(CloneFlags::CLONE_NEWNS).context("cannot create a mount namespace")?;
     let own = directory.join(&node.name);
-    furnish(directory, &own)?;
+    set_up_mounts(directory, &own)?;
     let facts = Facts {
         name: node.name.clone(),
         address: subnet.node(node.number),
@@ -93,7 +92,7 @@ pub(in crate::lab) fn hold(
     let listen = |path| UnixListener::bind(path).with_context(|| format!("cannot listen on {path}"));
     let doors = [(ORDERS, listen(ORDERS)?), (SOCKET, listen(SOCKET)?), (DOOR, listen(DOOR)?)];
     announce_ready()?;
-    let case = Arc::new(Case {
+    let case = Arc::new(Supervisor {
         own: own.clone(),
         agent_address: if is_debian { network::AGENT_ADDRESS } else { facts.address },
         is_debian,
@@ -123,11 +122,11 @@ pub(in crate::lab) fn hold(
 }
 
 /// Makes a mount namespace with a `/run` of its own, where other commands look for the node.
-fn furnish(directory: &Path, own: &Path) -> Result<()> {
+fn set_up_mounts(directory: &Path, own: &Path) -> Result<()> {
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)
-        .context("cannot part from this machine's mounts")?;
-    crate::lab::machine::let_go_of_namespaces()?;
-    disks::let_go_of_others(directory, own)?;
+        .context("cannot make mounts private")?;
+    crate::lab::machine::unmount_namespaces()?;
+    disks::unmount_other_disks(directory, own)?;
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     mount(Some("tmpfs"), "/run", Some("tmpfs"), flags, Some("mode=700")).context("cannot mount on /run")?;
     for directory in ["/run/lab", "/run/rswarm"] {
@@ -139,14 +138,14 @@ fn furnish(directory: &Path, own: &Path) -> Result<()> {
 fn fresh_key() -> Result<String> {
     let mut bytes = [0; 32];
     rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())
-        .context("cannot make a key")?;
+        .context("cannot generate a key")?;
     Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
 /// Writes the facts, which the machine sees as a disk.
 fn write_facts(facts: &Facts) -> Result<()> {
     let mut text = serde_json::to_vec(facts)?;
-    ensure!(text.len() <= FACTS_LEN, "the machine is to be told more than {FACTS_LEN} bytes");
+    ensure!(text.len() <= FACTS_LEN, "the VM configuration exceeds {FACTS_LEN} bytes");
     text.resize(FACTS_LEN, b' ');
     fs::write(FACTS, text).with_context(|| format!("cannot write {FACTS}"))
 }
@@ -157,7 +156,7 @@ pub(super) fn open_tap(namespace: &Netns, name: &str) -> Result<OwnedFd> {
     tun::open(namespace, name, options)?.pop().context("a device has a queue")
 }
 
-struct Case {
+struct Supervisor {
     own: PathBuf,
     facts: Facts,
     agent_address: Ipv4Addr,
@@ -190,7 +189,7 @@ impl Default for State {
     }
 }
 
-impl Case {
+impl Supervisor {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -245,13 +244,13 @@ impl Case {
 
     fn call(&self, request: &str) -> Result<TcpStream> {
         ensure!(self.state().up.is_some(), "the machine is still booting");
-        agent::call(self.agent_address, &self.facts.key, request, PATIENCE)
-            .context("the machine does not answer")
+        agent::call(self.agent_address, &self.facts.key, request, CONNECT_TIMEOUT)
+            .context("the VM is not responding")
     }
 
     fn lead(&self, stream: UnixStream, request: &str) -> Result<()> {
         let there = self.call(request)?;
-        let twin = there.try_clone().context("cannot share a socket")?;
+        let twin = there.try_clone().context("cannot duplicate a socket")?;
         let number = {
             let mut calls = self.calls();
             calls.0 += 1;
@@ -278,14 +277,14 @@ impl Case {
     /// Takes one order: one line in, one line out. Orders that the case does not know are forwarded to the
     /// machine.
     fn obey(&self, stream: &UnixStream) -> Result<()> {
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(CONNECT_TIMEOUT))?;
         let order = agent::line(stream)?;
-        let answer = self.carry_out(order.trim()).unwrap_or_else(|error| format!("error: {error:#}"));
+        let answer = self.execute(order.trim()).unwrap_or_else(|error| format!("error: {error:#}"));
         let mut stream = stream;
         Ok(writeln!(stream, "{}", answer.replace('\n', " "))?)
     }
 
-    fn carry_out(&self, order: &str) -> Result<String> {
+    fn execute(&self, order: &str) -> Result<String> {
         let ask = |command: &str, arguments| monitor::ask(Path::new(MONITOR), command, &arguments);
         match order.split(' ').collect::<Vec<_>>()[..] {
             ["booted"] => Ok(self.wait_until_up()),
@@ -315,7 +314,7 @@ impl Case {
                 Ok("booting".into())
             }
             ["throttle", writes] => {
-                let writes: u32 = writes.parse().context("no number of writes")?;
+                let writes: u32 = writes.parse().context("invalid number of writes")?;
                 let none =
                     ["bps", "bps_rd", "bps_wr", "iops", "iops_rd"].map(|key| (key.to_owned(), json!(0)));
                 let mut limits: serde_json::Map<String, serde_json::Value> = none.into_iter().collect();
@@ -346,11 +345,11 @@ impl Case {
 
     fn pass_on(&self, order: &str) -> Result<String> {
         let mut stream = self.call(&serde_json::to_string(&Request::Orders)?)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(CONNECT_TIMEOUT))?;
         writeln!(stream, "{order}")?;
         let mut answer = String::new();
         BufReader::new(stream.take(agent::LINE_MAX)).read_line(&mut answer)?;
-        ensure!(!answer.is_empty(), "the machine gave no answer");
+        ensure!(!answer.is_empty(), "the VM sent no response");
         Ok(answer.trim().to_owned())
     }
 }

@@ -1,4 +1,4 @@
-//! The emulator of one machine, by KVM where it works, else in software; and the output of its console.
+//! Runs QEMU for one VM, with KVM if available, and reads its console output.
 
 use std::{
     fs::File,
@@ -27,7 +27,7 @@ use rustix::{
 use super::{CONSOLE, DISK_FILE, NO_KVM, debian, image_for};
 use crate::vm::{
     Kernel,
-    qemu::{self, KVM_PATIENCE},
+    qemu::{self, KVM_TIMEOUT},
 };
 
 /// The socket on which the emulator takes orders, inside the case.
@@ -83,7 +83,7 @@ impl Parts<'_> {
         }
         match self.attempt(false, heard)? {
             true => Ok(()),
-            false => bail!("the emulator ended before the kernel ran"),
+            false => bail!("the emulator exited before the kernel started"),
         }
     }
 
@@ -99,7 +99,7 @@ impl Parts<'_> {
         let mut log = log.with_context(|| format!("cannot open {}", path.display()))?;
         let mut written = log.metadata().map_or(0, |metadata| metadata.len());
         let mut is_up = false;
-        let end = Instant::now() + KVM_PATIENCE;
+        let end = Instant::now() + KVM_TIMEOUT;
         loop {
             let line = if accelerated && !is_up {
                 lines.recv_timeout(end.saturating_duration_since(Instant::now()))
@@ -134,7 +134,7 @@ impl Parts<'_> {
             false => self.boot_initramfs(&mut command, accelerated)?,
         }
         for (index, cable) in self.cables.iter().enumerate() {
-            fcntl_setfd(cable, FdFlags::empty()).context("cannot hand the cable on")?;
+            fcntl_setfd(cable, FdFlags::empty()).context("cannot pass the TAP device to QEMU")?;
             command.args(["-netdev", &format!("tap,id=cable{index},fd={}", cable.as_raw_fd())]);
             let address = format!("52:54:00:72:{:02x}:{:02x}", 0x73 + index, self.number);
             command.args(["-device", &format!("virtio-net-pci,netdev=cable{index},mac={address},romfile=")]);

@@ -1,4 +1,4 @@
-//! Requests to a machine from outside: to run a command in it, or to check whether it reaches another machine.
+//! Requests from the host to a VM: run a command in it, or check whether it can reach another node.
 
 use std::{
     io::{BufRead, BufReader, Read, Write},
@@ -13,7 +13,7 @@ use anyhow::{Context, Result, bail};
 
 use super::{
     DOOR,
-    agent::{Kind, PIECE_MAX, Request, receive, send},
+    agent::{Kind, CHUNK_MAX, Request, receive, send},
 };
 use crate::lab::process::Process;
 
@@ -22,7 +22,7 @@ const MARGIN: Duration = Duration::from_secs(10);
 
 fn begin(case: Process, request: &Request) -> Result<UnixStream> {
     let path = format!("/proc/{}/root{DOOR}", case.pid);
-    let mut stream = UnixStream::connect(&path).with_context(|| format!("cannot speak to {path}"))?;
+    let mut stream = UnixStream::connect(&path).with_context(|| format!("cannot connect to {path}"))?;
     writeln!(stream, "{}", serde_json::to_string(request)?)?;
     Ok(stream)
 }
@@ -30,30 +30,30 @@ fn begin(case: Process, request: &Request) -> Result<UnixStream> {
 /// Runs a command in the machine, with this process's standard streams, and exits with its code.
 pub(in crate::lab) fn run(case: Process, words: Vec<String>) -> Result<ExitCode> {
     let stream = begin(case, &Request::Run(words))?;
-    let out = stream.try_clone().context("cannot share a socket")?;
+    let out = stream.try_clone().context("cannot duplicate a socket")?;
     thread::spawn(move || {
-        let (mut input, mut piece) = (std::io::stdin(), vec![0; PIECE_MAX]);
+        let (mut input, mut chunk) = (std::io::stdin(), vec![0; CHUNK_MAX]);
         // An empty piece is the end.
-        while let Ok(length) = input.read(&mut piece) {
-            if send(&out, Kind::Input, &piece[..length]).is_err() || length == 0 {
+        while let Ok(length) = input.read(&mut chunk) {
+            if send(&out, Kind::Input, &chunk[..length]).is_err() || length == 0 {
                 return;
             }
         }
     });
     loop {
-        let (kind, piece) = receive(&stream).context("the machine ended, or does not answer")?;
+        let (kind, chunk) = receive(&stream).context("the VM has stopped or is not responding")?;
         let written = match kind {
-            Kind::Output => std::io::stdout().write_all(&piece).and_then(|()| std::io::stdout().flush()),
-            Kind::Error => std::io::stderr().write_all(&piece),
+            Kind::Output => std::io::stdout().write_all(&chunk).and_then(|()| std::io::stdout().flush()),
+            Kind::Error => std::io::stderr().write_all(&chunk),
             Kind::Ended => {
-                let code = piece.try_into().map(i32::from_be_bytes);
-                let code = code.ok().context("a command ended in no known way")?;
+                let code = chunk.try_into().map(i32::from_be_bytes);
+                let code = code.ok().context("invalid exit status")?;
                 return Ok(ExitCode::from(u8::try_from(code).unwrap_or(u8::MAX)));
             }
             Kind::Input => Ok(()),
         };
         // The reader is gone: the command ends with this process.
-        written.context("cannot write what the command says")?;
+        written.context("cannot write the command's output")?;
     }
 }
 
@@ -67,6 +67,6 @@ pub(in crate::lab) fn reaches(case: Process, target: SocketAddr, bound: Duration
     match answer.trim() {
         "yes" => Ok(true),
         "no" => Ok(false),
-        other => bail!("cannot ask {target}: {other}"),
+        other => bail!("cannot probe {target}: {other}"),
     }
 }

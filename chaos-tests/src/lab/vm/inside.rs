@@ -1,4 +1,4 @@
-//! The first process of a machine: sets the machine up, and then works like the first process of any node.
+//! The init process of a VM: sets up the guest, and then acts like the init process of any other node.
 
 use std::{
     fs::{self, File},
@@ -49,7 +49,7 @@ pub(in crate::lab) const DISK_POINT: &str = "/var/lib";
 /// The prefix of the port by which the daemon's log leaves; a number of the kernel's choice follows.
 const LOG_PORT: &str = "vport";
 /// Time for a device to appear.
-const PATIENCE: Duration = Duration::from_secs(60);
+const DEVICE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The facts that a machine gets when it boots.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -73,7 +73,7 @@ pub(super) struct Facts {
 pub(in crate::lab) fn dispatch() -> Option<ExitCode> {
     (std::process::id() == 1 && Path::new(MARK).exists()).then(|| {
         let is_home = std::env::args_os().nth(1).is_some_and(|word| word == INSIDE);
-        let done = if is_home { live() } else { come_home() };
+        let done = if is_home { live() } else { switch_root() };
         if let Err(error) = done {
             eprintln!("the machine cannot be set up: {error:#}");
         }
@@ -86,9 +86,9 @@ pub(in crate::lab) fn dispatch() -> Option<ExitCode> {
 
 /// Moves to a root on which containers can be made, and starts again from there, which frees the memory of the
 /// image.
-fn come_home() -> Result<()> {
+fn switch_root() -> Result<()> {
     println!("{UP}");
-    init::move_home()?;
+    init::switch_root()?;
     let error = Command::new(PROGRAM).arg(INSIDE).exec();
     Err(error).with_context(|| format!("cannot run {PROGRAM}"))
 }
@@ -111,7 +111,7 @@ fn live() -> Result<()> {
         unsafe { std::env::set_var(name, value) };
     }
     connect(facts.address)?;
-    let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).context("cannot listen for orders")?;
+    let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).context("cannot listen for commands")?;
     let log = awaited(LOG_PORT)?;
     let log =
         File::options().write(true).open(&log).with_context(|| format!("cannot open {}", log.display()))?;
@@ -126,15 +126,15 @@ fn live() -> Result<()> {
     Machine::without_mask(&mut agent).spawn().context("cannot start the agent")?;
     println!("{READY}");
     machine.run()?;
-    bail!("its first process was told to end")
+    bail!("the init process was asked to exit")
 }
 
 /// Whether the processor is emulated by QEMU, and so slow: QEMU's name is where hypervisors put theirs.
 fn is_emulated() -> bool {
     #[cfg(target_arch = "x86_64")]
     {
-        let said = std::arch::x86_64::__cpuid(0x4000_0000);
-        [said.ebx, said.ecx, said.edx].map(u32::to_le_bytes).concat() == b"TCGTCGTCGTCG"
+        let output = std::arch::x86_64::__cpuid(0x4000_0000);
+        [output.ebx, output.ecx, output.edx].map(u32::to_le_bytes).concat() == b"TCGTCGTCGTCG"
     }
     #[cfg(not(target_arch = "x86_64"))]
     false
@@ -142,13 +142,13 @@ fn is_emulated() -> bool {
 
 pub(super) fn facts() -> Result<Facts> {
     let mut text = String::new();
-    File::open(awaited(FACTS)?)?.take(1 << 20).read_to_string(&mut text).context("cannot read what I am")?;
-    serde_json::from_str(text.trim_end()).context("cannot understand what I am")
+    File::open(awaited(FACTS)?)?.take(1 << 20).read_to_string(&mut text).context("cannot read the VM configuration")?;
+    serde_json::from_str(text.trim_end()).context("cannot parse the VM configuration")
 }
 
 /// Sets the machine's name, disk and clock.
 fn settle(facts: &Facts) -> Result<()> {
-    nix::unistd::sethostname(&facts.name).context("cannot name the machine")?;
+    nix::unistd::sethostname(&facts.name).context("cannot set the hostname")?;
     for directory in ["/etc", "/root", "/run/lab", "/run/rswarm", "/run/lock", DISK_POINT] {
         fs::create_dir_all(directory).with_context(|| format!("cannot make {directory}"))?;
     }
@@ -168,7 +168,7 @@ pub(in crate::lab) fn step_clock(by_ms: i64) -> Result<()> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let nanos = i128::try_from(now.as_nanos())? + i128::from(by_ms) * 1_000_000;
     let time = Timespec {
-        tv_sec: i64::try_from(nanos.div_euclid(1_000_000_000)).context("no clock is that wrong")?,
+        tv_sec: i64::try_from(nanos.div_euclid(1_000_000_000)).context("the clock offset is too large")?,
         tv_nsec: nanos.rem_euclid(1_000_000_000) as i64,
     };
     clock_settime(ClockId::Realtime, time).context("cannot set the clock")
@@ -195,7 +195,7 @@ fn awaited(name: &str) -> Result<PathBuf> {
     let news = inotify::init(inotify::CreateFlags::CLOEXEC | inotify::CreateFlags::NONBLOCK)
         .context("cannot watch for devices")?;
     inotify::add_watch(&news, c"/dev", inotify::WatchFlags::CREATE).context("cannot watch /dev")?;
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + DEVICE_TIMEOUT;
     loop {
         if let Some(device) = find() {
             return Ok(device);

@@ -1,10 +1,10 @@
-//! Nodes that are machines with a kernel of their own, under QEMU.
+//! Nodes that are QEMU virtual machines with their own kernels.
 //!
-//! To the rest of the lab such a node looks like any other: it has a first process on this machine that dies
-//! with everything in it and takes orders, and whose `/run` holds the daemon's socket. That process is the
-//! machine's [`case`]; inside, the machine's own first process ([`inside`]) is the same as in other nodes.
-//! Requests to the machine go over the lab's network to the [`agent`] in it: a serial line carries one
-//! connection at a time, and many hosts have no device for vsock.
+//! To the rest of the lab, a VM node looks like any other: it has an init process on the host that handles control
+//! commands, takes the whole node down when it dies, and has the daemon's socket in its `/run`. That process is the
+//! VM's supervisor ([`case`]). The guest's own init process ([`inside`]) is the same as in other nodes.
+//! Requests reach the guest [`agent`] over the lab's network, because a serial line carries only one connection
+//! at a time and many hosts have no vsock device.
 
 pub(super) mod agent;
 mod case;
@@ -41,9 +41,9 @@ const DISK: u64 = 4 << 30;
 const DEVICES: [&str; 2] = ["virtio_net", "virtio_console"];
 
 /// Time for a machine to boot, even an emulated one beside others.
-pub(super) const BOOT_PATIENCE: Duration = Duration::from_secs(300);
+pub(super) const BOOT_TIMEOUT: Duration = Duration::from_secs(300);
 /// Time for its daemon to listen.
-pub(super) const DAEMON_PATIENCE: Duration = Duration::from_secs(120);
+pub(super) const DAEMON_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A file that is written when KVM does not work.
 const NO_KVM: &str = "no-kvm";
@@ -96,10 +96,10 @@ impl Backend {
         let Some(memory_mib) = self.memory_mib() else { return Ok(()) };
         let least = if self.is_debian() { debian::MEMORY_MIN } else { MEMORY_MIN };
         if memory_mib < least {
-            bail!("a machine cannot boot with {memory_mib} MiB of memory; {least} is the least");
+            bail!("a VM cannot boot with {memory_mib} MiB of memory; the minimum is {least} MiB");
         }
         if super::rootless::is_inside() {
-            bail!("machines with a kernel of their own are root's only: use sudo, or leave out --backend vm");
+            bail!("VM nodes require root: use sudo, or omit --backend vm");
         }
         match if self.is_debian() { debian::missing() } else { missing() } {
             Some(why) => bail!("{why}"),
@@ -127,7 +127,7 @@ pub fn missing() -> Option<String> {
     }
     let (what, packages): (Vec<_>, Vec<_>) = missing.into_iter().unzip();
     Some(format!(
-        "nodes with a kernel of their own need {}: on Debian, `apt-get install {}`",
+        "VM nodes need {}: on Debian, run `apt-get install {}`",
         what.join(" and "),
         packages.join(" ")
     ))
@@ -150,7 +150,7 @@ pub(super) fn prepare_lab(directory: &Path, record: &Record) -> Result<()> {
         links: vec![("init", inside::PROGRAM)],
         texts: vec![(inside::MARK, kernel.release.clone())],
     };
-    contents.write(&draft).context("cannot make the image that machines boot from")?;
+    contents.write(&draft).context("cannot create the VM boot image")?;
     fs::rename(&draft, &path).with_context(|| format!("cannot write {}", path.display()))
 }
 
@@ -176,8 +176,8 @@ pub(super) fn prepare_node(own: &Path, node: &NodeRecord, backend: Backend) -> R
     }
     let draft = own.join("disk.new");
     let file = fs::File::create(&draft).with_context(|| format!("cannot create {}", draft.display()))?;
-    file.set_len(node.disk.unwrap_or(DISK)).context("cannot make a disk of that size")?;
-    let program = find_tool("mke2fs").context("mke2fs is gone; Debian's package is e2fsprogs")?;
+    file.set_len(node.disk.unwrap_or(DISK)).context("cannot create a disk of that size")?;
+    let program = find_tool("mke2fs").context("mke2fs not found; on Debian, install e2fsprogs")?;
     let made = Command::new(program)
         .args(["-q", "-F", "-t", "ext4", "-m", "0", "-E", "lazy_itable_init=1,lazy_journal_init=1,nodiscard"])
         .arg(&draft)
@@ -185,21 +185,21 @@ pub(super) fn prepare_node(own: &Path, node: &NodeRecord, backend: Backend) -> R
         .output()
         .context("cannot run mke2fs")?;
     if !made.status.success() {
-        bail!("mke2fs cannot make a file system on {}: {}", draft.display(), words_of(&made.stderr));
+        bail!("mke2fs cannot create a file system on {}: {}", draft.display(), output_text(&made.stderr));
     }
     fs::rename(&draft, &path).with_context(|| format!("cannot write {}", path.display()))
 }
 
-fn words_of(said: &[u8]) -> String {
-    String::from_utf8_lossy(said).trim().to_owned()
+fn output_text(output: &[u8]) -> String {
+    String::from_utf8_lossy(output).trim().to_owned()
 }
 
 /// Finds a program on the path or in the `sbin` directories, which an ordinary user's path seldom includes.
 fn find_tool(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let usual = ["/usr/sbin", "/sbin"].map(PathBuf::from);
+    let default = ["/usr/sbin", "/sbin"].map(PathBuf::from);
     std::env::split_paths(&path)
-        .chain(usual)
+        .chain(default)
         .map(|directory| directory.join(name))
         .find(|path| path.is_file())
 }

@@ -1,4 +1,4 @@
-//! QEMU's monitor, by which a machine is paused or reset, and its disk slowed down.
+//! A client for QEMU's monitor (QMP), used to pause or reset a VM and to throttle its disk.
 
 use std::{
     io::{BufRead, BufReader, Read, Write},
@@ -11,17 +11,17 @@ use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
 
 /// A live emulator answers at once.
-const PATIENCE: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most bytes of its answers that are read.
-const ANSWER_MAX: u64 = 1 << 20;
+const RESPONSE_MAX: u64 = 1 << 20;
 
 /// Sends one command to the emulator whose monitor is at `socket`.
 pub(super) fn ask(socket: &Path, command: &str, arguments: &Value) -> Result<()> {
     let talk = || -> Result<()> {
         let stream = UnixStream::connect(socket)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        stream.set_write_timeout(Some(PATIENCE))?;
-        let mut lines = BufReader::new((&stream).take(ANSWER_MAX)).lines();
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
+        stream.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
+        let mut lines = BufReader::new((&stream).take(RESPONSE_MAX)).lines();
         // The monitor sends a greeting first.
         lines.next().context("it said nothing")??;
         for request in
@@ -32,18 +32,18 @@ pub(super) fn ask(socket: &Path, command: &str, arguments: &Value) -> Result<()>
         }
         Ok(())
     };
-    talk().with_context(|| format!("QEMU does not carry out {command}"))
+    talk().with_context(|| format!("QEMU command {command} failed"))
 }
 
 /// Reads the answer; events may come before it.
 fn answer(lines: &mut impl Iterator<Item = std::io::Result<String>>) -> Result<()> {
     for line in lines {
-        let said: Value = serde_json::from_str(&line?).context("it speaks no JSON")?;
-        if said.get("return").is_some() {
+        let output: Value = serde_json::from_str(&line?).context("the response is not JSON")?;
+        if output.get("return").is_some() {
             return Ok(());
         }
-        if let Some(error) = said.get("error") {
-            bail!("{}", error["desc"].as_str().unwrap_or("it gives no reason"));
+        if let Some(error) = output.get("error") {
+            bail!("{}", error["desc"].as_str().unwrap_or("unknown error"));
         }
     }
     bail!("it fell silent")

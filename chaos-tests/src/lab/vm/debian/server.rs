@@ -1,5 +1,5 @@
-//! The server on the private network of Debian nodes. It tells HTTP clients their address, and it is the nodes'
-//! DNS server, to which no name exists.
+//! The server on the private network of Debian nodes. It responds to HTTP clients with their address, and acts as
+//! the nodes' DNS server, returning NXDOMAIN for every name.
 
 use std::{
     io::{BufRead, BufReader, Read, Write},
