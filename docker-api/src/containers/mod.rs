@@ -1,4 +1,4 @@
-//! The containers of this node. The node's daemon answers for them by itself, so this works on workers, and without a
+//! This node's containers. The local daemon serves these requests itself, so they work on workers and without a
 //! quorum.
 
 mod inspect;
@@ -32,7 +32,7 @@ use serde_json::{Value as Json, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The time that a container gets to stop, if neither the client nor its service says another.
+/// The stop timeout, unless the client or the service sets one.
 const GRACE: Duration = Duration::from_secs(10);
 
 /// All containers of this node.
@@ -58,12 +58,12 @@ impl Containers {
     }
 
     async fn request(client: &mut Client, request: pb::ListContainersRequest) -> Result<Self, Failure> {
-        let answer = client.containers.list_containers(request).await?.into_inner();
-        Self::read(answer)
+        let response = client.containers.list_containers(request).await?.into_inner();
+        Self::read(response)
     }
 
-    pub(crate) fn read(answer: pb::ListContainersResponse) -> Result<Self, Failure> {
-        let pb::ListContainersResponse { containers, networks, node, hostname, .. } = answer;
+    pub(crate) fn read(response: pb::ListContainersResponse) -> Result<Self, Failure> {
+        let pb::ListContainersResponse { containers, networks, node, hostname, .. } = response;
         let networks: Vec<Network> = checked(networks)?;
         Ok(Self {
             all: containers.into_iter().map(Container::new).collect::<Result<_, _>>()?,
@@ -111,8 +111,8 @@ impl Containers {
         for name in names {
             let request = pb::InspectImagesRequest { names: vec![name.clone()] };
             // An ended container's image may have been removed.
-            let Ok(answer) = client.local.inspect_images(request).await else { continue };
-            let Some(details) = answer.into_inner().images.pop() else { continue };
+            let Ok(response) = client.local.inspect_images(request).await else { continue };
+            let Some(details) = response.into_inner().images.pop() else { continue };
             let config: Json = serde_json::from_slice(&details.config).unwrap_or_default();
             let pb::Image { id, size_bytes, .. } = details.image.unwrap_or_default();
             images.insert(name, Image { id, size_bytes, config: config["config"].clone() });
@@ -121,7 +121,7 @@ impl Containers {
     }
 }
 
-/// Pauses a container, or lets it go on.
+/// Pauses or unpauses a container.
 pub(crate) async fn ask(api: &Api, name: &str, what: What) -> Result<Reply, Failure> {
     let mut client = api.client().await?;
     let task = Containers::ask(&mut client).await?.find(name)?.state.task.clone();
@@ -137,8 +137,8 @@ pub(crate) async fn kill(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
     let containers = Containers::ask(&mut client).await?;
     let container = containers.find(name)?;
     if !container.runs() {
-        let words = format!("cannot kill container: {name}: container {} is not running", container.id);
-        return Err(Failure::new(StatusCode::CONFLICT, words));
+        let message = format!("cannot kill container: {name}: container {} is not running", container.id);
+        return Err(Failure::new(StatusCode::CONFLICT, message));
     }
     let task = container.state.task.clone();
     let ask = pb::TaskAsk { task, what: What::Kill.into(), signal, ..Default::default() };
@@ -146,16 +146,16 @@ pub(crate) async fn kill(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
     Ok(Reply::empty(StatusCode::NO_CONTENT))
 }
 
-/// Says that a container runs, or why it cannot be started.
+/// Responds with 304 if the container is running, and otherwise explains why it cannot be started.
 pub(crate) async fn start(api: &Api, name: &str) -> Result<Reply, Failure> {
     let containers = Containers::ask(&mut api.client().await?).await?;
     if containers.find(name)?.runs() {
         return Ok(Reply::empty(StatusCode::NOT_MODIFIED));
     }
-    let words = format!(
-        "container {name} is not started again: its service has a new one in its place, if it needs one"
+    let message = format!(
+        "cannot start container {name}: stopped containers are not restarted; the service replaces them as needed"
     );
-    Err(Failure::new(StatusCode::CONFLICT, words))
+    Err(Failure::new(StatusCode::CONFLICT, message))
 }
 
 /// Stops a container, which its service then replaces.
@@ -180,14 +180,14 @@ pub(crate) async fn stop(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
     if !container.runs() {
         return Ok(Reply::empty(StatusCode::NOT_MODIFIED));
     }
-    let usual = container.spec().map_or(GRACE, |spec| spec.stop_grace);
+    let default = container.spec().map_or(GRACE, |spec| spec.stop_grace);
     let grace = match call.query("t") {
-        "" => usual,
+        "" => default,
         // As in Docker, a negative number waits for as long as it takes.
         text if text.starts_with('-') => Duration::from_secs(u32::MAX.into()),
         text => {
             let seconds =
-                text.parse().map_err(|_| Failure::invalid(format!("invalid time to stop: {text}")))?;
+                text.parse().map_err(|_| Failure::invalid(format!("invalid stop timeout: {text}")))?;
             Duration::from_secs(seconds)
         }
     };
@@ -203,7 +203,7 @@ pub(crate) async fn remove(api: &Api, name: &str) -> Result<Reply, Failure> {
     refuse()
 }
 
-/// Removes nothing: ended containers stay for as long as the managers remember their tasks.
+/// Removes nothing: exited containers are retained as long as their tasks are in the task history.
 pub(crate) fn prune() -> Reply {
     Reply::json(&json!({ "ContainersDeleted": [], "SpaceReclaimed": 0 }))
 }

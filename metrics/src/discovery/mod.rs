@@ -1,4 +1,4 @@
-//! Service discovery for Prometheus, by HTTP: the tasks that give metrics, and the nodes.
+//! Prometheus HTTP service discovery for nodes, and for tasks that expose metrics.
 //!
 //! The labels are those that Prometheus makes of Docker's API, so that `relabel_configs` for it have the same result.
 //! [`scrape`] decides which tasks are targets, and at which address.
@@ -21,12 +21,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// The usual port for the metrics of nodes.
+/// The default port for node metrics.
 pub const NODE_PORT: u16 = 9323;
-/// The time for the managers to answer. Without an answer, Prometheus keeps the targets that it has, and asks again.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
+/// The time limit for the managers to respond. After a failure, Prometheus keeps its targets and retries.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The services that give metrics, with their tasks.
+/// The services that expose metrics, with their tasks.
 #[derive(Default)]
 pub(super) struct Scraped {
     services: BTreeMap<ServiceId, Service>,
@@ -41,33 +41,33 @@ pub(super) struct Nodes {
     rest: pb::ListNodesResponse,
 }
 
-/// Answers with the tasks that give metrics, at addresses that the client reaches.
+/// Returns the tasks that expose metrics, at addresses that the client can reach.
 pub async fn tasks(
     metrics: &Metrics,
     client: Option<IpAddr>,
 ) -> Result<impl Iterator<Item = Value> + Send + use<>, Error> {
-    let scraped = metrics.scraped.get(in_time(Scraped::ask(metrics))).await?;
-    let places = 0..scraped.tasks.len();
-    Ok(places.filter_map(move |at| scraped.group(&scraped.tasks[at], client)))
+    let scraped = metrics.scraped.get(with_timeout(Scraped::fetch(metrics))).await?;
+    let indexes = 0..scraped.tasks.len();
+    Ok(indexes.filter_map(move |at| scraped.group(&scraped.tasks[at], client)))
 }
 
-/// Answers with all nodes. Their metrics are expected at this port.
+/// Returns all nodes. Their metrics are expected on `port`.
 pub async fn nodes(
     metrics: &Metrics,
     port: u16,
 ) -> Result<impl Iterator<Item = Value> + Send + use<>, Error> {
-    let nodes = metrics.nodes.get(in_time(Nodes::ask(metrics))).await?;
-    let places = 0..nodes.all.len();
-    Ok(places.filter_map(move |at| nodes.group(&nodes.all[at], port)))
+    let nodes = metrics.nodes.get(with_timeout(Nodes::fetch(metrics))).await?;
+    let indexes = 0..nodes.all.len();
+    Ok(indexes.filter_map(move |at| nodes.group(&nodes.all[at], port)))
 }
 
-async fn in_time<T>(asked: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    let late = || Error::new(tonic::Code::Unavailable, "the managers do not answer in time");
-    timeout(ANSWERED_WITHIN, asked).await.map_err(|_| late())?
+async fn with_timeout<T>(query: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    let late = || Error::new(tonic::Code::Unavailable, "timed out waiting for the managers");
+    timeout(QUERY_TIMEOUT, query).await.map_err(|_| late())?
 }
 
 impl Scraped {
-    async fn ask(metrics: &Metrics) -> Result<Self, Error> {
+    async fn fetch(metrics: &Metrics) -> Result<Self, Error> {
         let mut client = metrics.client().await?;
         let mut services = lists::owners(client.clone(), &[], false).await?;
         services.retain(|_, service| scrape::port(service).is_some());
@@ -85,7 +85,7 @@ impl Scraped {
         Ok(Self { services, tasks: tasks?, nodes: nodes?, networks: networks? })
     }
 
-    /// A task, if it gives metrics now.
+    /// The target group of a task, if it currently exposes metrics.
     fn group(&self, task: &Task, client: Option<IpAddr>) -> Option<Value> {
         let service = self.services.get(&task.service)?;
         let node = task.node.and_then(|node| self.nodes.get(&node));
@@ -102,7 +102,7 @@ impl Scraped {
 }
 
 impl Nodes {
-    async fn ask(metrics: &Metrics) -> Result<Self, Error> {
+    async fn fetch(metrics: &Metrics) -> Result<Self, Error> {
         let mut client = metrics.client().await?;
         let mut rest = client.control.list_nodes(pb::ListNodesRequest {}).await?.into_inner();
         Ok(Self { all: checked(std::mem::take(&mut rest.nodes))?, rest })

@@ -238,9 +238,9 @@ impl Control {
                     .await;
             let pb::FindImageAnswer { digest, os, architecture, by_service } =
                 answer.ok()?.ok()?.into_inner();
-            LocalImage { digest: digest.parse().ok()?, os, architecture, by_service }
+            StoredImage { digest: digest.parse().ok()?, os, architecture, by_service }
         };
-        let LocalImage { digest, os, architecture: arch, by_service } = local;
+        let StoredImage { digest, os, architecture: arch, by_service } = local;
         let has_platform = !os.is_empty() && !arch.is_empty();
         let platforms = has_platform.then_some(Platform { os, arch }).into_iter().collect();
         Some(LocalImage {
